@@ -10,14 +10,14 @@ COPY . .
 ENV RUSTUP_TOOLCHAIN=1.95.0
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --bin atoll && \
-    install -D target/dist/atoll /out/atoll
+    cargo build --profile dist --locked --bin atoll --features kafka-tls && \
+    install -D --strip target/dist/atoll /out/atoll
 
 FROM debian:bookworm-slim
-# ca-certificates for TLS to object stores.
+# ca-certificates for TLS to object stores, libssl3 for TLS to Kafka brokers.
 # hadolint ignore=DL3008
 RUN apt-get update && \
-    apt-get install -y --no-install-recommends ca-certificates && \
+    apt-get install -y --no-install-recommends ca-certificates libssl3 && \
     rm -rf /var/lib/apt/lists/* && \
     useradd --system --uid 10001 --home-dir /var/lib/atoll --create-home --shell /usr/sbin/nologin atoll && \
     chmod 0750 /var/lib/atoll

@@ -15,8 +15,9 @@ use std::{
 };
 
 /// The folders with the sources of the binary.
-const SOURCE_FOLDERS: [&str; 9] = [
+const SOURCE_FOLDERS: [&str; 10] = [
     "proto",
+    "ingest/src",
     "store/src",
     "raft/src",
     "replication/src",

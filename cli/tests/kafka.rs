@@ -140,7 +140,7 @@ fn wait_for_unavailable_position(reader: &mut KafkaReader) -> bool {
 
 /// librdkafka accepts SCRAM only if it is built with OpenSSL; without it, creating a client fails.
 #[test]
-fn client_library_supports_sasl_and_tls() {
+fn client_library_supports_what_the_build_claims() {
     let credentials = |mechanism| BrokerCredentials {
         mechanism,
         username: "atoll".to_owned(),
@@ -169,12 +169,19 @@ fn client_library_supports_sasl_and_tls() {
             !format!("{security:?}").contains("a secret"),
             "{security:?}"
         );
+        let is_supported = security.is_supported();
+        assert!(is_supported || !cfg!(feature = "kafka-tls"), "{security:?}");
         let brokers = BrokerConfig {
             addresses: vec!["127.0.0.1:1".to_owned()],
             security,
         };
-        KafkaWriter::open(&brokers, "atoll.tests.none").unwrap();
-        KafkaReader::open(&brokers, "atoll.tests.none").unwrap();
+        let writer = KafkaWriter::open(&brokers, "atoll.tests.none");
+        let reader = KafkaReader::open(&brokers, "atoll.tests.none");
+        assert_eq!(
+            [writer.is_ok(), reader.is_ok()],
+            [is_supported; 2],
+            "{brokers:?}"
+        );
     }
 }
 

@@ -117,6 +117,10 @@ calls! {
     list_tokens: admin(ListTokensRequest) -> ListTokensResponse;
     /// Lists the quotas of the projects.
     list_quotas: admin(ListQuotasRequest) -> ListQuotasResponse;
+    /// Lists the sources with their state.
+    list_sources: admin(ListSourcesRequest) -> ListSourcesResponse;
+    /// Returns the next records of a source.
+    peek_source: admin(PeekSourceRequest) -> PeekSourceResponse;
     /// Lists the administrative calls that a node has logged.
     audit_log: admin(AuditLogRequest) -> AuditLogResponse;
     /// Returns the diagnostics of a node.
@@ -150,6 +154,8 @@ changes! {
     add_region: admin(AddRegionRequest) -> RegionOperation;
     /// Drains, evacuates, rejoins or decommissions a region.
     operate_region: admin(OperateRegionRequest) -> RegionOperation;
+    /// Pauses, resumes or replays a source.
+    operate_source: admin(OperateSourceRequest) -> SourceStatus;
     /// Removes a node from its region.
     remove_node: admin(RemoveNodeRequest) -> NodeOperation;
 }

@@ -18,8 +18,9 @@ pub mod rows;
 #[cfg(any(test, feature = "test-gateway"))]
 pub mod test_gateway;
 pub mod tls;
-pub mod value_json;
-pub mod value_text;
+
+// Records of streams are converted by the same rules.
+pub use ingest::{value_json, value_text};
 
 pub mod export;
 pub mod load;

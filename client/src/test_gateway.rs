@@ -469,6 +469,27 @@ impl AdminService for Service {
         Err(Status::unimplemented("not part of these tests"))
     }
 
+    async fn list_sources(
+        &self,
+        _: Request<v1::ListSourcesRequest>,
+    ) -> Result<Response<v1::ListSourcesResponse>, Status> {
+        Err(Status::unimplemented("not part of these tests"))
+    }
+
+    async fn operate_source(
+        &self,
+        _: Request<v1::OperateSourceRequest>,
+    ) -> Result<Response<v1::SourceStatus>, Status> {
+        Err(Status::unimplemented("not part of these tests"))
+    }
+
+    async fn peek_source(
+        &self,
+        _: Request<v1::PeekSourceRequest>,
+    ) -> Result<Response<v1::PeekSourceResponse>, Status> {
+        Err(Status::unimplemented("not part of these tests"))
+    }
+
     async fn audit_log(
         &self,
         _: Request<v1::AuditLogRequest>,

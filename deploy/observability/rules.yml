@@ -192,6 +192,20 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} rejects {{ $value | humanizePercentage }} of the written rows: the data does not match the definitions"
 
+  - name: atoll-kafka-topics
+    rules:
+      - alert: AtollIngestLag
+        expr: max by (cluster, source) (atoll_ingest_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }} has not written records of source {{ $labels.source }} that are {{ $value | humanizeDuration }} old"
+      - alert: AtollIngestRefused
+        expr: sum by (cluster, source) (increase(atoll_ingest_records_total{result="refused"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanize }} records of source {{ $labels.source }} cannot be used by {{ $labels.cluster }}; they are in atoll.dead.{{ $labels.source }}"
+
   - name: atoll-store
     rules:
       - alert: AtollNearlyFull

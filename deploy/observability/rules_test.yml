@@ -28,6 +28,8 @@ tests:
       - { series: 'atoll_lookup_values_total{cluster="c",instance="a",job="atoll",status="UNAVAILABLE"}', values: '0+5x480' }
       - { series: 'atoll_write_rows_total{cluster="c",instance="a",job="atoll",result="accepted"}', values: '0+970x480' }
       - { series: 'atoll_write_rows_total{cluster="c",instance="a",job="atoll",result="rejected"}', values: '0+30x480' }
+      - { series: 'atoll_ingest_lag_seconds{cluster="c",instance="a",job="atoll",source="activity"}', values: '0x100 900x20 2x360' }
+      - { series: 'atoll_ingest_records_total{cluster="c",instance="a",job="atoll",result="refused",source="activity"}', values: '3x480' }
       - { series: 'atoll_store_free_bytes{cluster="c",instance="a",job="atoll"}', values: '171798691840x480' }
       - { series: 'atoll_store_limit_bytes{cluster="c",instance="a",job="atoll",kind="disk"}', values: '858993459200x480' }
       - { series: 'atoll_store_index_bytes{cluster="c",instance="a",job="atoll"}', values: '10737418240x480' }
@@ -579,3 +581,20 @@ tests:
         eval_time: 8m
         exp_samples:
           - { labels: '{alertname="AtollReplicasDiffered"}', value: 1 }
+  - name: a source lags, and some of its records cannot be used
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'up{cluster="c",instance="b",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_ingest_lag_seconds{cluster="c",instance="a",job="atoll",source="activity"}', values: '0+15x80' }
+      - { series: 'atoll_ingest_lag_seconds{cluster="c",instance="b",job="atoll",source="activity"}', values: '0x80' }
+      - { series: 'atoll_ingest_records_total{cluster="c",instance="a",job="atoll",result="refused",source="activity"}', values: '0x40 2x40' }
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="AtollIngestLag", source="activity"}', value: 1 }
+          - { labels: '{alertname="AtollIngestRefused", source="activity"}', value: 1 }

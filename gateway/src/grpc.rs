@@ -5,6 +5,8 @@ mod body_limits;
 mod coalescing;
 mod feature;
 mod health;
+mod last_lookup;
+mod lookup;
 mod registry;
 mod server;
 mod status;
@@ -17,23 +19,43 @@ use crate::{
     access::{AccessGuard, AccessLayer},
     admission::{AdmissionController, AdmissionLayer},
 };
+use axum::http::{Request, Response};
+use futures::future::{BoxFuture, Either};
 use proto::limits::MESSAGE_BYTES;
-use std::{future::Future, sync::Arc};
+use std::{
+    convert::Infallible,
+    future::Future,
+    sync::Arc,
+    task::{Context, Poll},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
 };
 use tokio_stream::Stream;
-use tonic::service::{Routes, RoutesBuilder};
-use tower::Layer as _;
+use tonic::{
+    body::Body,
+    server::NamedService,
+    service::{Routes, RoutesBuilder},
+};
+use tower::{Layer as _, Service};
 use wire::{
     packed::feature_service_server::FeatureServiceServer,
     v1::registry_service_server::RegistryServiceServer,
 };
 
-/// The gateway's services. The process can add others with [`Routes::add_service`].
+/// The gRPC services of a process.
+#[derive(Clone)]
+pub struct GrpcServices {
+    /// Answers lookups. `None` in a process that is not in a cluster yet.
+    gateway: Option<Arc<Gateway>>,
+    /// Answers all other calls.
+    routes: Routes,
+}
+
+/// The gateway's services. The process can add others with [`GrpcServices::add_service`].
 #[must_use]
-pub fn routes(gateway: &Arc<Gateway>) -> Routes {
+pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
     let features = FeatureServiceServer::new(feature::GrpcFeatureHandler::new(Arc::clone(gateway)))
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
@@ -49,19 +71,62 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
             health::GrpcHealthHandler::new(gateway.readiness(), gateway.client_traffic()),
         ));
     add_reflection(&mut routes);
-    routes.routes()
+    GrpcServices {
+        gateway: Some(Arc::clone(gateway)),
+        routes: routes.routes(),
+    }
 }
 
 /// The services of a process that is not in a cluster yet: its health check says that it does not
 /// serve.
 #[must_use]
-pub fn not_ready_routes(readiness: &watch::Receiver<Readiness>) -> Routes {
+pub fn not_ready_services(readiness: &watch::Receiver<Readiness>) -> GrpcServices {
     let mut routes = RoutesBuilder::default();
     routes.add_service(tonic_health::pb::health_server::HealthServer::new(
         health::GrpcHealthHandler::new(readiness, ClientTraffic::Accepted),
     ));
     add_reflection(&mut routes);
-    routes.routes()
+    GrpcServices {
+        gateway: None,
+        routes: routes.routes(),
+    }
+}
+
+impl GrpcServices {
+    /// Adds a service.
+    #[must_use]
+    pub fn add_service<S>(mut self, service: S) -> Self
+    where
+        S: Service<Request<Body>, Error = Infallible> + NamedService,
+        S: Clone + Send + Sync + 'static,
+        S::Response: axum::response::IntoResponse,
+        S::Future: Send + 'static,
+    {
+        self.routes = self.routes.add_service(service);
+        self
+    }
+}
+
+impl Service<Request<Body>> for GrpcServices {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<
+        BoxFuture<'static, Result<Response<Body>, Infallible>>,
+        <Routes as Service<Request<Body>>>::Future,
+    >;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Service::<Request<Body>>::poll_ready(&mut self.routes, context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        match &self.gateway {
+            Some(gateway) if request.uri().path() == lookup::PATH => {
+                Either::Left(Box::pin(lookup::handle(Arc::clone(gateway), request)))
+            }
+            Some(_) | None => Either::Right(self.routes.call(request)),
+        }
+    }
 }
 
 /// Publishes the public protobuf schema, not the variant `wire::packed` that this server decodes
@@ -81,7 +146,7 @@ fn add_reflection(routes: &mut RoutesBuilder) {
 /// Serves at most `max_connections` at a time until `shutdown`, then waits for the calls in
 /// progress. `guard` checks every call, and `admission` limits lookups and writes.
 pub async fn serve<Connection, Fault>(
-    routes: Routes,
+    mut services: GrpcServices,
     (guard, admission): (AccessGuard, Arc<AdmissionController>),
     connections: impl Stream<Item = Result<Connection, Fault>>,
     max_connections: usize,
@@ -90,6 +155,7 @@ pub async fn serve<Connection, Fault>(
     Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let pending = admission.pending_requests().clone();
-    let service = AccessLayer(guard).layer(AdmissionLayer(admission).layer(routes.prepare()));
+    services.routes = services.routes.prepare();
+    let service = AccessLayer(guard).layer(AdmissionLayer(admission).layer(services));
     server::serve(service, connections, max_connections, pending, shutdown).await;
 }

@@ -18,8 +18,10 @@ mod read_body;
 
 mod feast;
 
+mod arrow;
 mod cluster;
 mod lookup;
+mod lookup_format;
 mod registry;
 mod scalar;
 mod static_responses;
@@ -40,7 +42,7 @@ use crate::{
 };
 pub use axum::serve::Listener;
 use axum::{
-    Json, Router,
+    Router,
     extract::State,
     http::header,
     response::{IntoResponse, Response},
@@ -48,6 +50,7 @@ use axum::{
 };
 use body::TextBody;
 use error::HttpError;
+use lookup_format::LookupFormat;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -91,10 +94,10 @@ pub fn not_ready_router(readiness: watch::Receiver<Readiness>) -> Router {
 async fn handle_lookup(
     State(gateway): GatewayState,
     caller: Caller,
+    format: LookupFormat,
     body: TextBody,
 ) -> Result<Response, HttpError> {
-    let response = lookup::lookup(&gateway, &caller, body).await?;
-    Ok(Json(response).into_response())
+    Ok(lookup::lookup(&gateway, &caller, format, body).await?)
 }
 
 async fn handle_write(

@@ -236,22 +236,32 @@ impl ShardLocator<'_> {
         append_join_key: impl Fn(usize, &mut EntityKey) -> Result<(), E>,
     ) -> Result<(EntityKey, ShardId), E> {
         let mut key = EntityKey::new();
+        let shard = self.replace_and_locate(&mut key, append_join_key)?;
+        Ok((key, shard))
+    }
+
+    /// Like [`Self::locate`], but builds the key in the memory of `key`.
+    pub fn replace_and_locate<E>(
+        &self,
+        key: &mut EntityKey,
+        append_join_key: impl Fn(usize, &mut EntityKey) -> Result<(), E>,
+    ) -> Result<ShardId, E> {
+        key.clear();
         for key_index in 0..self.entity.keys.len() {
-            append_join_key(key_index, &mut key)?;
+            append_join_key(key_index, key)?;
         }
         let shard_of = |shard_key: &EntityKey| {
             self.sharding
                 .shard_of(self.project, shard_key, self.entity.distribution)
         };
         if self.entity.is_sharded_by_whole_key() {
-            let shard = shard_of(&key);
-            return Ok((key, shard));
+            return Ok(shard_of(key));
         }
         let mut shard_key = EntityKey::new();
         for key_index in &self.entity.shard_by {
             append_join_key(*key_index, &mut shard_key)?;
         }
-        Ok((key, shard_of(&shard_key)))
+        Ok(shard_of(&shard_key))
     }
 }
 

@@ -19,15 +19,17 @@ pub(crate) use select::check_feature_count;
 pub use select::{EntityGroup, FeatureSelection, SelectedColumn, SelectedView, SelectionCache};
 
 use crate::{
+    admission::PendingRequests,
     catalog::GatewayCatalog,
     environment::{Deadline, GatewayClock},
     error::ApiError,
     trace::TraceContext,
 };
-use assemble::{AssembledColumns, LookupOptions};
+use assemble::{LookupOptions, MatrixLayout, ValueCounts};
 use fetch::{FetchRequest, ReplicaReader};
 use profile::LookupProfile;
 use proto::time::EventTime;
+use respond::EncodedResponse;
 use std::{
     sync::{
         Arc,
@@ -39,7 +41,9 @@ use wire::packed::{self, lookup_request::Select};
 
 /// The result of a lookup.
 pub struct CompletedLookup {
-    pub response: packed::LookupResponse,
+    pub response: EncodedResponse,
+    /// The number of values in the response, by status.
+    pub value_counts: ValueCounts,
     /// The features that were selected.
     pub selection: Arc<FeatureSelection>,
     /// How long each step took, and on how many rows.
@@ -55,6 +59,7 @@ pub struct LookupExecutor {
     clock: Arc<dyn GatewayClock>,
     selections: SelectionCache,
     region: String,
+    pending_requests: PendingRequests,
     lookup_count: AtomicUsize,
 }
 
@@ -62,18 +67,21 @@ pub struct LookupExecutor {
 const VALUE_AGE_SAMPLE_INTERVAL: usize = 8;
 
 impl LookupExecutor {
-    /// Creates an executor in `region` that reads from `replicas`.
+    /// Creates an executor in `region` that reads from `replicas`. The memory of its matrices counts
+    /// towards `pending_requests`.
     #[must_use]
     pub fn new(
         replicas: Arc<dyn ReplicaReader>,
         clock: Arc<dyn GatewayClock>,
         region: String,
+        pending_requests: PendingRequests,
     ) -> Self {
         Self {
             replicas,
             clock,
             selections: SelectionCache::default(),
             region,
+            pending_requests,
             lookup_count: AtomicUsize::new(0),
         }
     }
@@ -99,7 +107,9 @@ impl LookupExecutor {
         let started = self.clock.monotonic_micros();
         let keys = admit::admit(request)?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
-        let mut plan = plan::plan(&selection, &keys, &catalog.sharding)?;
+        let mut plan = plan::plan(&selection, request, &keys, &catalog.sharding)?;
+        let mut matrix_memory = self.pending_requests.start();
+        matrix_memory.add_bytes(plan.matrix.as_ref().map_or(0, MatrixLayout::byte_count))?;
         let fetch_request = Arc::new(FetchRequest {
             project: selection.project,
             revision: selection.revision,
@@ -139,8 +149,8 @@ impl LookupExecutor {
             ),
             _ => Vec::new(),
         };
-        let columns: AssembledColumns =
-            assemble::assemble(catalog, &selection, &plan, &mut rows, now, options)?;
+        let mut columns = assemble::assemble(catalog, &selection, &plan, &mut rows, now, options)?;
+        let value_counts = std::mem::take(&mut columns.value_counts);
         let context = respond::ResponseContext {
             region: &self.region,
             revision: selection.revision,
@@ -150,7 +160,7 @@ impl LookupExecutor {
             now_micros: self.clock.monotonic_micros(),
         };
         let response = respond::respond(request.on_stale(), columns, fetch_response, context)?;
-        profile.row_count = response.row_count;
+        profile.row_count = plan.row_count;
         profile.shard_count = fetch_request.shards.len();
         profile.key_count = fetch_request
             .groups
@@ -167,6 +177,7 @@ impl LookupExecutor {
         profile.assemble_micros = self.clock.monotonic_micros().saturating_sub(fetch_ended);
         Ok(CompletedLookup {
             response,
+            value_counts,
             selection,
             profile,
             ages,

@@ -4,7 +4,10 @@ use crate::{
     access::Endpoint,
     admission::EndpointLoad,
     http::{LOOKUP_ERRORS, WRITE_ERRORS},
-    lookup::{FeatureSelection, assemble::ValueStatus},
+    lookup::{
+        FeatureSelection,
+        assemble::{StatusCounts, ValueCounts, ValueStatus},
+    },
 };
 use prometheus_client::{
     collector::Collector,
@@ -300,38 +303,18 @@ impl GatewayMetrics {
             .observe(elapsed.as_secs_f64());
     }
 
-    /// Records the values of a response and returns how many have each status.
+    /// Records the rows and values of a response, and returns how many values have each status.
     pub fn record_values(
         &self,
         selection: &FeatureSelection,
-        response: &packed::LookupResponse,
+        row_count: usize,
+        counts: &ValueCounts,
     ) -> StatusTotals {
-        self.lookup_rows.observe(f64::from(response.row_count));
-        let counts: Vec<StatusCounts> = response
-            .statuses
-            .iter()
-            .map(|statuses| StatusCounts::from_statuses(statuses))
-            .collect();
-        let mut totals = StatusCounts::default();
-        for (column, selected) in response.columns.iter().zip(&selection.columns) {
-            match (column.statuses as usize).checked_sub(1) {
-                None => {
-                    totals.by_status[0] += if column.shared {
-                        1
-                    } else {
-                        u64::from(response.row_count)
-                    }
-                }
-                Some(index) => {
-                    totals.add(&counts[index]);
-                    self.record_defaults(
-                        selection.views[selected.view].view.name.as_str(),
-                        counts[index].defaulted,
-                    );
-                }
-            }
+        self.lookup_rows.observe(row_count as f64);
+        for (selected, count) in selection.views.iter().zip(&counts.defaults_by_view) {
+            self.record_defaults(selected.view.name.as_str(), *count);
         }
-        for (status, count) in ValueStatus::ALL.into_iter().zip(totals.by_status) {
+        for (status, count) in ValueStatus::ALL.into_iter().zip(counts.total.by_status) {
             if count > 0 {
                 self.lookup_values
                     .get_or_create(&StatusLabels {
@@ -340,7 +323,7 @@ impl GatewayMetrics {
                     .inc_by(count);
             }
         }
-        StatusTotals(totals)
+        StatusTotals(counts.total)
     }
 
     /// Records the ages of served rows, each with the index of its view in the selection.
@@ -402,34 +385,6 @@ impl fmt::Display for StatusTotals {
             write!(f, "{comma}{count} {}", status.as_str())?;
         }
         Ok(())
-    }
-}
-
-/// How often each status occurs in an array.
-#[derive(Debug, Clone, Copy, Default)]
-struct StatusCounts {
-    by_status: [u64; ValueStatus::ALL.len()],
-    defaulted: u64,
-}
-
-impl StatusCounts {
-    fn from_statuses(statuses: &[u8]) -> Self {
-        let mut counts = Self::default();
-        for (status, is_defaulted) in statuses
-            .iter()
-            .filter_map(|byte| ValueStatus::from_byte(*byte))
-        {
-            counts.by_status[status as usize - 1] += 1;
-            counts.defaulted += u64::from(is_defaulted);
-        }
-        counts
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.by_status
-            .iter_mut()
-            .zip(other.by_status)
-            .for_each(|(all, more)| *all += more);
     }
 }
 

@@ -13,7 +13,10 @@ use crate::{
     erase,
     error::ApiError,
     http::FeastConfig,
-    lookup::{CompletedLookup, FeatureSelection, LookupExecutor, fetch::ReplicaReader},
+    lookup::{
+        CompletedLookup, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
+        respond::EncodedResponse,
+    },
     metrics::{ApiMethod, GatewayMetrics},
     registry::RegistryBackend,
     scan::{ShardScan, ViewScanner},
@@ -179,9 +182,15 @@ impl Gateway {
         all_metrics.register_collector(Box::new(AdmissionMetrics(Arc::clone(&admission))));
         let slow_lookups = SlowLog::new(settings.slow_lookup, Arc::clone(&clock));
         let slow_writes = SlowLog::new(settings.slow_write, Arc::clone(&clock));
+        let lookups = LookupExecutor::new(
+            replicas,
+            Arc::clone(&clock),
+            region.clone(),
+            admission.pending_requests().clone(),
+        );
         Self {
             catalogs,
-            lookups: LookupExecutor::new(replicas, Arc::clone(&clock), region.clone()),
+            lookups,
             writes: WriteExecutor::new(writer, Arc::clone(&clock), randomness, region),
             scanner,
             registry,
@@ -268,7 +277,7 @@ impl Gateway {
         caller: &Caller,
         request: &packed::LookupRequest,
         timeout: Option<Duration>,
-    ) -> Result<packed::LookupResponse, ApiError> {
+    ) -> Result<EncodedResponse, ApiError> {
         let started_micros = self.clock.monotonic_micros();
         let permission = caller.require_in_project(Permission::Read, &request.project);
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
@@ -284,6 +293,7 @@ impl Gateway {
         let elapsed = self.elapsed_since(started_micros);
         let CompletedLookup {
             response,
+            value_counts,
             selection,
             profile,
             ages,
@@ -299,7 +309,9 @@ impl Gateway {
         };
         self.metrics
             .record_lookup(&request.project, service, elapsed);
-        let totals = self.metrics.record_values(&selection, &response);
+        let totals = self
+            .metrics
+            .record_values(&selection, profile.row_count, &value_counts);
         self.metrics.record_value_ages(&selection, &ages);
         let outcome = Ok((&profile, totals));
         self.slow_lookups
@@ -426,7 +438,7 @@ impl Gateway {
             .lookups
             .lookup(catalog, request, deadline, trace)
             .await?;
-        let bytes = lookup.response.encoded_len() as u64;
+        let bytes = lookup.response.message_bytes() as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         Ok(lookup)
     }

@@ -236,6 +236,7 @@ impl WriteExecutor {
             value_region,
             deadline,
             trace,
+            reader: None,
             parts,
         });
         let outcome = if batch.parts.is_empty() {

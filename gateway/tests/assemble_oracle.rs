@@ -7,6 +7,7 @@ mod support;
 use bytes::Bytes;
 use gateway::{catalog::GatewayView, environment::Deadline};
 use proptest::{collection::vec, option, prelude::*};
+use prost::Message as _;
 use proto::{
     hlc::Hlc,
     id::{FeatureId, RegionId, SchemaVersion, ShardId, ViewId},
@@ -480,13 +481,25 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
         as std::sync::Arc<dyn gateway::environment::GatewayClock>;
     let rows = std::sync::Arc::clone(&harness.rows)
         as std::sync::Arc<dyn gateway::lookup::fetch::ReplicaReader>;
-    let lookups = gateway::lookup::LookupExecutor::new(rows, clock, "eu".into());
+    let lookups = gateway::lookup::LookupExecutor::new(
+        rows,
+        clock,
+        "eu".into(),
+        gateway::admission::PendingRequests::default(),
+    );
     let catalog = harness.gateway.catalog().unwrap();
     let response = lookups.lookup(&catalog, request, Deadline(u64::MAX), None);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    runtime.block_on(response).unwrap().response
+    let response = runtime.block_on(response).unwrap().response;
+    let decoded = response.decode();
+    assert_eq!(
+        response.into_frame()[5..],
+        decoded.encode_to_vec(),
+        "the response is encoded as protobuf libraries do"
+    );
+    decoded
 }
 
 proptest! {
@@ -519,6 +532,7 @@ proptest! {
         let response = lookup(&harness, &request(&keys, &features, defaults));
         let names: Vec<&str> = response.columns.iter().map(|column| column.feature.as_str()).collect();
         prop_assert_eq!(names, features.iter().map(|index| format!("v:{}", specs()[*index].name)).collect::<Vec<_>>());
+        check_matrix(&harness, &request(&keys, &numeric(&features), defaults), &response);
         let response = reorder(response, &features);
         for (row, number) in requested.iter().enumerate() {
             let has_failed = failed.contains(&shard_of(*number).0);
@@ -531,6 +545,73 @@ proptest! {
                 prop_assert!(actual.bytes.is_some() || is_empty, "a cell without a value must be empty");
             }
         }
+    }
+}
+
+/// The features whose values can be in a matrix.
+fn numeric(features: &[usize]) -> Vec<usize> {
+    let is_numeric = |index: &usize| {
+        let ty = specs()[*index].ty;
+        !ty.starts_with("list") && ty != "string"
+    };
+    features.iter().copied().filter(is_numeric).collect()
+}
+
+/// Checks that the matrix for `request` has the same values and statuses as the columns of
+/// `response`.
+fn check_matrix(
+    harness: &GatewayHarness,
+    request: &packed::LookupRequest,
+    response: &packed::LookupResponse,
+) {
+    let Some(packed::lookup_request::Select::Features(features)) = &request.select else {
+        return;
+    };
+    if features.names.is_empty() {
+        return;
+    }
+    let with_matrix = packed::LookupRequest {
+        matrix: packed::MatrixType::Float64.into(),
+        ..request.clone()
+    };
+    let matrix = lookup(harness, &with_matrix);
+    let mut numbers = matrix.matrix.as_chunks().0.iter();
+    for row in 0..response.row_count as usize {
+        for (column, name) in matrix.columns.iter().zip(&features.names) {
+            let expected = response.columns.iter().find(|other| other.feature == *name);
+            let expected = expected.unwrap();
+            let status_in = |column: &packed::Column, response: &packed::LookupResponse| {
+                let array = (column.statuses as usize).checked_sub(1);
+                array.map_or(1, |array| response.statuses[array][row])
+            };
+            let status = status_in(expected, response);
+            assert_eq!(status_in(column, &matrix), status, "{name} in row {row}");
+            for expected in stored_numbers(expected, row) {
+                let number = f64::from_le_bytes(*numbers.next().unwrap());
+                let expected = Some(expected).filter(|_| status == 1 || status >= 16);
+                let expected = expected.unwrap_or(f64::NAN);
+                let is_equal = number == expected || number.is_nan() && expected.is_nan();
+                assert!(is_equal, "{name} in row {row} is {number}, not {expected}");
+            }
+        }
+    }
+    assert_eq!(numbers.next(), None);
+}
+
+/// The value of a numeric column as numbers.
+fn stored_numbers(column: &packed::Column, row: usize) -> Vec<f64> {
+    let ty = specs()
+        .into_iter()
+        .find(|spec| column.feature == format!("v:{}", spec.name));
+    let ty: FeatureType = ty.unwrap().ty.parse().unwrap();
+    let bytes = stored_bytes(column, ty, row);
+    match TypedValue::decode(ty, &bytes).unwrap() {
+        TypedValue::Bool(flag) => vec![f64::from(u8::from(flag))],
+        TypedValue::Int32(number) => vec![number.into()],
+        TypedValue::Int64(number) => vec![number as f64],
+        TypedValue::Float64(number) => vec![number],
+        TypedValue::Float16Vector(numbers) => numbers.iter().map(|n| n.to_f64()).collect(),
+        other => panic!("{other:?} is no number"),
     }
 }
 

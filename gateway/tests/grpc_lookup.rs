@@ -333,7 +333,11 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
         select: Some(v1::lookup_request::Select::Service("sizes".into())),
         ..by_feature.clone()
     };
-    let response = client.lookup(by_service).await.unwrap().into_inner();
+    let response = client
+        .lookup(by_service.clone())
+        .await
+        .unwrap()
+        .into_inner();
     let column = &response.columns[0];
     assert_eq!(
         (column.r#type(), &column.i32[..], &column.i64[..]),
@@ -344,6 +348,16 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
         [PRESENT, UNAVAILABLE, NULL_VALUE],
         "a value that does not fit is not changed in silence"
     );
+    let as_matrix = v1::LookupRequest {
+        matrix: v1::MatrixType::Float32.into(),
+        ..by_service
+    };
+    let response = client.lookup(as_matrix).await.unwrap().into_inner();
+    assert_eq!(statuses(&response, 0), [PRESENT, UNAVAILABLE, NULL_VALUE]);
+    let (numbers, _) = response.matrix.as_chunks::<4>();
+    let numbers = numbers.iter().map(|bytes| f32::from_le_bytes(*bytes));
+    let is_nan = numbers.map(f32::is_nan);
+    assert_eq!(is_nan.collect::<Vec<_>>(), [false, true, true]);
     let response = client.lookup(by_feature).await.unwrap().into_inner();
     assert_eq!(response.columns[0].i64, [-5, 1 << 40, 0]);
 }

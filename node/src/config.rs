@@ -9,6 +9,7 @@ mod credentials;
 mod loader;
 mod node;
 mod region;
+mod source;
 mod units;
 
 pub use cluster::{
@@ -17,13 +18,14 @@ pub use cluster::{
 pub use credentials::{
     BrokerConfigError, CredentialFileError, CredentialsSection, Password, broker_config,
 };
-pub use loader::{ConfigError, load, print_with_sources};
+pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use node::{
     AdvertiseSection, ClusterJoinSection, DurabilitySetting, FeastCompat, FeastSection,
     ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection,
     StoreSection, TlsSection,
 };
 pub use region::{KafkaMechanism, KafkaSection, KafkaSecurity, ObjectStoreSection};
+pub use source::{SchemaRegistrySection, SourceBrokersSection};
 pub use units::{ByteSize, ConfigDuration, ItemCount};
 
 #[cfg(test)]

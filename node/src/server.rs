@@ -31,6 +31,7 @@ mod registry_client;
 
 mod corruption_repair;
 mod expiry;
+pub mod ingest;
 mod kafka_region_logs;
 mod placement_driver;
 mod region_activation;

@@ -54,6 +54,10 @@ ids! {
     FeatureId(u16);
     /// A feature service.
     ServiceId(u32);
+    /// A Kafka topic that feeds feature views.
+    SourceId(u32);
+    /// A partition of a source's topic.
+    SourcePartition(u32);
     /// A version of a view's schema. It starts at 1 and rises by one with each change of the view's
     /// features.
     SchemaVersion(u16);

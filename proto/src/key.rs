@@ -12,7 +12,7 @@ use crate::{
     value::TypedValue,
 };
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 const TAG_NUMBER: u8 = 1;
 const TAG_STRING: u8 = 2;
@@ -147,12 +147,33 @@ impl EntityKey {
     /// The hash that all views share for this key.
     #[must_use]
     pub fn hash(&self, project: ProjectId, entity: EntityId) -> KeyHash {
-        let mut hasher = Xxh3::new();
-        hasher.update(&project.0.to_le_bytes());
-        hasher.update(&entity.0.to_le_bytes());
-        hasher.update(&self.0);
-        KeyHash(hasher.digest())
+        let mut prefix = [0; 8];
+        prefix[..4].copy_from_slice(&project.0.to_le_bytes());
+        prefix[4..].copy_from_slice(&entity.0.to_le_bytes());
+        KeyHash(hash_with_prefix(0, prefix, &self.0))
     }
+}
+
+/// The largest key that is hashed in one call.
+const SHORT_KEY_BYTES: usize = 120;
+
+/// Returns the xxh3 hash of `prefix` and `key` as if they were one. For short keys it copies both,
+/// because the hasher for data in pieces takes ten times as long.
+pub(crate) fn hash_with_prefix<const PREFIX: usize>(
+    seed: u64,
+    prefix: [u8; PREFIX],
+    key: &[u8],
+) -> u64 {
+    if key.len() > SHORT_KEY_BYTES {
+        let mut hasher = Xxh3::with_seed(seed);
+        hasher.update(&prefix);
+        hasher.update(key);
+        return hasher.digest();
+    }
+    let mut bytes = [0; SHORT_KEY_BYTES + 8];
+    bytes[..PREFIX].copy_from_slice(&prefix);
+    bytes[PREFIX..PREFIX + key.len()].copy_from_slice(key);
+    xxh3_64_with_seed(&bytes[..PREFIX + key.len()], seed)
 }
 
 fn read_value(reader: &mut ByteReader<'_>, scalar: ScalarType) -> Result<TypedValue, DecodeError> {
@@ -252,6 +273,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn hash_does_not_depend_on_the_pieces(seed: u64, key in prop::collection::vec(any::<u8>(), 0..260)) {
+            let prefix = [1, 2, 3, 4];
+            let joined = [&prefix[..], &key].concat();
+            prop_assert_eq!(hash_with_prefix(seed, prefix, &key), xxh3_64_with_seed(&joined, seed));
+        }
+
         #[test]
         fn keys_round_trip_and_differ_where_their_values_differ(a: (i64, String, Vec<u8>), b: (i64, String, Vec<u8>)) {
             let types = [ScalarType::Int64, ScalarType::String, ScalarType::Bytes];

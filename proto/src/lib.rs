@@ -34,3 +34,4 @@ pub mod request;
 pub mod token;
 
 pub mod link;
+pub mod source;

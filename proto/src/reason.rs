@@ -135,6 +135,8 @@ reasons! {
     InvalidDefinition = 18, "INVALID_DEFINITION", InvalidArgument, 400, Correct;
     /// The body of the request did not arrive in time.
     TooSlow = 19, "BODY_TIMEOUT", DeadlineExceeded, 408, Retry;
+    /// The server has no response in a format that the request accepts.
+    NotAcceptable = 25, "NOT_ACCEPTABLE", InvalidArgument, 406, Correct;
     /// The request id was given to other rows before.
     RequestIdReused = 24, "REQUEST_ID_REUSED", InvalidArgument, 400, Correct;
     /// No replica with data as fresh as requested could answer before the deadline.

@@ -3,11 +3,10 @@
 
 use crate::{
     id::{ProjectId, ShardId},
-    key::EntityKey,
+    key::{EntityKey, hash_with_prefix},
     limits::REFERENCE_SHARDS,
 };
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
 
 /// The hash algorithm of a [`Sharding`]; its name is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +50,7 @@ impl Sharding {
         shard_by: &EntityKey,
         distribution: EntityDistribution,
     ) -> ShardId {
-        let mut hasher = Xxh3::with_seed(self.seed);
-        hasher.update(&project.0.to_le_bytes());
-        hasher.update(shard_by.as_bytes());
-        let hash = hasher.digest();
+        let hash = hash_with_prefix(self.seed, project.0.to_le_bytes(), shard_by.as_bytes());
         let scale_hash = |shards: u16| ((u128::from(hash) * u128::from(shards)) >> 64) as u16;
         match distribution {
             EntityDistribution::Sharded => ShardId(scale_hash(self.shards)),

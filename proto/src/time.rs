@@ -66,16 +66,21 @@ impl EventTime {
 }
 
 /// The unit of a number that is meant as a time since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeUnit {
+    #[serde(rename = "s")]
     Seconds,
+    #[serde(rename = "ms")]
     Milliseconds,
+    #[serde(rename = "us")]
     Microseconds,
+    #[serde(rename = "ns")]
     Nanoseconds,
 }
 
 impl TimeUnit {
-    const ALL: [Self; 4] = [
+    /// All units, from the longest to the shortest.
+    pub const ALL: [Self; 4] = [
         Self::Seconds,
         Self::Milliseconds,
         Self::Microseconds,
@@ -93,15 +98,33 @@ impl TimeUnit {
         }
     }
 
+    /// The name in definition files and in options of commands.
+    #[must_use]
+    pub const fn symbol(self) -> &'static str {
+        match self {
+            Self::Seconds => "s",
+            Self::Milliseconds => "ms",
+            Self::Microseconds => "us",
+            Self::Nanoseconds => "ns",
+        }
+    }
+
+    /// Converts a time in this unit to microseconds since 1970, rounded down. `None` if it is out of
+    /// range.
+    #[must_use]
+    pub const fn to_micros(self, number: i64) -> Option<i64> {
+        match self {
+            Self::Seconds => number.checked_mul(1_000_000),
+            Self::Milliseconds => number.checked_mul(1_000),
+            Self::Microseconds => Some(number),
+            Self::Nanoseconds => Some(number.div_euclid(1_000)),
+        }
+    }
+
     /// Converts `number` to microseconds, if the result can be an event time.
     fn to_event_time(self, number: i64) -> Option<EventTime> {
-        let micros = match self {
-            Self::Seconds => number.checked_mul(1_000_000)?,
-            Self::Milliseconds => number.checked_mul(1_000)?,
-            Self::Microseconds => number,
-            Self::Nanoseconds => number / 1_000,
-        };
-        EventTime::from_micros(micros).filter(|time| *time >= EventTime::FIRST_ACCEPTED)
+        EventTime::from_micros(self.to_micros(number)?)
+            .filter(|time| *time >= EventTime::FIRST_ACCEPTED)
     }
 
     /// Guesses the unit of a time, and returns the time. The accepted event times span a factor of
@@ -137,6 +160,14 @@ mod tests {
         for number in [i64::MIN, -1, 0, 20_000] {
             assert_eq!(TimeUnit::guess(number), None);
         }
+    }
+
+    #[test]
+    fn units_are_converted_to_microseconds_rounded_down() {
+        assert_eq!(TimeUnit::Seconds.to_micros(-2), Some(-2_000_000));
+        assert_eq!(TimeUnit::Nanoseconds.to_micros(-1), Some(-1));
+        assert_eq!(TimeUnit::Nanoseconds.to_micros(1_999), Some(1));
+        assert_eq!(TimeUnit::Seconds.to_micros(i64::MAX), None);
     }
 
     #[test]

@@ -27,13 +27,13 @@ use crate::{
     id::{ClusterId, Incarnation, RegionId, ResidencyId, Sequence, ShardId, StreamId},
     limits::TOKEN_BYTES,
 };
-use std::collections::BTreeMap;
 
 const VERSION: u8 = 2;
 /// The version, the cluster and the largest timestamp.
 const HEAD_BYTES: usize = 13;
-/// The streams of one origin and residency, by shard.
-type StreamsByShard = BTreeMap<ShardId, StreamPosition>;
+
+/// A stream and the position seen in it.
+type SeenStream = (StreamId, StreamPosition);
 
 /// A position in a replication stream. A later incarnation is always larger, whatever the sequence.
 /// The default is before the first entry.
@@ -48,7 +48,8 @@ pub struct StreamPosition {
 /// The stream positions and the timestamp that a client has seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsistencyToken {
-    streams: BTreeMap<StreamId, StreamPosition>,
+    /// Each stream once, in the order of the encoding; see [`encoding_order`].
+    streams: Vec<SeenStream>,
     hlc: Hlc,
 }
 
@@ -78,24 +79,39 @@ pub enum ConsistencyTokenError {
 impl ConsistencyToken {
     /// Records that the client has seen `stream` up to `reached`, and timestamps up to `hlc`.
     pub fn advance(&mut self, stream: StreamId, reached: StreamPosition, hlc: Hlc) {
-        let known_position = self.streams.entry(stream).or_insert(reached);
-        *known_position = (*known_position).max(reached);
         self.hlc = self.hlc.max(hlc);
+        let order = encoding_order(stream);
+        let comes_before = |(last, _): &SeenStream| encoding_order(*last) < order;
+        if self.streams.last().is_none_or(comes_before) {
+            self.streams.push((stream, reached));
+            return;
+        }
+        let found = self
+            .streams
+            .binary_search_by_key(&order, |(known, _)| encoding_order(*known));
+        match found {
+            Ok(index) => {
+                let known_position = &mut self.streams[index].1;
+                *known_position = (*known_position).max(reached);
+            }
+            Err(index) => self.streams.insert(index, (stream, reached)),
+        }
     }
 
     /// Adds everything that another token has seen.
     pub fn merge(&mut self, other: &Self) {
+        if self.streams.is_empty() {
+            self.streams.clone_from(&other.streams);
+        }
         for (stream, position) in &other.streams {
             self.advance(*stream, *position, other.hlc);
         }
         self.hlc = self.hlc.max(other.hlc);
     }
 
-    /// The positions seen, in the order of their streams.
+    /// The positions seen, ordered by origin, residency and shard.
     pub fn streams(&self) -> impl Iterator<Item = (StreamId, StreamPosition)> + '_ {
-        self.streams
-            .iter()
-            .map(|(stream, position)| (*stream, *position))
+        self.streams.iter().copied()
     }
 
     /// The largest timestamp seen.
@@ -126,24 +142,18 @@ impl ConsistencyToken {
     /// Encodes the token for another node, without a size limit.
     #[must_use]
     pub fn encode_for_node(&self, cluster: ClusterId) -> Vec<u8> {
-        let mut out = vec![VERSION];
+        let mut out = Vec::with_capacity(HEAD_BYTES + 8 + self.streams.len() * 6);
+        out.push(VERSION);
         out.extend(short_cluster_id(cluster).to_le_bytes());
         out.extend(self.hlc.0.to_le_bytes());
-        let groups = self.groups();
-        put_number(&mut out, 1 + groups.len() as u64);
-        for ((origin, residency), group) in groups {
-            put_group(&mut out, origin, residency, &group);
-        }
+        let groups = || {
+            self.streams.chunk_by(|(one, _), (other, _)| {
+                (one.origin, one.residency) == (other.origin, other.residency)
+            })
+        };
+        put_number(&mut out, 1 + groups().count() as u64);
+        groups().for_each(|group| put_group(&mut out, group));
         out
-    }
-
-    fn groups(&self) -> BTreeMap<(RegionId, ResidencyId), StreamsByShard> {
-        let mut groups: BTreeMap<_, StreamsByShard> = BTreeMap::new();
-        for (stream, position) in &self.streams {
-            let group = groups.entry((stream.origin, stream.residency)).or_default();
-            group.insert(stream.shard, *position);
-        }
-        groups
     }
 
     /// Decodes a token that a client sends.
@@ -168,7 +178,7 @@ impl ConsistencyToken {
             return Err(ConsistencyTokenError::OtherCluster);
         }
         let mut token = Self {
-            streams: BTreeMap::new(),
+            streams: Vec::new(),
             hlc: Hlc(reader.u64()?),
         };
         if version == 1 {
@@ -182,7 +192,20 @@ impl ConsistencyToken {
             }
         }
         reader.finish()?;
+        token.sort_streams();
         Ok(token)
+    }
+
+    /// Restores the order after streams were decoded, which may repeat or come in any order. To
+    /// insert each at its place would take very long for some tokens.
+    fn sort_streams(&mut self) {
+        let order = |(stream, position): &SeenStream| {
+            (encoding_order(*stream), std::cmp::Reverse(*position))
+        };
+        if !self.streams.is_sorted_by_key(order) {
+            self.streams.sort_unstable_by_key(order);
+        }
+        self.streams.dedup_by_key(|(stream, _)| *stream);
     }
 
     fn read_streams(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
@@ -196,7 +219,7 @@ impl ConsistencyToken {
                 incarnation: Incarnation(reader.u32()?),
                 sequence: Sequence(reader.u64()?),
             };
-            self.advance(stream, position, Hlc::ZERO);
+            self.streams.push((stream, position));
         }
         Ok(())
     }
@@ -228,24 +251,31 @@ impl ConsistencyToken {
                 incarnation,
                 sequence: Sequence(read_number(reader)?),
             };
-            self.advance(stream, position, Hlc::ZERO);
+            self.streams.push((stream, position));
         }
         Ok(())
     }
 }
 
-fn put_group(out: &mut Vec<u8>, origin: RegionId, residency: ResidencyId, group: &StreamsByShard) {
+/// Streams of one origin and residency form a group of the encoding.
+const fn encoding_order(stream: StreamId) -> (RegionId, ResidencyId, ShardId) {
+    (stream.origin, stream.residency, stream.shard)
+}
+
+/// Encodes the streams of one origin and residency.
+fn put_group(out: &mut Vec<u8>, group: &[SeenStream]) {
+    let (first, _) = group[0];
     let common_incarnation = most_common_incarnation(group);
     for number in [
-        u64::from(origin.0),
-        u64::from(residency.0),
+        u64::from(first.origin.0),
+        u64::from(first.residency.0),
         u64::from(common_incarnation.0),
         group.len() as u64,
     ] {
         put_number(out, number);
     }
     let mut previous_shard = 0;
-    for (shard, position) in group {
+    for (StreamId { shard, .. }, position) in group {
         let differs = position.incarnation != common_incarnation;
         put_number(
             out,
@@ -260,13 +290,16 @@ fn put_group(out: &mut Vec<u8>, origin: RegionId, residency: ResidencyId, group:
 }
 
 /// The incarnation that most streams of a group are in.
-fn most_common_incarnation(group: &StreamsByShard) -> Incarnation {
-    let mut counts: BTreeMap<Incarnation, usize> = BTreeMap::new();
-    for position in group.values() {
-        *counts.entry(position.incarnation).or_default() += 1;
-    }
-    let most_common = counts.into_iter().max_by_key(|(_, count)| *count);
-    most_common.map_or(Incarnation(0), |(incarnation, _)| incarnation)
+fn most_common_incarnation(group: &[SeenStream]) -> Incarnation {
+    let mut incarnations: Vec<Incarnation> = group
+        .iter()
+        .map(|(_, position)| position.incarnation)
+        .collect();
+    incarnations.sort_unstable();
+    let most_common = incarnations
+        .chunk_by(|one, other| one == other)
+        .max_by_key(|equal| equal.len());
+    most_common.map_or(Incarnation(0), |equal| equal[0])
 }
 
 fn put_number(out: &mut Vec<u8>, mut number: u64) {

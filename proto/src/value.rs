@@ -81,7 +81,9 @@ impl TypedValue {
         Ok(out)
     }
 
-    fn encode_into(&self, ty: FeatureType, out: &mut Vec<u8>) -> Result<(), TypeMismatchError> {
+    /// Appends the bytes of [`Self::encode`] to `out`. After an error, `out` may contain a part of
+    /// them.
+    pub fn encode_into(&self, ty: FeatureType, out: &mut Vec<u8>) -> Result<(), TypeMismatchError> {
         let mismatch = || TypeMismatchError {
             expected: ty,
             given: self.kind(),

@@ -20,6 +20,9 @@ const FILES: [&str; 3] = [
 /// The file that has a packed variant.
 const PACKED_FILE: &str = "atoll/v1/feature.proto";
 
+/// The method of [`PACKED_FILE`] that the gateway serves without generated code.
+const LOOKUP_METHOD: &str = "Lookup";
+
 /// Messages whose repeated strings are values, of which there can be thousands, and not names.
 const VALUE_MESSAGES: [&str; 2] = ["KeyColumn", "Column"];
 
@@ -32,13 +35,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = protox::compile(FILES, [&root])?;
     fs::write(out.join("descriptors.bin"), public.encode_to_vec())?;
     fs::write(out.join("methods.rs"), method_paths(&public))?;
-    let packed = derive_packed(&public);
+    let mut packed = derive_packed(&public);
     fs::write(out.join("packed_descriptors.bin"), packed.encode_to_vec())?;
     fs::write(
         out.join("nested_messages.rs"),
         nested_messages(&packed.file[0]),
     )?;
 
+    for service in &mut packed.file[0].service {
+        service
+            .method
+            .retain(|method| method.name() != LOOKUP_METHOD);
+    }
     generate(public, out.join("public"), "tonic_prost::ProstCodec")?;
     generate(packed, out.join("packed"), "crate::codec::PackedCodec")?;
     Ok(())

@@ -18,6 +18,7 @@ pub mod access;
 pub mod history;
 pub mod quota;
 pub mod region;
+pub mod source;
 pub mod state;
 
 mod columns;

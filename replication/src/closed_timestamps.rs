@@ -137,17 +137,18 @@ impl ReplicaFreshness {
         self.closed.get(&residency).copied()
     }
 
+    /// The instant before which every write acknowledged in this region is applied here; None if it
+    /// is unknown.
+    pub(crate) const fn complete_as_of(&self) -> Option<MonotonicMicros> {
+        self.complete_as_of
+    }
+
     /// An upper bound on the rows' staleness: every write that was acknowledged longer ago is
     /// applied here. A thousandth is added, because clocks run at slightly different rates. None if
     /// the staleness is unknown.
     pub(crate) fn staleness(&self, now: MonotonicMicros) -> Option<MonotonicMicros> {
         let elapsed = now.since(self.complete_as_of?).0;
         Some(MonotonicMicros(elapsed + elapsed / 1_000 + 1))
-    }
-
-    /// Whether the replica has caught up at least once since its last reset.
-    pub(crate) const fn has_been_complete(&self) -> bool {
-        self.complete_as_of.is_some()
     }
 
     /// Resets the staleness to unknown, because a snapshot with possibly older rows replaces them.

@@ -93,7 +93,9 @@ impl ReplicaProtocol {
     fn is_recovering(&self, now: MonotonicMicros) -> bool {
         let recovered_at = self.core.recovered_at;
         let is_recent = recovered_at.is_some_and(|at| now.since(at) < RECOVERY_TIMEOUT);
-        is_recent && !self.core.freshness.has_been_complete() && !self.has_committed_in_epoch()
+        is_recent
+            && self.core.freshness.complete_as_of().is_none()
+            && !self.has_committed_in_epoch()
     }
 
     /// Whether this replica is primary and has committed an entry of its epoch, and therefore
@@ -122,7 +124,7 @@ impl ReplicaProtocol {
         match self.role() {
             ReplicaRole::Primary | ReplicaRole::Secondary => true,
             ReplicaRole::Joining | ReplicaRole::ReadReplica => {
-                self.core.freshness.has_been_complete()
+                self.core.freshness.complete_as_of().is_some()
             }
             // A primary that restarted is still a member and has all its rows.
             ReplicaRole::Idle => {
@@ -145,6 +147,14 @@ impl ReplicaProtocol {
     #[must_use]
     pub const fn is_damaged(&self) -> bool {
         self.core.damaged
+    }
+
+    /// The instant on this node's clock before which every write that this region acknowledged is
+    /// applied here. None if it is unknown.
+    #[must_use]
+    pub fn complete_as_of(&self) -> Option<MonotonicMicros> {
+        let complete_as_of = self.core.freshness.complete_as_of();
+        complete_as_of.filter(|_| self.has_readable_rows())
     }
 
     /// An upper bound on the rows' staleness: every write that was acknowledged longer ago is

@@ -103,7 +103,7 @@ pub use maintenance::{
     CompactionOutcome, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
 };
 pub use read::{
-    CopyMode, CopyRange, ReadPlan, ReadRequest, RowPresence, RowState, StagedRow, StagingBuffer,
+    ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
 };
 pub use recover::{RecoveredShard, RecoveredStore, StoreIdCandidates};
 pub use scan::ViewScan;

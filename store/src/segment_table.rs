@@ -5,7 +5,7 @@ use crate::{
     index_entry::{RecordLocation, SLOTS, SegmentSlot},
     segment::{Segment, SegmentId},
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -90,9 +90,34 @@ impl TrackedSegment {
 #[derive(Default)]
 pub(crate) struct SegmentTable {
     slots: RwLock<Vec<Option<Arc<TrackedSegment>>>>,
+    /// A read that has found rows in the index holds this lock until it has read them, so that
+    /// their segments stay. It waits for the locks of shards meanwhile, so nobody with the lock of
+    /// a shard may remove a segment.
+    removal: RwLock<()>,
+}
+
+/// The segments while none is added or removed. Nobody may wait for the lock of a shard with it.
+pub(crate) struct SegmentSlots<'a>(RwLockReadGuard<'a, Vec<Option<Arc<TrackedSegment>>>>);
+
+impl SegmentSlots<'_> {
+    /// The segment in `slot`. Index entries point only at segments in the table, so it exists.
+    pub(crate) fn get(&self, slot: SegmentSlot) -> &Arc<TrackedSegment> {
+        let found = self.0.get(slot.0 as usize).and_then(Option::as_ref);
+        found.expect("index entries point only at segments in the table")
+    }
 }
 
 impl SegmentTable {
+    /// Keeps all segments in the table while the guard exists.
+    pub(crate) fn pin(&self) -> RwLockReadGuard<'_, ()> {
+        self.removal.read()
+    }
+
+    /// Locks the table, to find many segments at once.
+    pub(crate) fn lock_slots(&self) -> SegmentSlots<'_> {
+        SegmentSlots(self.slots.read())
+    }
+
     /// Adds the segment that `create` creates to the first free slot.
     pub(crate) fn add(
         &self,
@@ -119,21 +144,17 @@ impl SegmentTable {
 
     /// The segment in `slot`. Index entries point only at segments in the table, so it exists.
     pub(crate) fn get(&self, slot: SegmentSlot) -> Arc<TrackedSegment> {
-        let slots = self.slots.read();
-        let found = slots.get(slot.0 as usize).and_then(Option::as_ref);
-        Arc::clone(found.expect("index entries point only at segments in the table"))
+        Arc::clone(self.lock_slots().get(slot))
     }
 
     /// The id of the segment in `slot`.
     pub(crate) fn segment_id(&self, slot: SegmentSlot) -> SegmentId {
-        let slots = self.slots.read();
-        let found = slots.get(slot.0 as usize).and_then(Option::as_ref);
-        let tracked = found.expect("index entries point only at segments in the table");
-        tracked.segment.id
+        self.lock_slots().get(slot).segment.id
     }
 
     /// Empties a slot that no index entry points at any more.
     pub(crate) fn remove(&self, slot: SegmentSlot) -> Option<Arc<TrackedSegment>> {
+        let _removal = self.removal.write();
         self.slots.write()[slot.0 as usize].take()
     }
 
@@ -146,17 +167,12 @@ impl SegmentTable {
 
     /// Moves a row from the counters of its old segment to those of its new one.
     pub(crate) fn move_row(&self, old: Option<RecordLocation>, new: Option<RecordLocation>) {
-        let slots = self.slots.read();
-        let segment_of = |location: RecordLocation| {
-            slots[location.slot().0 as usize]
-                .as_ref()
-                .expect("index entries point only at segments in the table")
-        };
+        let segments = self.lock_slots();
         if let Some(old) = old {
-            segment_of(old).remove_row(old);
+            segments.get(old.slot()).remove_row(old);
         }
         if let Some(new) = new {
-            segment_of(new).add_row(new);
+            segments.get(new.slot()).add_row(new);
         }
     }
 }

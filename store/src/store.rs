@@ -158,8 +158,7 @@ impl Store {
         rows.state.stream_starts.get(&stream).cloned()
     }
 
-    /// The applied watermarks of all replication streams in the shard. Lookups call this, so it
-    /// copies nothing else of the state.
+    /// The applied watermarks of all replication streams in the shard.
     #[must_use]
     pub fn applied_watermarks(
         &self,

@@ -62,7 +62,7 @@ fn rows(store: &Store) -> Vec<Option<i64>> {
     assert!(
         results
             .iter()
-            .all(|(state, _)| !matches!(state, RowState::Damaged | RowState::Cold))
+            .all(|(state, _)| !matches!(state, RowState::Damaged))
     );
     results.into_iter().map(|(_, value)| value).collect()
 }

@@ -14,27 +14,24 @@ use std::{
     },
     thread,
 };
-use store::{CopyMode, ReadPlan, ReadRequest, StagingBuffer, Store, disk::FaultDisk};
+use store::{ReadRequest, StagingBuffer, Store, disk::FaultDisk};
 
 const KEYS: u64 = 40;
 
 /// Reads two views of some keys in one batch. Both rows of a key were written by one entry.
 fn read_pairs(store: &Store, staging: &mut StagingBuffer) -> Position {
     let keys: Vec<_> = (0..KEYS).map(key).collect();
-    let request = |n: u64, plan: u16| ReadRequest {
+    let views = [VIEW, OTHER_VIEW];
+    let request = |n: u64, view_index: u16| ReadRequest {
         shard: SHARD,
-        plan,
-        hash: hash([VIEW, OTHER_VIEW][usize::from(plan)], n),
+        view_index,
+        hash: hash(views[usize::from(view_index)], n),
         key: keys[n as usize].as_bytes(),
     };
     let requests: Vec<_> = (0..KEYS)
         .flat_map(|n| [request(n, 0), request(n, 1)])
         .collect();
-    let plans = [VIEW, OTHER_VIEW].map(|view| ReadPlan {
-        view,
-        copy: CopyMode::Record,
-    });
-    store.read_batch(&requests, &plans, staging);
+    store.read_batch(&requests, &views, staging);
     let applied = staging.applied_positions()[0].1;
     for (at, pair) in staging.rows().chunks(2).enumerate() {
         assert_eq!(pair[0].state, pair[1].state, "key {at}");

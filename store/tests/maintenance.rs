@@ -433,6 +433,21 @@ fn index_tells_which_rows_can_be_replaced_without_a_read() {
 }
 
 #[test]
+fn location_of_a_row_changes_with_the_row() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    let location = |key| store.locate_row(SHARD, VIEW, hash(VIEW, key)).unwrap();
+    let absent = location(1);
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    let first = location(1);
+    assert_ne!(first, absent);
+    write(&mut writer, SHARD, &[put(2, 20)]);
+    assert_eq!(location(1), first, "another row was written");
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    assert_ne!(location(1), first, "the same values were written again");
+}
+
+#[test]
 fn spare_segments_are_created_before_the_writer_needs_them() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);

@@ -8,8 +8,8 @@ use common::*;
 use proto::id::{Position, ShardId};
 use std::sync::Arc;
 use store::{
-    CommitError, CopyMode, CopyRange, EntryAppendError, NewEntry, ReadPlan, ReadRequest, RowState,
-    StagingBuffer, Store, StoreConfig, TruncateError, disk::FaultDisk,
+    CommitError, EntryAppendError, NewEntry, ReadRequest, RowState, StagingBuffer, Store,
+    StoreConfig, TruncateError, disk::FaultDisk,
 };
 
 #[test]
@@ -211,58 +211,6 @@ fn truncated_entries_do_not_reappear_after_a_restart() {
 }
 
 #[test]
-fn plain_rows_are_copied_in_ranges_and_others_as_whole_records() {
-    let disk = FaultDisk::new(1);
-    let (store, mut writer, _) = open(&disk);
-    write(
-        &mut writer,
-        SHARD,
-        &[put(1, 10), put(2, 20), tombstone(3, 30)],
-    );
-    let plan = |version| ReadPlan {
-        view: VIEW,
-        copy: CopyMode::Ranges {
-            schema: proto::id::SchemaVersion(version),
-            ranges: vec![CopyRange {
-                source: 0,
-                target: 4,
-                length: 8,
-            }],
-            stride: 12,
-        },
-    };
-    let keys = [key(1), key(2), key(3), key(2)];
-    let request = |at: usize, n, plan| ReadRequest {
-        shard: SHARD,
-        plan,
-        hash: hash(VIEW, n),
-        key: keys[at].as_bytes(),
-    };
-    let requests = [
-        request(0, 1, 0),
-        request(1, 2, 0),
-        request(2, 3, 0),
-        request(3, 2, 1),
-    ];
-    let mut staging = StagingBuffer::new();
-    store.read_batch(&requests, &[plan(1), plan(2)], &mut staging);
-    let states: Vec<_> = staging.rows().iter().map(|row| row.state).collect();
-    assert_eq!(
-        states,
-        [
-            RowState::Found,
-            RowState::Found,
-            RowState::Deleted,
-            RowState::WholeRecord
-        ]
-    );
-    assert_eq!(staging.cells(1)[4..], 20_i64.to_le_bytes());
-    assert_eq!(staging.all_cells().len(), 48);
-    assert!(staging.record(0).is_none() && staging.record(3).is_some());
-    assert_eq!(staging.applied_positions(), [(SHARD, Position(1))]);
-}
-
-#[test]
 fn cached_rows_are_read_without_the_disk() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
@@ -272,16 +220,13 @@ fn cached_rows_are_read_without_the_disk() {
     let keys = [key(1), key(2), key(3)];
     let requests = [1, 2, 3].map(|n| ReadRequest {
         shard: SHARD,
-        plan: 0,
+        view_index: 0,
         hash: hash(VIEW, n),
         key: keys[n as usize - 1].as_bytes(),
     });
-    let plans = [ReadPlan {
-        view: VIEW,
-        copy: CopyMode::Record,
-    }];
     let mut staging = StagingBuffer::new();
-    store.read_cached(&requests, &plans, &mut staging);
+    let cold = store.read_cached(&requests, &[VIEW], &mut staging);
+    assert!(cold.is_empty());
     let rows = staging.rows().iter().map(|row| (row.state, row.position));
     let expected = [
         (RowState::Found, Position(2)),
@@ -313,7 +258,7 @@ fn rows_that_are_not_in_memory_are_left_for_read_cold() {
     let (one, two) = (key(1), key(2));
     let request = |n, key| ReadRequest {
         shard: SHARD,
-        plan: 0,
+        view_index: 0,
         hash: hash(VIEW, n),
         key,
     };
@@ -322,29 +267,16 @@ fn rows_that_are_not_in_memory_are_left_for_read_cold() {
         request(5, two.as_bytes()),
         request(2, two.as_bytes()),
     ];
-    let plans = [ReadPlan {
-        view: VIEW,
-        copy: CopyMode::Record,
-    }];
     let mut staging = StagingBuffer::new();
-    store.read_cached(&requests, &plans, &mut staging);
-    let states = |staging: &StagingBuffer| {
-        staging
-            .rows()
-            .iter()
-            .map(|row| row.state)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(
-        states(&staging),
-        [RowState::Cold, RowState::Missing, RowState::Cold]
-    );
+    let cold = store.read_cached(&requests, &[VIEW], &mut staging);
+    assert_eq!(cold.request_indexes().collect::<Vec<_>>(), [0, 2]);
     // The row is overwritten in the meantime. The batch must still show the row at its own applied
     // position.
     write(&mut writer, SHARD, &[put(1, 11)]);
-    store.read_cold(&requests, &plans, &mut staging);
+    store.read_cold(&requests, &[VIEW], cold, &mut staging);
+    let states = staging.rows().iter().map(|row| row.state);
     assert_eq!(
-        states(&staging),
+        states.collect::<Vec<_>>(),
         [RowState::Found, RowState::Missing, RowState::Found]
     );
     assert_eq!(staging.rows()[0].position, Position(1));
@@ -359,19 +291,12 @@ fn keys_with_the_same_hash_are_separate_rows_after_a_read_detected_it() {
         let entity_key = key(n);
         let request = ReadRequest {
             shard: SHARD,
-            plan: 0,
+            view_index: 0,
             hash: shared_hash,
             key: entity_key.as_bytes(),
         };
         let mut staging = StagingBuffer::new();
-        store.read_batch(
-            &[request],
-            &[ReadPlan {
-                view: VIEW,
-                copy: CopyMode::Record,
-            }],
-            &mut staging,
-        );
+        store.read_batch(&[request], &[VIEW], &mut staging);
         (
             staging.rows()[0].state,
             staging.record(0).map(|record| record.position().0),

@@ -24,6 +24,7 @@ pub use recent_log::RecentLog;
 pub use runtime::runtime_builder;
 pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
 
+use crate::source_topic::{KafkaTopics, TopicProvider};
 use raft::group::BlockingExecutor;
 use replication::injected_bug::BugInjection;
 use std::sync::Arc;
@@ -41,6 +42,8 @@ pub struct Components {
     pub datagrams: Arc<dyn DatagramNetwork>,
     /// Where a node stores its files.
     pub storage: Arc<dyn StorageProvider>,
+    /// The Kafka topics that feed views.
+    pub topics: Arc<dyn TopicProvider>,
     /// Runs blocking work.
     pub blocking: BlockingExecutor,
     /// The number of files and connections that the process may have open.
@@ -61,6 +64,7 @@ impl Components {
             links: Arc::new(QuicLinkNetwork),
             datagrams: Arc::new(UdpNetwork),
             storage: Arc::new(FileSystemStorage),
+            topics: Arc::new(KafkaTopics),
             blocking: BlockingExecutor::Threads,
             max_open_files: raise_open_file_limit(),
             injected_bug: BugInjection::NONE,

@@ -1,6 +1,6 @@
 //! What nodes use to reach each other and the machine: connections and calls between nodes,
-//! certificates, the logs between regions, object stores, and the components that the simulator
-//! replaces. This crate takes no decisions about data.
+//! certificates, the logs between regions, users' Kafka topics, object stores, and the components
+//! that the simulator replaces. This crate takes no decisions about data.
 
 pub mod components;
 pub mod data_dir;
@@ -8,3 +8,4 @@ pub mod object_location;
 pub mod peer;
 pub mod region_log;
 pub mod security;
+pub mod source_topic;

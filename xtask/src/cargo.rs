@@ -14,6 +14,19 @@ pub fn cargo(root: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// The arguments that select the whole workspace. They include TLS to Kafka brokers if the machine
+/// has OpenSSL; otherwise its test says that it is skipped.
+pub fn workspace_arguments() -> Vec<&'static str> {
+    let openssl = Command::new("pkg-config")
+        .args(["--exists", "openssl"])
+        .status();
+    let mut arguments = vec!["--locked", "--workspace"];
+    if openssl.is_ok_and(|status| status.success()) {
+        arguments.push("--features=kafka-tls");
+    }
+    arguments
+}
+
 /// Removes the variables that describe the package of this program from the command's environment.
 /// The build script of `ring` depends on them, so `ring` and all that needs it would be built again.
 pub fn remove_package_variables(command: &mut Command) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::cargo::{self, CargoOutcome, cargo};
+use crate::cargo::{self, CargoOutcome, cargo, workspace_arguments};
 use crate::finding::{self, Finding};
 use crate::{deps, test_run, tidy};
 
@@ -165,25 +165,14 @@ fn run_fmt(root: &Path) -> Result<StepResult> {
 
 /// Continues after a crate that fails, so that one run shows as many problems as possible.
 fn run_clippy(root: &Path) -> Result<StepResult> {
-    let build = [
-        "clippy",
-        "--locked",
-        "--workspace",
-        "--all-targets",
-        "--keep-going",
-    ];
-    let lints = ["--", "--deny", "warnings"];
-    run_quietly(root, &[&build[..], &lints[..]].concat(), &[])
+    let options = ["--all-targets", "--keep-going", "--", "--deny", "warnings"];
+    let arguments = [&["clippy"][..], &workspace_arguments(), &options].concat();
+    run_quietly(root, &arguments, &[])
 }
 
 fn run_docs(root: &Path) -> Result<StepResult> {
-    let arguments = [
-        "doc",
-        "--locked",
-        "--workspace",
-        "--no-deps",
-        "--keep-going",
-    ];
+    let options = ["--no-deps", "--keep-going"];
+    let arguments = [&["doc"][..], &workspace_arguments(), &options].concat();
     run_quietly(root, &arguments, &[("RUSTDOCFLAGS", "--deny warnings")])
 }
 

@@ -26,6 +26,7 @@ use crate::finding::Finding;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("wire", &[]),
+    ("ingest", &["proto"]),
     ("store", &["proto"]),
     ("raft", &["proto", "store"]),
     ("replication", &["proto"]),
@@ -34,12 +35,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "transport",
         &["proto", "store", "raft", "replication", "gateway"],
     ),
-    ("client", &["proto", "wire", "gateway", "transport"]),
+    (
+        "client",
+        &["proto", "wire", "ingest", "gateway", "transport"],
+    ),
     (
         "node",
         &[
             "proto",
             "wire",
+            "ingest",
             "store",
             "raft",
             "replication",
@@ -53,6 +58,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "proto",
             "wire",
+            "ingest",
             "store",
             "raft",
             "replication",
@@ -67,6 +73,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "proto",
             "wire",
+            "ingest",
             "store",
             "raft",
             "replication",
@@ -140,7 +147,7 @@ const BANNED: &[(&str, &str)] = &[
 const RESTRICTED: &[(&str, &str, &str)] = &[(
     "openssl-sys",
     "rdkafka-sys",
-    "ring is the one TLS provider; only librdkafka needs OpenSSL, and builds it from source",
+    "ring is the one TLS provider; only librdkafka needs OpenSSL, with the feature kafka-tls",
 )];
 
 /// Licences that a dependency may have. All are compatible with distributing Atoll under

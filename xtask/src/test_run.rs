@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message};
 
-use crate::cargo::{cargo, remove_package_variables};
+use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
 
 /// The packages whose tests do not depend on real time.
 const SIMULATED_PACKAGES: [&str; 2] = ["sim", "replication"];
@@ -93,12 +93,10 @@ pub fn run(root: &Path) -> Result<bool> {
         let real = run_lane(real);
         (simulated.join().expect("the lane does not panic"), real)
     });
-    let documentation = cargo(
-        root,
-        &["test", "--locked", "--workspace", "--doc", "--quiet"],
-    )
-    .status()
-    .context("run the tests in the documentation")?;
+    let documentation = cargo(root, &["test", "--doc", "--quiet"])
+        .args(workspace_arguments())
+        .status()
+        .context("run the tests in the documentation")?;
     Ok(simulated? & real? & documentation.success())
 }
 
@@ -106,12 +104,11 @@ pub fn run(root: &Path) -> Result<bool> {
 fn build(root: &Path) -> Result<Vec<TestBinary>> {
     let arguments = [
         "test",
-        "--locked",
-        "--workspace",
         "--no-run",
         "--message-format=json-render-diagnostics",
     ];
     let mut build = cargo(root, &arguments)
+        .args(workspace_arguments())
         .stdout(Stdio::piped())
         .spawn()
         .context("start the build of the tests")?;

@@ -1,9 +1,9 @@
-//! Measures batch reads of 51 keys with a read plan: from the page cache, from the disk, and from
+//! Measures batch reads of 51 keys: from the page cache, from the disk, and from
 //! the store's row cache.
 
 use super::{
     disk_limits::drop_page_cache,
-    rows::{self, BenchmarkTable, ROW_BYTES, SHARD_COUNT},
+    rows::{self, BenchmarkTable, SHARD_COUNT},
 };
 use crate::machine::thread_cpu;
 use crate::results::{Latencies, ResultRow, average, ratio};
@@ -14,7 +14,7 @@ use std::{
     path::Path,
     time::{Duration, Instant},
 };
-use store::{ReadPlan, ReadRequest, RowState, StagingBuffer, Store};
+use store::{ReadRequest, StagingBuffer, Store};
 
 const KEYS_PER_BATCH: usize = 51;
 const UNCACHED_BATCH_COUNT: u64 = 100;
@@ -43,7 +43,7 @@ impl CachedReads {
         table: &BenchmarkTable,
         window: Duration,
     ) -> anyhow::Result<Self> {
-        let mut reader = PlanReader::new(store);
+        let mut reader = BatchReader::new(store);
         // The row cache admits a row only when it is read a second time.
         for from in (0..table.row_count).step_by(KEYS_PER_BATCH) {
             let keys: Vec<u64> =
@@ -111,7 +111,7 @@ pub fn measure_uncached(
     path: &Path,
 ) -> anyhow::Result<ResultRow> {
     let mut draw = FastRandom::new(10);
-    let measurement = measure_uncached_batches(&mut PlanReader::new(store), path, || {
+    let measurement = measure_uncached_batches(&mut BatchReader::new(store), path, || {
         draw.next_below(table.row_count)
     })?;
     let ratio = ratio(measurement.latencies.quantile(0.5), REFERENCE_UNCACHED);
@@ -129,7 +129,7 @@ fn random_zipf_row(random: &mut FastRandom, rows: u64) -> u64 {
 }
 
 fn measure_cached_batches(
-    reader: &mut PlanReader<'_>,
+    reader: &mut BatchReader<'_>,
     window: Duration,
     mut next_key: impl FnMut() -> u64,
 ) -> anyhow::Result<ReadMeasurement> {
@@ -149,7 +149,7 @@ fn measure_cached_batches(
 }
 
 fn measure_uncached_batches(
-    reader: &mut PlanReader<'_>,
+    reader: &mut BatchReader<'_>,
     path: &Path,
     mut next_key: impl FnMut() -> u64,
 ) -> anyhow::Result<ReadMeasurement> {
@@ -168,17 +168,15 @@ fn measure_uncached_batches(
     })
 }
 
-struct PlanReader<'a> {
+struct BatchReader<'a> {
     store: &'a Store,
-    plans: [ReadPlan; 1],
     staging: StagingBuffer,
 }
 
-impl<'a> PlanReader<'a> {
+impl<'a> BatchReader<'a> {
     fn new(store: &'a Store) -> Self {
         Self {
             store,
-            plans: [rows::read_plan()],
             staging: StagingBuffer::new(),
         }
     }
@@ -191,19 +189,19 @@ impl<'a> PlanReader<'a> {
             .zip(&encoded_keys)
             .map(|(n, key)| ReadRequest {
                 shard: rows::shard_id(n % SHARD_COUNT),
-                plan: 0,
+                view_index: 0,
                 hash: rows::index_hash(key),
                 key: key.as_bytes(),
             })
             .collect();
         self.store
-            .read_batch(&requests, &self.plans, &mut self.staging);
+            .read_batch(&requests, &[rows::VIEW], &mut self.staging);
         for (index, n) in keys.iter().enumerate() {
-            let cells = self.staging.cells(index);
-            let is_found = self.staging.rows()[index].state == RowState::Found;
-            let is_correct = cells.len() == ROW_BYTES && cells[..8] == n.to_le_bytes();
+            let is_correct = self.staging.record(index).is_some_and(|record| {
+                record.bytes()[record.fixed_area_offset()..].starts_with(&n.to_le_bytes())
+            });
             ensure!(
-                is_found && is_correct,
+                is_correct,
                 "row {n} is {:?}",
                 self.staging.rows()[index].state
             );

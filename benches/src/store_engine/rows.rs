@@ -14,7 +14,6 @@ use proto::{
     types::{ElementType, FeatureType},
     version::CellVersion,
 };
-use store::{CopyMode, CopyRange, ReadPlan};
 
 /// The only view.
 pub const VIEW: ViewId = ViewId(1);
@@ -51,24 +50,6 @@ pub fn entity_key(key_number: u64) -> EntityKey {
 /// Returns the hash of a key in the index.
 pub fn index_hash(key: &EntityKey) -> u64 {
     key.hash(ProjectId(1), EntityId(1)).with_view(VIEW)
-}
-
-/// Returns a read plan that copies complete values.
-pub fn read_plan() -> ReadPlan {
-    let length = u32::try_from(ROW_BYTES).expect("it is small");
-    let ranges = vec![CopyRange {
-        source: 0,
-        target: 0,
-        length,
-    }];
-    ReadPlan {
-        view: VIEW,
-        copy: CopyMode::Ranges {
-            schema: SchemaVersion(1),
-            ranges,
-            stride: length,
-        },
-    }
 }
 
 impl BenchmarkTable {

@@ -4,11 +4,12 @@ use super::{
     apply::ApplyArguments, audit_log::AuditLogArguments, backup::BackupArguments,
     debug::DebugArguments, delete::DeleteArguments, demo::DemoArguments, erase::EraseArguments,
     explain::ExplainArguments, export::ExportArguments, get::GetArguments, health::HealthArguments,
-    import::ImportArguments, init::InitArguments, inspect::InspectArguments, lag::LagArguments,
-    load::LoadArguments, node::NodeArguments, plan::PlanArguments, quota::QuotaArguments,
-    recover::RecoverArguments, region::RegionArguments, registry::RegistryArguments,
-    restore::RestoreArguments, serve::ServeArguments, shards::ShardsArguments, size::SizeArguments,
-    status::StatusArguments, token::TokenArguments, verify::VerifyArguments, write::WriteArguments,
+    import::ImportArguments, ingest::IngestArguments, init::InitArguments,
+    inspect::InspectArguments, lag::LagArguments, load::LoadArguments, node::NodeArguments,
+    plan::PlanArguments, quota::QuotaArguments, recover::RecoverArguments, region::RegionArguments,
+    registry::RegistryArguments, restore::RestoreArguments, serve::ServeArguments,
+    shards::ShardsArguments, size::SizeArguments, status::StatusArguments, token::TokenArguments,
+    verify::VerifyArguments, write::WriteArguments,
 };
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use client::gateway_address::GatewayAddress;
@@ -153,6 +154,8 @@ pub enum Command {
     Erase(EraseArguments),
     /// Load a Parquet, CSV or JSON lines file; run it again to resume
     Load(LoadArguments),
+    /// Kafka topics that feed views: lag, pause, replay
+    Ingest(IngestArguments),
     /// Export a view to Parquet files; run it again to resume
     Export(ExportArguments),
     /// Back up the cluster; run it again to resume

@@ -1,15 +1,41 @@
-//! Reads definition files. A folder means all definition files in it.
+//! Reads definition files, and the schema files that their sources name. A folder means all definition
+//! files in it.
 
 use super::exit_status::UsageError;
 use anyhow::Context as _;
+use raft::registry::{
+    parse_yaml,
+    source::{is_schema_path, schema_file_name},
+};
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 use wire::v1::DefinitionFile;
 
-/// Reads the files. Those of a folder are sorted by name.
+/// Reads the files. Those of a folder are sorted by name. Schema files stand at the end.
 pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
+    let mut files = read_definitions(paths)?;
+    let schemas: BTreeSet<String> = files.iter().flat_map(schema_files).collect();
+    for name in schemas {
+        files.push(read_one(Path::new(&name))?);
+    }
+    Ok(files)
+}
+
+/// The schema files that the sources of a file name. The registry reports a file that is not valid.
+fn schema_files(file: &DefinitionFile) -> Vec<String> {
+    let definitions = parse_yaml(&file.name, &file.text).unwrap_or_default();
+    let sources = definitions.into_iter().flat_map(|file| file.sources);
+    let schemas = sources.filter_map(|source| source.schema);
+    schemas
+        .filter(|schema| is_schema_path(schema))
+        .map(|path| schema_file_name(&file.name, &path))
+        .collect()
+}
+
+fn read_definitions(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
     let mut files = Vec::new();
     for path in paths {
         if path.is_dir() {
@@ -72,6 +98,20 @@ mod tests {
         let files = read(&[folder.path().to_owned()]).unwrap();
         let texts: Vec<&str> = files.iter().map(|file| file.text.as_str()).collect();
         assert_eq!(texts, ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn schema_files_of_sources_are_read_too() {
+        let folder = tempfile::tempdir().unwrap();
+        let definitions = "project: p\nsources:\n  - { name: clicks, topic: t, schema: schemas/click.avsc }\n  \
+                           - { name: views, topic: t, schema: '{\"type\": \"string\"}' }\n";
+        fs::write(folder.path().join("shop.yaml"), definitions).unwrap();
+        fs::create_dir(folder.path().join("schemas")).unwrap();
+        fs::write(folder.path().join("schemas/click.avsc"), "\"long\"").unwrap();
+        let files = read(&[folder.path().join("shop.yaml")]).unwrap();
+        assert_eq!(files.len(), 2);
+        assert!(files[1].name.ends_with("/schemas/click.avsc"));
+        assert_eq!(files[1].text, "\"long\"");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `atoll demo`: runs a cluster of several regions in one process, on real data.
+//! `atoll demo`: runs a cluster in one process, on real data.
 
 use super::exit_status::UsageError;
 use crate::demo::{
@@ -16,12 +16,12 @@ use client::duration;
 use std::{path::PathBuf, time::Duration};
 use tokio::task::spawn_blocking;
 
-/// Run a multi-region demo cluster in this process, with real data
+/// Run a demo cluster in this process, with real data
 #[derive(Debug, Clone, Args)]
 pub struct DemoArguments {
-    /// Number of regions: eu, us and ap
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
-    pub regions: u8,
+    /// Number of regions: eu, us and ap; by default 1, or 3 if --cut or --kill needs them
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub regions: Option<u8>,
 
     /// Data nodes in each region; with two or more, each region also gets a separate gateway that
     /// votes
@@ -61,10 +61,16 @@ pub struct DemoArguments {
 
 impl DemoArguments {
     fn cluster_layout(&self) -> ClusterLayout {
-        ClusterLayout {
+        let layout = |regions| ClusterLayout {
             port: self.port,
-            regions: usize::from(self.regions),
+            regions,
             nodes: self.nodes,
+        };
+        let mut outages = self.kill.iter().chain(&self.cut);
+        match self.regions {
+            Some(regions) => layout(usize::from(regions)),
+            None if outages.all(|outage| outage.check(&layout(1)).is_ok()) => layout(1),
+            None => layout(3),
         }
     }
 

@@ -111,7 +111,7 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
         on_stale: on_stale.into(),
         event_times: arguments.event_times,
         no_defaults: arguments.no_defaults,
-        omit_names: false,
+        ..Default::default()
     };
     let deadline = arguments.deadline.unwrap_or(COMMAND_DEADLINE);
     let response = context.gateways.lookup(request, deadline).await?;

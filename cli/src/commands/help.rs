@@ -15,7 +15,10 @@ const GROUPS: [CommandGroup; 4] = [
     CommandGroup {
         title: "Use",
         commands: &[
-            ("demo", &["atoll demo --regions 1"]),
+            (
+                "demo",
+                &["atoll demo", "atoll demo --regions 3 --cut eu:20s"],
+            ),
             ("serve", &["atoll serve --single"]),
             (
                 "get",
@@ -31,6 +34,16 @@ const GROUPS: [CommandGroup; 4] = [
             (
                 "load",
                 &["atoll load --project shop --view customer_activity --file activity.parquet"],
+            ),
+            (
+                "ingest",
+                &[
+                    "atoll ingest status",
+                    "atoll ingest pause clicks",
+                    "atoll ingest resume clicks",
+                    "atoll ingest replay clicks --from 2026-11-20T10:00:00Z",
+                    "atoll ingest peek clicks",
+                ],
             ),
             (
                 "export",

@@ -77,9 +77,22 @@ impl PrintedValue<'_> {
     }
 }
 
-/// Formats one line per value, so that any number of features and rows fits a terminal.
+/// Formats the values, followed by the staleness and the token.
 #[must_use]
 pub fn format_table(
+    response: &LookupResponse,
+    shared: &[KeyColumn],
+    rows: &[KeyColumn],
+    event_times: bool,
+    format_value: fn(&TypedValue) -> String,
+) -> String {
+    let values = format_values(response, shared, rows, event_times, format_value);
+    format!("{values}\n\n{}", format_metadata(response))
+}
+
+/// Formats one line per value, so that any number of features and rows fits a terminal.
+#[must_use]
+pub fn format_values(
     response: &LookupResponse,
     shared: &[KeyColumn],
     rows: &[KeyColumn],
@@ -115,14 +128,13 @@ pub fn format_table(
     // the service's order.
     lines.sort_by_key(|(shared, row, _)| (!shared, *row));
     let lines = lines.into_iter().map(|(_, _, line)| line);
-    let text = if event_times {
+    if event_times {
         super::output::format_table(["key", "feature", "value", "status", "event time"], lines)
     } else {
         let without_time =
             lines.map(|[key, feature, value, status, _]| [key, feature, value, status]);
         super::output::format_table(["key", "feature", "value", "status"], without_time)
-    };
-    format!("{text}\n\n{}", format_metadata(response))
+    }
 }
 
 fn format_metadata(response: &LookupResponse) -> String {

@@ -31,6 +31,7 @@ pub mod registry;
 pub mod registry_export;
 
 pub mod export;
+pub mod ingest;
 pub mod load;
 
 pub mod backup;

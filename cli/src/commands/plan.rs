@@ -10,7 +10,7 @@ use client::calls::COMMAND_DEADLINE;
 use gateway::registry::json;
 use raft::registry::plan::shorten_list;
 use std::path::PathBuf;
-use wire::v1::{Change, ChangeAction, PlanError, PlanRequest, PlanResponse};
+use wire::v1::{Change, ChangeAction, PlanError, PlanRequest, PlanResponse, SourceMapping};
 
 /// The arguments of `atoll plan`.
 #[derive(Debug, Args)]
@@ -89,6 +89,7 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
         let unlisted = shorten_list(&plan.unlisted.join(", "));
         parts.push(format!("kept, {reason}: {unlisted}"));
     }
+    parts.extend(plan.mappings.iter().map(format_mapping));
     parts.extend(plan.errors.iter().map(format_refusal));
     parts.push(match (plan.changes.len(), plan.errors.len()) {
         (0, 0) => format!(
@@ -107,6 +108,32 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
         (_, refusals) => format!("none of these changes can be applied; refused: {refusals}"),
     });
     parts.join("\n")
+}
+
+/// Formats how the records of a Kafka topic become rows of a view.
+fn format_mapping(mapping: &SourceMapping) -> String {
+    let rows = mapping.fields.iter().map(|field| {
+        let unknown = || "unknown".to_owned();
+        [
+            field.name.clone(),
+            field.r#type.clone(),
+            field.field.clone(),
+            field.field_type.clone().unwrap_or_else(unknown),
+            field.problem.clone(),
+        ]
+    });
+    let header = ["feature", "type", "field", "type of the field", "problem"];
+    let mut text = format!(
+        "source {} feeds view {} ({})\n{}",
+        mapping.source,
+        mapping.view,
+        mapping.format,
+        format_table(header, rows)
+    );
+    for warning in &mapping.warnings {
+        text.push_str(&format!("\n! {warning}"));
+    }
+    text
 }
 
 /// Fails if the plan breaks readers, unless the user has allowed that.

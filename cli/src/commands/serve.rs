@@ -4,7 +4,7 @@ use super::exit_status::UsageError;
 use anyhow::anyhow;
 use clap::Args;
 use node::{
-    config::{self, NodeConfig},
+    config::{self, ConfigError, NodeConfig},
     server::{self, RunningNode, StartError, single},
 };
 use std::{collections::BTreeMap, path::PathBuf};
@@ -14,7 +14,8 @@ use transport::components::Components;
 /// The arguments of `atoll serve`.
 #[derive(Debug, Clone, Args)]
 pub struct ServeArguments {
-    /// Run a single-node cluster with one region, `local`, and without a settings file
+    /// Run a single-node cluster with one region, `local`, and without a settings file;
+    /// ATOLL_SECTION__KEY in the environment sets a key
     #[arg(long, conflicts_with = "config")]
     pub single: bool,
 
@@ -52,7 +53,7 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     }
     let (settings, sources) = match &arguments.config {
         Some(file) => config::load(file, std::env::vars())?,
-        None => single_settings(&arguments),
+        None => single_settings(&arguments)?,
     };
     if arguments.print_config {
         print!("{}", config::print_with_sources(&settings, &sources));
@@ -105,7 +106,9 @@ async fn start(
     server::start_single(settings, config, components).await
 }
 
-fn single_settings(arguments: &ServeArguments) -> (NodeConfig, BTreeMap<String, String>) {
+fn single_settings(
+    arguments: &ServeArguments,
+) -> Result<(NodeConfig, BTreeMap<String, String>), ConfigError> {
     let (settings, _) = single::config(&arguments.data_dir, arguments.port);
     let sources = [
         ("node.data_dir", "--data-dir"),
@@ -113,5 +116,5 @@ fn single_settings(arguments: &ServeArguments) -> (NodeConfig, BTreeMap<String, 
         ("listen.http", "--port"),
     ];
     let sources = sources.map(|(key, source)| (key.to_owned(), source.to_owned()));
-    (settings, sources.into())
+    config::override_settings(&settings, sources.into(), std::env::vars())
 }

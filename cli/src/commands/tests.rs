@@ -8,7 +8,7 @@ use super::{
     serve::ServeArguments,
 };
 use clap::{Args, CommandFactory as _, Parser as _, error::ErrorKind};
-use client::load::event_time::EventTimeUnit;
+use proto::time::TimeUnit;
 use std::time::Duration;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
@@ -107,7 +107,7 @@ fn load_accepts_column_mapping_and_event_time() {
     let event_time = load.event_time.unwrap();
     assert_eq!(
         (event_time.column.as_str(), event_time.unit),
-        ("seen_at", Some(EventTimeUnit::Millis))
+        ("seen_at", Some(TimeUnit::Milliseconds))
     );
     assert_eq!(
         (load.rows_per_second, load.batch_rows, load.in_flight),
@@ -192,7 +192,7 @@ fn serve_single_needs_no_config() {
 fn demo_accepts_node_and_region_faults() {
     let text = "demo --duration 30s --kill eu/1:20s --kill us/2:5s --cut ap:10s";
     let demo: DemoArguments = parse_command(text).unwrap();
-    assert_eq!((demo.port, demo.regions, demo.nodes), (6570, 3, 2));
+    assert_eq!((demo.port, demo.regions, demo.nodes), (6570, None, 2));
     assert_eq!((demo.kill.len(), demo.cut.len()), (2, 1));
     assert_eq!(demo.duration, Some(Duration::from_secs(30)));
     assert!(parse_command::<DemoArguments>("demo --kill eu/1").is_err());

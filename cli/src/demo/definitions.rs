@@ -1,5 +1,5 @@
-//! The definition files of `examples/shop`, which are compiled into the program, and the views that
-//! they define.
+//! The definition files of `examples/`, which are compiled into the program, and the views that they
+//! define.
 
 use anyhow::Context as _;
 use client::definition::{ClientEntity, ClientView, ViewSchema};
@@ -13,7 +13,7 @@ pub const ITEM_SERVICE: &str = "item_ranking_v1";
 /// The feature service for one customer and articles.
 pub const ARTICLE_SERVICE: &str = "article_ranking_v1";
 
-const FILES: [(&str, &str); 4] = [
+const FILES: [(&str, &str); 5] = [
     (
         "examples/shop/customers.yaml",
         include_str!("../../../examples/shop/customers.yaml"),
@@ -29,6 +29,10 @@ const FILES: [(&str, &str); 4] = [
     (
         "examples/shop/services.yaml",
         include_str!("../../../examples/shop/services.yaml"),
+    ),
+    (
+        "examples/stream/purchases.yaml",
+        include_str!("../../../examples/stream/purchases.yaml"),
     ),
 ];
 

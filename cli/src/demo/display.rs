@@ -72,7 +72,9 @@ pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
     parts.join(" | ")
 }
 
-fn count_failures(counts: &LoadCounts) -> u64 {
+/// Counts failed calls and rejected rows.
+#[must_use]
+pub fn count_failures(counts: &LoadCounts) -> u64 {
     counts.failed_lookups + counts.failed_writes + counts.rejected_rows
 }
 
@@ -92,7 +94,7 @@ fn format_region_staleness(second: &RegionSecond) -> String {
 }
 
 /// The lags behind the other regions, in the order of the regions.
-fn lags_behind_others(
+pub fn lags_behind_others(
     region: DemoRegion,
     counts: &LoadCounts,
 ) -> impl Iterator<Item = (&'static str, ObservedLag)> + '_ {

@@ -15,6 +15,7 @@ use node::{
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -23,6 +24,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use transport::components::{Components, runtime_builder};
+use transport::source_topic::MemoryTopics;
 
 /// Timeout for a member to become ready. A restarted member first waits until the stopped one has
 /// released its directory and its ports.
@@ -36,6 +38,7 @@ pub struct EmbeddedCluster {
     layout: ClusterLayout,
     data_dir: PathBuf,
     partitions: NetworkPartitions,
+    topics: MemoryTopics,
     running: Mutex<BTreeMap<DemoMember, RunningMember>>,
     /// A temporary data directory, which is deleted when the demo ends. `None` if the user chose a
     /// directory.
@@ -88,6 +91,7 @@ impl EmbeddedCluster {
             layout,
             data_dir,
             partitions: NetworkPartitions::new(layout.ports()),
+            topics: MemoryTopics::default(),
             running: Mutex::default(),
             _temp_dir: temp_dir,
         };
@@ -119,6 +123,12 @@ impl EmbeddedCluster {
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
+    }
+
+    /// The topics that all regions can read.
+    #[must_use]
+    pub const fn topics(&self) -> &MemoryTopics {
+        &self.topics
     }
 
     /// The gRPC address of a region's gateway.
@@ -184,7 +194,10 @@ impl EmbeddedCluster {
         member: DemoMember,
     ) -> anyhow::Result<(DemoMember, RunningMember)> {
         let settings = self.layout.settings(member, &self.data_dir);
-        let components = self.partitions.components(member.region);
+        let components = Components {
+            topics: Arc::new(self.topics.clone()),
+            ..self.partitions.components(member.region)
+        };
         let mut runtime = runtime_builder();
         let runtime = runtime.thread_name("member").worker_threads(WORKER_THREADS);
         let runtime = DetachedRuntime(Some(runtime.build().context("start a runtime")?));

@@ -3,6 +3,7 @@
 
 use super::{
     load_meter::LoadMeter,
+    purchase_topic::PurchaseTopic,
     shop::{
         state::Shop,
         transaction_line::{OrderId, TransactionLine},
@@ -44,6 +45,8 @@ pub struct EventStream {
     round: u32,
     shop: Shop,
     views: Arc<ShopViews>,
+    /// Gets all lines too, as a topic that feeds a view.
+    purchases: Option<PurchaseTopic>,
     last_micros: i64,
 }
 
@@ -56,13 +59,19 @@ struct EventBatch {
 impl EventStream {
     /// Continues with `lines` from the features in `shop`.
     #[must_use]
-    pub fn new(shop: Shop, lines: Vec<TransactionLine>, views: Arc<ShopViews>) -> Self {
+    pub fn new(
+        shop: Shop,
+        lines: Vec<TransactionLine>,
+        views: Arc<ShopViews>,
+        purchases: Option<PurchaseTopic>,
+    ) -> Self {
         Self {
             lines,
             next: 0,
             round: 0,
             shop,
             views,
+            purchases,
             last_micros: 0,
         }
     }
@@ -105,6 +114,9 @@ impl EventStream {
             // Each event has its own event time, and the times increase in the order of the events.
             self.last_micros = now_micros.max(self.last_micros + 1);
             self.shop.apply(&line, self.last_micros);
+            if let (Some(purchases), Some(customer)) = (&self.purchases, line.customer) {
+                purchases.publish(&line, customer, self.last_micros)?;
+            }
             customers.extend(line.customer);
             items.insert(line.item);
         }
@@ -199,7 +211,12 @@ mod tests {
             line(1, "B", Some(7)),
             line(2, "A", None),
         ];
-        let mut stream = EventStream::new(Shop::default(), lines, ShopViews::new().unwrap().into());
+        let mut stream = EventStream::new(
+            Shop::default(),
+            lines,
+            ShopViews::new().unwrap().into(),
+            None,
+        );
         let batch = stream.next_batch(3, 1_000).unwrap();
         assert_eq!(
             find_rows(&batch, "customer_activity").event_times_us,
@@ -219,6 +236,7 @@ mod tests {
             Shop::default(),
             vec![line(1, "A", Some(7))],
             ShopViews::new().unwrap().into(),
+            None,
         );
         let first = stream.next_batch(1, 1_000).unwrap();
         let second = stream.next_batch(1, 500).unwrap();
@@ -232,6 +250,7 @@ mod tests {
             Shop::default(),
             vec![line(1, "A", Some(7))],
             ShopViews::new().unwrap().into(),
+            None,
         );
         let batch = stream.next_batch(3, 1_000).unwrap();
         let activity = find_rows(&batch, "customer_activity");

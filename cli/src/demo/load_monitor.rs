@@ -1,12 +1,15 @@
-//! Prints the load of each second while the demo runs, and sums it up.
+//! Shows the load of each second while the demo runs, and sums it up. A terminal gets a live screen,
+//! and anything else one line each second.
 
 use super::{
     display::{self, RegionSecond},
     load_meter::LoadCounts,
     members::DemoRegion,
     region_client::RegionClient,
+    screen::{self, NORMAL_ACTIVITY, ScreenExample, ScreenFrame},
 };
 use futures::future::join_all;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -21,13 +24,56 @@ pub const STATUS_DEADLINE: Duration = Duration::from_millis(900);
 
 pub type CountsByRegion = BTreeMap<DemoRegion, LoadCounts>;
 
-/// The counts since the start of the demo.
-#[derive(Default)]
-pub struct LoadMonitor(Mutex<CountsByRegion>);
+/// The counts since the start of the demo, and their display.
+pub struct LoadMonitor {
+    counts: Mutex<CountsByRegion>,
+    /// What happens now, in words.
+    activity: Mutex<String>,
+    /// The part of the terminal that is drawn again each second. Hidden without a terminal.
+    screen: ProgressBar,
+    example: ScreenExample,
+}
 
 impl LoadMonitor {
-    /// Prints a line each second.
-    pub async fn print_load(&self, region_clients: &[RegionClient]) {
+    #[must_use]
+    pub fn new(example: ScreenExample) -> Self {
+        let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
+        Self {
+            counts: Mutex::default(),
+            activity: Mutex::new(NORMAL_ACTIVITY.to_owned()),
+            screen: ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout())
+                .with_style(style),
+            example,
+        }
+    }
+
+    /// Whether the output is a live screen.
+    #[must_use]
+    pub fn has_screen(&self) -> bool {
+        !self.screen.is_hidden()
+    }
+
+    /// Says what happens from now on.
+    pub fn announce(&self, activity: String) {
+        if !self.has_screen() {
+            println!("--- {activity} ---");
+        }
+        *lock(&self.activity) = activity;
+    }
+
+    /// Prints the report of an outage that has ended, above the screen.
+    pub fn report(&self, text: &str) {
+        self.screen.suspend(|| println!("{text}"));
+        NORMAL_ACTIVITY.clone_into(&mut lock(&self.activity));
+    }
+
+    /// Removes the screen from the terminal.
+    pub fn close_screen(&self) {
+        self.screen.finish_and_clear();
+    }
+
+    /// Shows the load each second.
+    pub async fn show_load(&self, region_clients: &[RegionClient]) {
         let started = Instant::now();
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -35,7 +81,18 @@ impl LoadMonitor {
         loop {
             seconds.tick().await;
             let second = join_all(region_clients.iter().map(load_of_last_second)).await;
-            println!("{}", display::format_second(started.elapsed(), &second));
+            if self.has_screen() {
+                let lookup = self.example.look_up(&region_clients[0]).await;
+                self.screen.set_message(self.example.render(&ScreenFrame {
+                    elapsed: started.elapsed(),
+                    activity: &lock(&self.activity),
+                    regions: &second,
+                    lookup: &lookup,
+                    load_per_core: screen::read_load_per_core(),
+                }));
+            } else {
+                println!("{}", display::format_second(started.elapsed(), &second));
+            }
             for RegionSecond { region, counts, .. } in second {
                 self.add(region, &counts);
             }
@@ -71,9 +128,13 @@ impl LoadMonitor {
     }
 
     fn counts(&self) -> MutexGuard<'_, CountsByRegion> {
-        // Every statement leaves the counts consistent, so a poisoned lock does no harm.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.counts)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Every statement leaves the values consistent, so a poisoned lock does no harm.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn load_of_last_second(region_client: &RegionClient) -> RegionSecond {

@@ -245,6 +245,8 @@ impl ClusterLayout {
             remote_read_cache: node::config::RemoteReadCacheSection::default(),
             feast: node::config::FeastSection::default(),
             log: node::config::LogSection::default(),
+            kafka: BTreeMap::new(),
+            schema_registry: BTreeMap::new(),
             credentials: BTreeMap::new(),
             tls: None,
             store: StoreSection {

@@ -1,12 +1,13 @@
-//! `atoll demo`: writes real data as streaming features in several regions, looks them up at the
-//! same time, and prints rates and latencies each second.
+//! `atoll demo`: writes real data as streaming features in up to three regions, looks them up at
+//! the same time, and shows rates and latencies each second.
 //!
 //! - [`shop`] computes features from transaction lines and does not know about clusters. [`data`]
 //!   reads the lines.
 //! - [`customer_regions`] assigns each line to a region.
 //! - [`history`] loads the older lines, [`event_stream`] writes the newer ones as a live stream,
-//!   and [`lookups`] reads features all the time.
-//! - [`load_meter`] counts, [`display`] formats what is printed.
+//!   and [`lookups`] reads features all the time. [`purchase_topic`] is a topic that feeds a view.
+//! - [`load_meter`] counts, [`screen`] is what a terminal shows, and [`display`] formats all other
+//!   output.
 //! - [`members`] and [`embedded_cluster`] are the cluster, [`partition`] is the network between its
 //!   regions.
 //! - [`outage_runner`] stops nodes and isolates regions. [`verification`] checks at the end that
@@ -30,11 +31,13 @@ pub mod customer_regions;
 pub mod event_stream;
 pub mod history;
 pub mod lookups;
+pub mod purchase_topic;
 
 pub mod display;
 pub mod load_meter;
 pub mod load_monitor;
 pub mod next_steps;
+pub mod screen;
 
 pub mod outage_runner;
 pub mod verification;

@@ -23,7 +23,8 @@ pub struct NextStepExamples<'a> {
 
 impl NextStepExamples<'_> {
     /// The start of a command that calls the gateway at this port.
-    fn command_for_port(&self, port: u16) -> String {
+    #[must_use]
+    pub fn command_for_port(&self, port: u16) -> String {
         match port {
             DEFAULT_PORT => self.program.to_owned(),
             _ => format!("{} --gateway 127.0.0.1:{port}", self.program),
@@ -32,7 +33,7 @@ impl NextStepExamples<'_> {
 
     fn demo_command(&self) -> String {
         let mut command = format!("{} demo", self.program);
-        if self.gateways.len() < DemoRegion::ALL.len() {
+        if self.gateways.len() > 1 {
             command.push_str(&format!(" --regions {}", self.gateways.len()));
         }
         match self.gateways[0].1 {
@@ -78,6 +79,10 @@ pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
         example(
             "write one feature of a customer; the others do not change",
             write_command(&atoll, *customer),
+        ),
+        example(
+            "show records of a topic that feeds a view, and what becomes of them",
+            format!("{atoll} ingest peek purchases --limit 3"),
         ),
         example(
             "list the definitions",
@@ -179,7 +184,7 @@ mod tests {
 
     #[test]
     fn printed_commands_are_accepted_by_the_command_line_parser() {
-        for (gateways, expected) in [(&ONE[..], 7), (&ALL, 12)] {
+        for (gateways, expected) in [(&ONE[..], 8), (&ALL, 13)] {
             let commands = commands(&examples(gateways));
             let mut count = 0;
             for words in commands
@@ -210,7 +215,7 @@ mod tests {
     fn commands_name_ports_and_regions_that_are_not_the_default() {
         let text = format_commands(&examples(&ONE));
         assert!(
-            text.contains("target/release/atoll demo --regions 1 --port 7000"),
+            text.contains("target/release/atoll demo --port 7000"),
             "{text}"
         );
         assert!(
@@ -218,6 +223,7 @@ mod tests {
             "{text}"
         );
         let text = format_commands(&examples(&ALL));
+        assert!(text.contains("atoll demo --regions 3\n"), "{text}");
         assert!(
             text.contains("target/release/atoll --gateway 127.0.0.1:6580 lag"),
             "{text}"

@@ -41,7 +41,7 @@ pub async fn run_outages(
                     .await
             }
         };
-        println!("{message}");
+        monitor.report(&message);
         monitor.restore(&previous_counts);
     }
     Ok(())
@@ -55,15 +55,15 @@ async fn stop_and_restart_node(
     node: DemoMember,
     duration: Duration,
 ) -> anyhow::Result<String> {
-    println!(
-        "--- node {node} is stopped for {} ---",
+    monitor.announce(format!(
+        "node {node} is stopped for {}",
         duration::format(duration)
-    );
+    ));
     cluster.kill_node(node).await;
     sleep(duration).await;
     let restarted = cluster.restart_node(node).await;
     restarted.with_context(|| format!("restart {node}"))?;
-    println!("--- node {node} is ready again ---");
+    monitor.announce(format!("node {node} is ready again, and catches up"));
     let region_client = region_clients
         .iter()
         .find(|region_client| region_client.region == node.region);
@@ -103,15 +103,17 @@ async fn isolate_and_reconnect_region(
     region: DemoRegion,
     duration: Duration,
 ) -> String {
-    println!(
-        "--- region {region} is isolated for {}: all traffic between it and the other regions is blocked ---",
+    monitor.announce(format!(
+        "region {region} is cut off from the other regions for {}",
         duration::format(duration)
-    );
+    ));
     cluster.isolate_region(region);
     sleep(duration).await;
     let counts = monitor.take();
     monitor.restore(&counts);
-    println!("--- region {region} is reconnected ---");
+    monitor.announce(format!(
+        "region {region} is reconnected, and all regions catch up"
+    ));
     cluster.heal_region(region);
     let caught_up = verification::wait_until_replicated(region_clients, Instant::now()).await;
     display::partition_report(region, &counts, caught_up)

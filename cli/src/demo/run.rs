@@ -14,7 +14,9 @@ use super::{
     next_steps::{self, NextStepExamples},
     outage::Outage,
     outage_runner,
+    purchase_topic::PurchaseTopic,
     region_client::RegionClient,
+    screen::ScreenExample,
     shop_views::ShopViews,
     verification,
 };
@@ -67,9 +69,22 @@ pub async fn run<Stopped: Future<Output = ()>>(
     print_example_lookup(&region_clients[0], &lookup_keys).await?;
 
     let example_keys = initial.example_keys();
-    let mut tasks = start_load(&region_clients, options, initial, views, &lookup_keys)?;
-    println!("\n{}\n", display::legend(options, region_clients.len()));
-    let (started, monitor) = (Instant::now(), LoadMonitor::default());
+    let purchases = PurchaseTopic::create(cluster.topics());
+    let mut tasks = start_load(
+        &region_clients,
+        options,
+        initial,
+        views,
+        purchases,
+        &lookup_keys,
+    )?;
+    let (example, next_commands) = find_examples(cluster, &example_keys, &lookup_keys);
+    let (started, monitor) = (Instant::now(), LoadMonitor::new(example.clone()));
+    if !monitor.has_screen() {
+        let legend = display::legend(options, region_clients.len());
+        println!("\n{}\n\n{legend}", example.format_commands());
+    }
+    println!();
     let end_of_demo = async {
         outage_runner::run_outages(cluster, &region_clients, &monitor, &options.outages).await?;
         match options.duration {
@@ -81,9 +96,10 @@ pub async fn run<Stopped: Future<Output = ()>>(
     tokio::select! {
         () = wait_for_interrupt() => {}
         result = end_of_demo => result?,
-        () = monitor.print_load(&region_clients) => {}
+        () = monitor.show_load(&region_clients) => {}
         Some(result) = tasks.join_next() => result.context("stream or look up")??,
     }
+    monitor.close_screen();
     tasks.shutdown().await;
     println!(
         "\n{}\n",
@@ -97,8 +113,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
         }
     };
     println!(
-        "\nCommands to try next: run the first in one terminal, where it continues until Ctrl-C, and the others in another.\n{}",
-        next_steps(cluster, &example_keys, &lookup_keys)
+        "\nCommands to try next: run the first in one terminal, where it continues until Ctrl-C, and the others in another.\n{next_commands}"
     );
     verified
 }
@@ -221,18 +236,21 @@ async fn print_example_lookup(
     Ok(())
 }
 
-/// Starts the event stream and the lookups of every region.
+/// Starts the event stream and the lookups of every region. The stream of the first region, which
+/// reads the topic, also publishes `purchases`.
 fn start_load(
     region_clients: &[RegionClient],
     options: &DemoOptions,
     initial: InitialState,
     views: ShopViews,
+    purchases: PurchaseTopic,
     lookup_keys: &Arc<LookupKeys>,
 ) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
     let mut tasks = JoinSet::new();
     let shares = initial.shares;
     let lines: usize = shares.iter().map(|share| share.remaining_lines.len()).sum();
     let views = Arc::new(views);
+    let mut purchases = Some(purchases);
     let connections = u32::try_from(region_clients.len()).expect("there are at most three regions")
         * LOOKUP_CONNECTIONS;
     let per_connection = f64::from(options.lookups_per_second) / f64::from(connections);
@@ -240,7 +258,8 @@ fn start_load(
         // The stream of each region ends at about the same time.
         let fraction = share.remaining_lines.len() as f64 / lines as f64;
         let events_per_second = f64::from(options.events_per_second) * fraction;
-        let stream = EventStream::new(share.shop, share.remaining_lines, Arc::clone(&views));
+        let (lines, views) = (share.remaining_lines, Arc::clone(&views));
+        let stream = EventStream::new(share.shop, lines, views, purchases.take());
         let (gateways, meter) = (
             Arc::clone(&region_client.gateways),
             Arc::clone(&region_client.meter),
@@ -260,20 +279,27 @@ fn start_load(
     Ok(tasks)
 }
 
-fn next_steps(
+/// Returns what the screen shows as an example, and the commands to try after the demo.
+fn find_examples(
     cluster: &EmbeddedCluster,
     example_keys: &ExampleKeys,
     lookup_keys: &LookupKeys,
-) -> String {
+) -> (ScreenExample, String) {
     let layout = cluster.layout();
     let gateway = |region: &DemoRegion| (*region, layout.gateway_port(*region));
     let gateways: Vec<(DemoRegion, u16)> = layout.regions().iter().map(gateway).collect();
     let program = std::env::args().next();
-    next_steps::format_commands(&NextStepExamples {
+    let examples = NextStepExamples {
         program: program.as_deref().unwrap_or("atoll"),
         gateways: &gateways,
         customer: example_keys.customer,
         items: [0, 1].map(|index| example_keys.items.get(index).map_or("", AsRef::as_ref)),
         article: lookup_keys.articles.first().map_or("", String::as_str),
-    })
+    };
+    let example = ScreenExample {
+        program: examples.command_for_port(gateways[0].1),
+        customer: examples.customer,
+        item: examples.items[0].to_owned(),
+    };
+    (example, next_steps::format_commands(&examples))
 }

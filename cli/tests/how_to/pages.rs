@@ -4,9 +4,13 @@ use std::fs;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 const BLOCK_BEGIN: &str = "```sh";
-/// Pages that need Python packages. `deploy/dev/pages/check.sh` runs the first one, and
-/// `clients/feast-atoll/check.sh` the second one.
-const PYTHON_PAGES: [&str; 2] = ["your-own-data.md", "from-feast-and-redis.md"];
+/// Pages with tests of their own. The checks of the clients run those that need Python packages, and
+/// `cli/tests/ingest.rs` runs the one that needs Kafka.
+const PAGES_WITH_OWN_TESTS: [&str; 3] = [
+    "your-own-data.md",
+    "from-feast-and-redis.md",
+    "read-kafka-topics.md",
+];
 
 /// A command block: its page, without `.md`, and its text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +27,8 @@ impl CommandBlocks {
     pub fn read() -> Self {
         let how_to = fs::read_dir(format!("{DOCS}/how-to")).unwrap();
         let how_to = how_to.map(|entry| entry.unwrap().path());
-        let how_to = how_to.filter(|path| !PYTHON_PAGES.iter().any(|page| path.ends_with(page)));
+        let how_to =
+            how_to.filter(|path| !PAGES_WITH_OWN_TESTS.iter().any(|page| path.ends_with(page)));
         let mut files: Vec<_> = how_to.collect();
         files.sort();
         let mut blocks = Vec::new();

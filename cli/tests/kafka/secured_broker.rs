@@ -66,6 +66,13 @@ fn broker_config(
 
 #[test]
 fn records_are_delivered_over_a_broker_with_tls_and_password() {
+    if !cfg!(feature = "kafka-tls") {
+        let reason =
+            "built without the feature kafka-tls: install pkg-config and the headers of OpenSSL";
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
+        eprintln!("skipped: {reason}");
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let (authority_file, keys_file) = create_certificates(folder.path());
     let Some(broker) = KafkaBroker::start_secured("guarded", keys_file, PASSWORD) else {

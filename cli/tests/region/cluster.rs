@@ -18,6 +18,8 @@ const NODES: usize = 3;
 /// Shifts the wall clock of the process that preloads it.
 const CLOCK_LIBRARY: &str = include_str!("../../../chaos/src/regions/clock_offset.c");
 const CLOCK_LIBRARY_NAME: &str = "clock_offset.so";
+/// Settings that a test adds to those of each node.
+const MORE_SETTINGS: &str = "more.toml";
 /// More bytes than any test writes. With a much larger limit, a store would refuse writes if the
 /// tester's disk has less than 5 % of free space.
 const NO_LIMIT: u64 = 4 << 30;
@@ -74,6 +76,14 @@ impl SingleRegionCluster {
         for node in 0..NODES {
             fs::write(clock_file(dir.path(), node), 0_i64.to_ne_bytes()).unwrap();
         }
+        Self::start_in(dir, "fsync")
+    }
+
+    /// Starts a cluster whose nodes have more settings, as TOML.
+    #[allow(dead_code, reason = "the tests of Kafka topics use it")]
+    pub fn start_with_settings(settings: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(MORE_SETTINGS), settings).unwrap();
         Self::start_in(dir, "fsync")
     }
 
@@ -135,11 +145,8 @@ impl SingleRegionCluster {
 
     fn init_cluster(&self) {
         let dir = self.dir.path();
-        let write_file = |name: &str, text: &str| {
-            fs::write(dir.join(name), text).unwrap();
-            dir.join(name)
-        };
-        let cluster = write_file("cluster.toml", CLUSTER);
+        let cluster = dir.join("cluster.toml");
+        fs::write(&cluster, CLUSTER).unwrap();
         let peer_address = format!("127.0.0.1:{}", self.ports[0] + 2);
         wait_for("the cluster to be created", || {
             let command = atoll()
@@ -148,12 +155,18 @@ impl SingleRegionCluster {
                 .output();
             command.unwrap().status.success().then_some(())
         });
-        let definitions = write_file("definitions.yaml", DEFINITIONS);
-        let gateway = format!("127.0.0.1:{}", self.ports[0]);
+        self.apply(DEFINITIONS);
+    }
+
+    /// Applies definitions.
+    pub fn apply(&self, definitions: &str) {
+        let file = self.dir.path().join("definitions.yaml");
+        fs::write(&file, definitions).unwrap();
+        let gateway = self.grpc_address(0);
         wait_for("the definitions to be applied", || {
             let command = atoll()
                 .args(["apply", "--yes", "--gateway", &gateway])
-                .arg(&definitions)
+                .arg(&file)
                 .output();
             command.unwrap().status.success().then_some(())
         });
@@ -331,8 +344,9 @@ fn start_node(
         dir.join(&name),
         listen.join("\n"),
     );
+    let more_settings = fs::read_to_string(dir.join(MORE_SETTINGS)).unwrap_or_default();
     let file = dir.join(format!("{name}.toml"));
-    fs::write(&file, settings).unwrap();
+    fs::write(&file, settings + &more_settings).unwrap();
     let mut command = atoll();
     command
         .args(["serve", "--config"])

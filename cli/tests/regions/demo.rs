@@ -1,4 +1,4 @@
-//! Runs `atoll demo` with its default cluster and less load.
+//! Runs `atoll demo` with less load. `--cut` selects three regions.
 
 use super::process::{CommandOutput, atoll};
 use std::{

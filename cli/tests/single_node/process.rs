@@ -214,7 +214,12 @@ impl NodeProcess {
 
     /// Starts the stopped node again on other ports.
     pub fn restart(&mut self) {
-        (self.process, self.port) = start_node(self.dir.path(), |command| command);
+        self.restart_with(|command| command);
+    }
+
+    /// As [`Self::restart`], with a command that the test changes.
+    pub fn restart_with(&mut self, change: impl Fn(Command) -> Command) {
+        (self.process, self.port) = start_node(self.dir.path(), change);
     }
 
     /// Kills the node and starts it again.

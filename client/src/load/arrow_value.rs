@@ -6,7 +6,7 @@
 //! [`accepts_type`] checks a column once before the first row. [`read`] reads one value of such a
 //! column.
 
-use super::event_time::{self, EventTimeUnit};
+use super::event_time;
 use crate::{cell_input::InvalidValueError, value_json, value_text};
 use arrow_array::{
     AnyDictionaryArray, Array, ArrayRef,
@@ -20,11 +20,12 @@ use arrow_array::{
 };
 use arrow_schema::{DataType, TimeUnit};
 use half::f16;
+use ingest::source_number::SourceNumber;
 use proto::{
+    time::TimeUnit as EpochUnit,
     types::{ElementType, FeatureType, ScalarType},
-    value::{TypedValue, widen_float_bits},
+    value::TypedValue,
 };
-use std::{fmt, str::FromStr};
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
 
@@ -190,7 +191,9 @@ fn read_scalar(
         ScalarType::Int32 => return read_integer(array, row, "int32").map(TypedValue::Int32),
         ScalarType::Int64 => return read_integer(array, row, "int64").map(TypedValue::Int64),
         ScalarType::Float32 => return read_float32(array, row).map(TypedValue::Float32),
-        ScalarType::Float64 => return read_float64(array, row).map(TypedValue::Float64),
+        ScalarType::Float64 => {
+            return read_number(array, row).map(|number| TypedValue::Float64(number.to_float64()));
+        }
         ScalarType::String => match text_at(array, row) {
             Some(text) => Some(TypedValue::String(text.to_owned())),
             None => bytes_at(array, row)
@@ -201,7 +204,7 @@ fn read_scalar(
         },
         ScalarType::Bytes => bytes_at(array, row).map(|bytes| TypedValue::Bytes(bytes.to_vec())),
         ScalarType::Timestamp => text_at(array, row)
-            .map(event_time::parse_time)
+            .map(value_text::parse_time)
             .or_else(|| micros_at(array, row))
             .transpose()?
             .map(TypedValue::Timestamp),
@@ -214,15 +217,17 @@ fn read_scalar(
 pub fn read_event_time(
     array: &dyn Array,
     row: usize,
-    unit: Option<EventTimeUnit>,
+    unit: Option<EpochUnit>,
 ) -> Result<Option<i64>, InvalidValueError> {
     if is_null(array, row) {
         return Ok(None);
     }
     let event_time = match unit {
-        Some(unit) => read_integer(array, row, "int64").and_then(|count| unit.to_micros(count)),
+        Some(unit) => {
+            read_integer(array, row, "int64").and_then(|count| event_time::to_micros(unit, count))
+        }
         None => match text_at(array, row) {
-            Some(text) => event_time::parse_time(text),
+            Some(text) => value_text::parse_time(text),
             None => micros_at(array, row).unwrap_or_else(|| {
                 Err(type_error(
                     array,
@@ -237,7 +242,7 @@ pub fn read_event_time(
 /// Checks that a column can be the event time. The error says what to do.
 pub fn check_event_time_type(
     data_type: &DataType,
-    unit: Option<EventTimeUnit>,
+    unit: Option<EpochUnit>,
 ) -> Result<(), &'static str> {
     let is_usable = is_time(data_type) || is_text(data_type);
     match (data_type.is_numeric(), unit) {
@@ -278,48 +283,25 @@ fn integer_at(array: &dyn Array, row: usize) -> Option<i128> {
     })
 }
 
-/// A number of any Arrow type.
-enum Number {
-    Integer(i128),
-    Float {
-        value: f64,
-        /// The bits of the column's mantissa. Above that power of two, neighbouring whole numbers
-        /// are the same float, so the column may contain another number than its source.
-        mantissa_bits: i32,
-    },
-    Decimal(String),
-}
-
-impl fmt::Display for Number {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Integer(value) => write!(f, "{value}"),
-            Self::Float { value, .. } => write!(f, "{value}"),
-            Self::Decimal(text) => f.write_str(text),
-        }
-    }
-}
-
-fn number_at(array: &dyn Array, row: usize) -> Option<Number> {
+fn number_at(array: &dyn Array, row: usize) -> Option<SourceNumber> {
     if let Some(value) = integer_at(array, row) {
-        return Some(Number::Integer(value));
+        return Some(SourceNumber::Integer(value));
     }
-    let float = |value, mantissa_bits| Number::Float {
-        value,
-        mantissa_bits,
-    };
     Some(match array.data_type() {
-        DataType::Float16 => float(array.as_primitive::<Float16Type>().value(row).to_f64(), 11),
-        DataType::Float32 => {
-            let bits = array.as_primitive::<Float32Type>().value(row).to_bits();
-            float(f64::from_bits(widen_float_bits(bits)), 24)
+        DataType::Float16 => {
+            SourceNumber::from_float16(array.as_primitive::<Float16Type>().value(row))
         }
-        DataType::Float64 => float(array.as_primitive::<Float64Type>().value(row), 53),
+        DataType::Float32 => {
+            SourceNumber::from_float32(array.as_primitive::<Float32Type>().value(row))
+        }
+        DataType::Float64 => {
+            SourceNumber::from_float64(array.as_primitive::<Float64Type>().value(row))
+        }
         // Databases without other integers use this type for all of them.
         DataType::Decimal128(_, 0) => {
-            Number::Integer(array.as_primitive::<Decimal128Type>().value(row))
+            SourceNumber::Integer(array.as_primitive::<Decimal128Type>().value(row))
         }
-        _ => Number::Decimal(decimal_at(array, row)?),
+        _ => SourceNumber::Decimal(decimal_at(array, row)?),
     })
 }
 
@@ -333,88 +315,33 @@ fn decimal_at(array: &dyn Array, row: usize) -> Option<String> {
     })
 }
 
-/// Reads a whole number, whichever number type contains it.
 fn read_integer<T: TryFrom<i128>>(
     array: &dyn Array,
     row: usize,
     name: &str,
 ) -> Result<T, InvalidValueError> {
-    let number = number_at(array, row)
-        .ok_or_else(|| InvalidValueError(format!("a {} is not {name}", array.data_type())))?;
-    let whole = match &number {
-        Number::Integer(value) => Some(*value),
-        Number::Float {
-            value,
-            mantissa_bits,
-        } => {
-            if value.is_finite() && value.abs() >= 2_f64.powi(*mantissa_bits) {
-                return Err(InvalidValueError(format!(
-                    "{value} may have lost digits, because a {} is exact only below 2^{mantissa_bits}; write the column as integers",
-                    array.data_type()
-                )));
-            }
-            (value.fract() == 0.0).then_some(*value as i128)
-        }
-        Number::Decimal(text) => value_text::strip_zero_fraction(text).parse().ok(),
-    };
-    let whole = whole
-        .ok_or_else(|| InvalidValueError(format!("{number} is not {name}, a whole number")))?;
-    T::try_from(whole).map_err(|_| InvalidValueError(format!("{whole} does not fit {name}")))
+    number_at(array, row)
+        .ok_or_else(|| InvalidValueError(format!("a {} is not {name}", array.data_type())))?
+        .to_integer(name)
 }
 
 fn read_float32(array: &dyn Array, row: usize) -> Result<f32, InvalidValueError> {
     if let Some(values) = array.as_primitive_opt::<Float32Type>() {
         return Ok(values.value(row));
     }
-    let number = number_at(array, row).ok_or_else(|| not_a_number(array))?;
-    let (value, is_finite) = match &number {
-        Number::Integer(value) => (*value as f32, true),
-        Number::Float { value, .. } => (*value as f32, value.is_finite()),
-        Number::Decimal(text) => (parse_decimal(text), true),
-    };
-    check_range(value.is_infinite() && is_finite, &number, "float32")?;
-    Ok(value)
+    read_number(array, row)?.to_float32()
 }
 
-/// Rounds by way of float32, as for vectors in JSON.
 fn read_float16(array: &dyn Array, row: usize) -> Result<f16, InvalidValueError> {
     if let Some(values) = array.as_primitive_opt::<Float16Type>() {
         return Ok(values.value(row));
     }
-    let wide = read_float32(array, row)?;
-    let value = f16::from_f32(wide);
-    check_range(value.is_infinite() && wide.is_finite(), &wide, "float16")?;
-    Ok(value)
+    read_number(array, row)?.to_float16()
 }
 
-fn read_float64(array: &dyn Array, row: usize) -> Result<f64, InvalidValueError> {
-    Ok(
-        match number_at(array, row).ok_or_else(|| not_a_number(array))? {
-            Number::Integer(value) => value as f64,
-            Number::Float { value, .. } => value,
-            Number::Decimal(text) => parse_decimal(&text),
-        },
-    )
-}
-
-fn parse_decimal<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
-    text.parse().expect("a decimal consists of digits")
-}
-
-fn not_a_number(array: &dyn Array) -> InvalidValueError {
-    InvalidValueError(format!("a {} is not a number", array.data_type()))
-}
-
-fn check_range(
-    is_outside: bool,
-    number: &impl fmt::Display,
-    name: &str,
-) -> Result<(), InvalidValueError> {
-    if is_outside {
-        let message = format!("{number} is outside the range of {name}");
-        return Err(InvalidValueError(message));
-    }
-    Ok(())
+fn read_number(array: &dyn Array, row: usize) -> Result<SourceNumber, InvalidValueError> {
+    number_at(array, row)
+        .ok_or_else(|| InvalidValueError(format!("a {} is not a number", array.data_type())))
 }
 
 fn text_at(array: &dyn Array, row: usize) -> Option<&str> {
@@ -444,32 +371,32 @@ fn bytes_at(array: &dyn Array, row: usize) -> Option<&[u8]> {
 fn micros_at(array: &dyn Array, row: usize) -> Option<Result<i64, InvalidValueError>> {
     let (unit, count) = match array.data_type() {
         DataType::Timestamp(TimeUnit::Second, _) => (
-            EventTimeUnit::Seconds,
+            EpochUnit::Seconds,
             array.as_primitive::<TimestampSecondType>().value(row),
         ),
         DataType::Timestamp(TimeUnit::Millisecond, _) => (
-            EventTimeUnit::Millis,
+            EpochUnit::Milliseconds,
             array.as_primitive::<TimestampMillisecondType>().value(row),
         ),
         DataType::Timestamp(TimeUnit::Microsecond, _) => (
-            EventTimeUnit::Micros,
+            EpochUnit::Microseconds,
             array.as_primitive::<TimestampMicrosecondType>().value(row),
         ),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => (
-            EventTimeUnit::Nanos,
+            EpochUnit::Nanoseconds,
             array.as_primitive::<TimestampNanosecondType>().value(row),
         ),
         DataType::Date64 => (
-            EventTimeUnit::Millis,
+            EpochUnit::Milliseconds,
             array.as_primitive::<Date64Type>().value(row),
         ),
         DataType::Date32 => {
             let days = array.as_primitive::<Date32Type>().value(row);
-            (EventTimeUnit::Seconds, i64::from(days) * DAY_SECONDS)
+            (EpochUnit::Seconds, i64::from(days) * DAY_SECONDS)
         }
         _ => return None,
     };
-    Some(unit.to_micros(count))
+    Some(event_time::to_micros(unit, count))
 }
 
 fn type_error(array: &dyn Array, ty: FeatureType) -> InvalidValueError {

@@ -6,10 +6,7 @@
 //! says what to do about them. A feature without a column keeps its values, so that a view can get
 //! new features before its files do.
 
-use super::{
-    event_time::{self, EventTimeColumn},
-    mapping::ColumnMapping,
-};
+use super::{event_time::EventTimeColumn, mapping::ColumnMapping};
 use crate::{
     cell_input::InvalidValueError,
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
@@ -432,7 +429,7 @@ impl ColumnBinding {
 pub(super) fn parse_text(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueError> {
     match ty {
         FeatureType::Scalar(ScalarType::Timestamp) => {
-            event_time::parse_time(text).map(TypedValue::Timestamp)
+            value_text::parse_time(text).map(TypedValue::Timestamp)
         }
         ty => value_text::parse(ty, text),
     }

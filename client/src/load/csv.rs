@@ -4,11 +4,10 @@
 
 use super::{
     column_binding::{ColumnBinding, ColumnTarget},
-    event_time,
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{cell_input::InvalidValueError, rows::TypedRow};
+use crate::{cell_input::InvalidValueError, rows::TypedRow, value_text};
 use ::csv::{ByteRecord, Reader, ReaderBuilder, StringRecord};
 use proto::{reason::ErrorReason, value::TypedValue};
 use std::{io::Read, sync::Arc};
@@ -105,7 +104,7 @@ impl<R: Read> CsvSource<R> {
                 row.set_event_time(event_time.transpose().map_err(value_error)?)?;
             }
             if let Some(feature) = target.feature_time {
-                let event_time = text.map(event_time::parse_time);
+                let event_time = text.map(value_text::parse_time);
                 row.set_feature_time(feature, event_time.transpose().map_err(value_error)?);
             }
             if let Some(field) = target.value {

@@ -3,11 +3,10 @@
 
 use super::{
     column_binding::ColumnBinding,
-    event_time,
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{cell_input::InvalidValueError, rows::TypedRow, value_json};
+use crate::{cell_input::InvalidValueError, rows::TypedRow, value_json, value_text};
 use proto::{
     limits::MESSAGE_BYTES,
     reason::ErrorReason,
@@ -188,5 +187,5 @@ fn parse_time(json: &str) -> Result<i64, InvalidValueError> {
             "is not a time as text, such as \"2026-11-20T10:00:00Z\"; for integers use --event-time COLUMN:UNIT",
         )
     })?;
-    event_time::parse_time(&text)
+    value_text::parse_time(&text)
 }

@@ -4,7 +4,6 @@
 use super::{
     arrow_value,
     column_binding::{ColumnBinding, ColumnTarget, RowField},
-    event_time::EventTimeUnit,
 };
 use crate::{
     cell_input::CellInput,
@@ -22,6 +21,7 @@ use arrow_array::{
 };
 use arrow_schema::{DataType, TimeUnit};
 use bytes::Bytes;
+use proto::time::TimeUnit as EpochUnit;
 use proto::types::{ElementType, FeatureType, ScalarType};
 use wire::{codec, packed};
 
@@ -65,14 +65,14 @@ pub fn convert(
     })
 }
 
-fn read_event_times(array: &dyn Array, unit: Option<EventTimeUnit>) -> Option<Vec<i64>> {
+fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i64>> {
     if array.logical_null_count() > 0 {
         return None;
     }
     match unit {
         Some(unit) => {
             let counts = read_integers(array)?.into_iter();
-            counts.map(|count| unit.to_micros(count).ok()).collect()
+            counts.map(|count| unit.to_micros(count)).collect()
         }
         None => read_times(array),
     }
@@ -234,32 +234,32 @@ fn read_times(array: &dyn Array) -> Option<Vec<i64>> {
     match array.data_type() {
         DataType::Timestamp(TimeUnit::Second, _) => to_micros(
             array.as_primitive::<TimestampSecondType>().iter(),
-            EventTimeUnit::Seconds,
+            EpochUnit::Seconds,
         ),
         DataType::Timestamp(TimeUnit::Millisecond, _) => to_micros(
             array.as_primitive::<TimestampMillisecondType>().iter(),
-            EventTimeUnit::Millis,
+            EpochUnit::Milliseconds,
         ),
         DataType::Timestamp(TimeUnit::Microsecond, _) => to_micros(
             array.as_primitive::<TimestampMicrosecondType>().iter(),
-            EventTimeUnit::Micros,
+            EpochUnit::Microseconds,
         ),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => to_micros(
             array.as_primitive::<TimestampNanosecondType>().iter(),
-            EventTimeUnit::Nanos,
+            EpochUnit::Nanoseconds,
         ),
         DataType::Date32 => {
             let days = array.as_primitive::<Date32Type>().iter();
             let second = |day: i32| i64::from(day) * arrow_value::DAY_SECONDS;
-            to_micros(days.map(|day| day.map(second)), EventTimeUnit::Seconds)
+            to_micros(days.map(|day| day.map(second)), EpochUnit::Seconds)
         }
         _ => None,
     }
 }
 
-fn to_micros(counts: impl Iterator<Item = Option<i64>>, unit: EventTimeUnit) -> Option<Vec<i64>> {
+fn to_micros(counts: impl Iterator<Item = Option<i64>>, unit: EpochUnit) -> Option<Vec<i64>> {
     counts
-        .map(|count| unit.to_micros(count.unwrap_or_default()).ok())
+        .map(|count| unit.to_micros(count.unwrap_or_default()))
         .collect()
 }
 

@@ -19,6 +19,17 @@ import pytest
 START_SECONDS = 60.0
 
 
+def find_binary() -> str:
+    """Returns the path of the server, or skips the test if there is none."""
+    binary = os.environ.get("ATOLL_BINARY") or shutil.which("atoll")
+    if binary is None:
+        reason = "set ATOLL_BINARY to the atoll binary, or put it on the PATH"
+        if os.environ.get("CI") == "true":
+            pytest.fail(reason)
+        pytest.skip(f"skipped: {reason}")
+    return str(Path(binary).absolute())
+
+
 def find_port() -> int:
     """Returns a port that is free together with the following one, which HTTP uses."""
     for port in range(27000, 27100, 2):
@@ -49,12 +60,7 @@ def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:
 @contextmanager
 def run_server(folder: Path) -> Iterator[str]:
     """Runs the binary in ATOLL_BINARY, or `atoll` on the PATH, and yields its address."""
-    binary = os.environ.get("ATOLL_BINARY") or shutil.which("atoll")
-    if binary is None:
-        reason = "set ATOLL_BINARY to the atoll binary, or put it on the PATH"
-        if os.environ.get("CI") == "true":
-            pytest.fail(reason)
-        pytest.skip(f"skipped: {reason}")
+    binary = find_binary()
     port = find_port()
     command = [binary, "serve", "--single", "--port", str(port), "--data-dir", str(folder / "data")]
     with open(folder / "log", "wb") as log:

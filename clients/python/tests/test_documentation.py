@@ -1,15 +1,26 @@
-"""Generated files are current, and the examples of the notebook and the README work."""
+"""Generated files are current, and the examples of the documentation work."""
 
 import json
+import os
 import re
 import runpy
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+from server import find_binary, find_port
 
 PACKAGE = Path(__file__).parents[1]
 REPOSITORY = PACKAGE.parents[1]
 NOTEBOOK = REPOSITORY / "examples" / "notebooks" / "features_for_a_model.ipynb"
+PAGES = [
+    "README.md",
+    "examples/shop/README.md",
+    "docs/reference/http.md",
+    "docs/tutorial.md",
+    "docs/how-to/your-own-data.md",
+]
 
 
 def test_reference_page_is_current() -> None:
@@ -32,6 +43,22 @@ def test_notebook_runs(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
             exec("".join(cell["source"]), namespace)
     matrix = namespace["matrix"]
     assert getattr(matrix, "shape", None) == (50, 3)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_page_works_as_a_reader_follows_it(address: str, tmp_path: Path, page: str) -> None:
+    """Saves the files of the page, runs its commands, and compares their output."""
+    (tmp_path / "atoll").symlink_to(find_binary())
+    (tmp_path / "examples").symlink_to(REPOSITORY / "examples")
+    # Instead of `pip install ./clients/python`.
+    variables = {
+        "PATH": f"{tmp_path}:{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONPATH": str(PACKAGE / "src"),
+        "ATOLL_GATEWAY": address,
+    }
+    port = address.rpartition(":")[2]
+    command = [sys.executable, PACKAGE / "tests" / "run_blocks.py", REPOSITORY / page, port, str(find_port())]
+    subprocess.run(command, cwd=tmp_path, env=os.environ | variables, check=True, timeout=600)
 
 
 def test_examples_of_the_readme_run(address: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,13 +1,14 @@
 """Conversions of lookup results, with a server."""
 
+from functools import partial
+from typing import Literal
+
 import numpy as np
 import pandas as pd
 import polars as pl
 import pytest
 
 import atoll
-from atoll import _messages as messages
-from atoll._lookup_result import LookupResult
 
 
 @pytest.fixture(scope="module")
@@ -111,28 +112,78 @@ def test_functions_add_features(result: atoll.LookupResult) -> None:
         result.with_features(revenue=lambda r: [1, 2])
 
 
-def test_matrix_of_the_response_is_used_as_it_is() -> None:
-    values = np.array([[1, 2, 3], [1, NAN, 5]], "<f4")
-    response = messages.LookupResponse(
-        row_count=2,
-        columns=[
-            messages.Column(feature="u:a", type=3, shared=True),  # type: ignore[arg-type]
-            messages.Column(feature="i:v", type=4, dimension=2, statuses=1),  # type: ignore[arg-type]
-        ],
-        statuses=[b"\x01\x01"],
-        matrix=values.tobytes(),
-    )
-    result = LookupResult(response, 2)
-    np.testing.assert_array_equal(result.to_numpy(), values)
+def assert_equal_results(matrix: atoll.LookupResult, columns: atoll.LookupResult, dtype: str) -> None:
+    assert matrix.to_numpy(dtype).dtype == dtype
+    np.testing.assert_array_equal(matrix.to_numpy(dtype), columns.to_numpy(dtype))
+    np.testing.assert_array_equal(matrix.to_numpy(dtype, missing=-1), columns.to_numpy(dtype, missing=-1))
+    np.testing.assert_array_equal(matrix.statuses, columns.statuses)
+    np.testing.assert_array_equal(matrix.defaulted, columns.defaulted)
+    np.testing.assert_array_equal(matrix.event_times, columns.event_times)
+    assert matrix.matrix_columns == columns.matrix_columns
+    first, last = columns.columns[0], columns.columns[-1]
     np.testing.assert_array_equal(
-        result.to_numpy(columns=["i:v", "u:a"], missing=0), [[2, 3, 1], [NAN, 5, 1]]
+        matrix.to_numpy(dtype, columns=[last, first], missing=-1),
+        columns.to_numpy(dtype, columns=[last, first], missing=-1),
     )
-    assert result["u:a"].tolist() == [1, 1]
 
 
-def test_gateway_without_matrices_returns_the_same_values(
-    client: atoll.Client, result: atoll.LookupResult
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+def test_matrix_response_has_the_same_numbers(
+    client: atoll.Client, dtype: Literal["float32", "float64"]
 ) -> None:
-    keys = {"shared": {"user_id": 7}, "rows": {"code": ["a", "b", "c"]}}
-    matrix = client.lookup("ranking_v1", **keys, matrix="float32").to_numpy()
-    np.testing.assert_array_equal(matrix, result.to_numpy())
+    rows = [
+        {
+            "user_id": 701,
+            "orders": 2**53 + 1,  # not exact in any of the types
+            "level": -7,
+            "spend": 0.1,
+            "ratio": 0.5,
+            "active": True,
+            "embedding": [1, NAN, 3, 4.5],
+            "small": [-128, 127],
+            "half": [0.1, -2],
+        },
+        {"user_id": 702, "orders": None, "spend": NAN, "ratio": None, "active": False},
+    ]
+    token = client.write("profile", rows).token
+    names = [f"profile:{name}" for name in rows[0] if name != "user_id"]
+    lookup = partial(client.lookup, event_times=True, token=token, timeout=5)
+    one_row_each = {"features": names, "rows": {"user_id": [701, 702, 703]}}
+    matrix = lookup(**one_row_each, matrix=dtype)
+    assert_equal_results(matrix, lookup(**one_row_each), dtype)
+    assert matrix.to_numpy()[0, 5:].tolist() == [
+        1,
+        pytest.approx(NAN, nan_ok=True),
+        3,
+        4.5,
+        -128,
+        127,
+        0.0999755859375,
+        -2,
+    ]
+    assert np.isnan(matrix.to_numpy()[2, 1:]).all() and matrix["profile:orders"][2] == 0
+
+    with_items = {"shared": {"user_id": 701}, "rows": {"code": ["a", "b", "c"]}}
+    assert_equal_results(
+        lookup("ranking_v1", **with_items, matrix=dtype), lookup("ranking_v1", **with_items), dtype
+    )
+    only_shared = {"features": names, "shared": {"user_id": 701}}
+    assert_equal_results(lookup(**only_shared, matrix=dtype), lookup(**only_shared), dtype)
+
+
+def test_matrix_response_can_be_a_frame(client: atoll.Client) -> None:
+    client.write("sales", {"code": "m", "units": 3, "taste": [1, 2]})
+    result = client.lookup(
+        features=["sales:units", "sales:taste"], rows={"code": ["m", "n"]}, matrix="float32"
+    )
+    assert result.to_polars().schema["sales:units"] == pl.Float32
+    assert result.to_dict() == {"sales:units": [3, None], "sales:taste": [[1, 2], None]}
+    assert result.to_arrow().to_pydict() == result.to_dict()
+    empty = client.lookup("ranking_v1", shared={"user_id": 7}, rows={"code": []}, matrix="float32")
+    assert empty.to_numpy().shape == (0, 6) and len(empty.to_pandas()) == 0
+
+
+def test_matrix_response_needs_numbers(client: atoll.Client) -> None:
+    with pytest.raises(atoll.InvalidArgument, match=r"profile:country \(string\), .*leave them out") as error:
+        client.lookup(features=["profile:*"], shared={"user_id": 7}, matrix="float32")
+    assert (error.value.reason, error.value.argument) == ("WRONG_TYPE", "profile:country")

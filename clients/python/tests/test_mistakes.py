@@ -45,6 +45,31 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
         "rows=",
         lambda c: c.lookup("ranking_v1", shared={"user_id": [1, 2]}),
     ),
+    "shared without name": (
+        atoll.InvalidArgument,
+        "shared is 17850 .* give a dict",
+        lambda c: c.lookup("ranking_v1", shared=17850, rows=ROWS),  # type: ignore[arg-type]
+    ),
+    "service as list": (
+        atoll.InvalidArgument,
+        r"service is .* features=\[",
+        lambda c: c.lookup(["profile:orders"], shared=USER),  # type: ignore[arg-type]
+    ),
+    "set as rows": (
+        atoll.InvalidArgument,
+        r"rows\['code'\] is .* give a list",
+        lambda c: c.lookup("ranking_v1", shared=USER, rows={"code": {"a", "b"}}),
+    ),
+    "matrix as rows": (
+        atoll.InvalidArgument,
+        "2 dimensions",
+        lambda c: c.lookup("ranking_v1", shared=USER, rows={"code": np.array([["a"], ["b"]])}),
+    ),
+    "token as text": (
+        atoll.InvalidArgument,
+        "`token` of an earlier result",
+        lambda c: c.lookup("ranking_v1", shared=USER, token="AQ=="),  # type: ignore[arg-type]
+    ),
     "unequal lengths": (
         atoll.InvalidArgument,
         "x has 2",
@@ -129,6 +154,11 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
         atoll.InvalidArgument,
         "'ts'",
         lambda c: c.write("profile", {"user_id": 1, "orders": 1}, event_time="ts"),
+    ),
+    "number as event time": (
+        atoll.InvalidArgument,
+        "event_time is 5 .* a column, or a datetime",
+        lambda c: c.write("profile", {"user_id": 1, "orders": 1}, event_time=5),  # type: ignore[arg-type]
     ),
     "array as table": (atoll.InvalidArgument, "DataFrame", lambda c: c.write("profile", np.zeros((2, 2)))),
     "no such folder": (atoll.InvalidArgument, "no file", lambda c: c.apply("definition/")),

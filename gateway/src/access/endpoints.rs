@@ -153,6 +153,10 @@ const ENDPOINTS: &[Endpoint] = &[
         "/atoll.v1.AdminService/ReportRestoreProgress",
         InCluster(Administer),
     ),
+    grpc_endpoint("/atoll.v1.AdminService/ListSources", InProject(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/OperateSource", InProject(Define)),
+    // It shows records and changes nothing.
+    grpc_endpoint("/atoll.v1.AdminService/PeekSource", InProject(Read)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
     grpc_endpoint(

@@ -4,6 +4,7 @@
 //! is available. When thousands of calls are rejected, the system calls for each of them cost more
 //! than everything else.
 
+use super::last_lookup::LastLookup;
 use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use std::{
@@ -22,8 +23,9 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The maximum size of the buffer before writes wait: one HTTP/2 frame.
-const BUFFER_BYTES: usize = 16 << 10;
+/// The maximum size of the buffer before writes wait. A lookup of 50 rows with 58 features has a
+/// response of 25 kB, which HTTP/2 sends in four frames: they fit, so they take one system call.
+const BUFFER_BYTES: usize = 64 << 10;
 /// How long a connection is not read after one of its calls was rejected.
 const READ_PAUSE: Duration = Duration::from_millis(1);
 /// How many slices one write can have. HTTP/2 writes a header and a body.
@@ -95,12 +97,25 @@ impl ReadPause {
 
 impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
     /// Runs `connection_future`, the future that uses the [`CoalescingConnection`]. Whenever that future
-    /// waits, its buffered data is sent.
-    pub(super) async fn drive<F: Future>(self, connection_future: F) -> io::Result<F::Output> {
+    /// waits, the last lookup is answered, and the buffered data is sent.
+    pub(super) async fn drive<F: Future>(
+        self,
+        connection_future: F,
+        last_lookup: &LastLookup,
+    ) -> io::Result<F::Output> {
         let mut connection_future = pin!(connection_future);
         poll_fn(|context| {
             if let Poll::Ready(output) = connection_future.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
+            }
+            // After a lookup, the connection has its response to buffer.
+            if last_lookup.run()
+                && let Poll::Ready(output) = connection_future.as_mut().poll(context)
+            {
+                return Poll::Ready(Ok(output));
+            }
+            if last_lookup.is_waiting() {
+                context.waker().wake_by_ref();
             }
             match self.0.lock().poll_send(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -112,7 +127,7 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
 }
 
 impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
-    /// Sends all buffered data.
+    /// Sends all buffered data. Then it frees the buffer, because most connections are idle.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.bytes.is_empty() {
             let sent = ready!(Pin::new(&mut self.connection).poll_write(context, &self.bytes))?;
@@ -121,6 +136,7 @@ impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
             }
             self.bytes.advance(sent);
         }
+        self.bytes = BytesMut::new();
         Poll::Ready(Ok(()))
     }
 
@@ -135,6 +151,9 @@ impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
         loop {
             let buffered = self.bytes.len();
             if buffered + written <= BUFFER_BYTES {
+                if self.bytes.capacity() == 0 {
+                    self.bytes.reserve(BUFFER_BYTES);
+                }
                 for piece in pieces {
                     self.bytes.extend_from_slice(piece);
                 }
@@ -253,7 +272,7 @@ mod tests {
     async fn writes_before_a_wait_are_sent_together() {
         let writes = RecordedWrites::default();
         let (mut connection, sender) = coalesce(writes.clone(), &RejectionFlag::default());
-        let connection_result = sender.drive(async move {
+        let connection_future = async move {
             for response in ["no", "yes"] {
                 connection.write_all(response.as_bytes()).await?;
                 connection.flush().await?;
@@ -261,7 +280,9 @@ mod tests {
             yield_now().await;
             connection.write_all(b"later").await?;
             connection.shutdown().await
-        });
+        };
+        let last_lookup = LastLookup::default();
+        let connection_result = sender.drive(connection_future, &last_lookup);
         connection_result.await.unwrap().unwrap();
         assert_eq!(*writes.0.lock(), [&b"noyes"[..], b"later"]);
     }
@@ -282,7 +303,7 @@ mod tests {
         ];
         let all: Vec<u8> = (0..251).cycle().take(sizes.iter().sum()).collect();
         let mut rest = all.clone();
-        let writing = sender.drive(async move {
+        let connection_future = async move {
             for size in sizes {
                 let next = rest.split_off(size);
                 connection.write_all(&rest).await?;
@@ -291,7 +312,9 @@ mod tests {
             // The connection is idle but open: all data must be sent nevertheless.
             sleep(Duration::from_secs(1)).await;
             connection.shutdown().await
-        });
+        };
+        let last_lookup = LastLookup::default();
+        let writing = sender.drive(connection_future, &last_lookup);
         let reading = async {
             let mut read = vec![0; all.len()];
             let complete = timeout(Duration::from_millis(500), theirs.read_exact(&mut read));
@@ -330,10 +353,12 @@ mod tests {
         let (ours, theirs) = duplex(100);
         drop(theirs);
         let (mut connection, sender) = coalesce(ours, &RejectionFlag::default());
-        let connection_result = sender.drive(async move {
+        let connection_future = async move {
             connection.write_all(b"to nobody").await.unwrap();
             std::future::pending::<()>().await;
-        });
+        };
+        let last_lookup = LastLookup::default();
+        let connection_result = sender.drive(connection_future, &last_lookup);
         assert_eq!(
             connection_result.await.unwrap_err().kind(),
             io::ErrorKind::BrokenPipe

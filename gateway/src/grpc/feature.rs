@@ -1,21 +1,19 @@
-//! The `FeatureService` of the gRPC API.
+//! The `FeatureService` of the gRPC API, except `Lookup`.
 
 use super::status::{parse_timeout, to_grpc_code, to_status};
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
-    admission::{AdmissionPermit, PendingRequest, RequestClass, ResponseSize},
+    admission::{AdmissionPermit, PendingRequest, RequestClass},
     error::ApiError,
     metrics::ApiMethod,
 };
 use futures::{StreamExt, stream::BoxStream};
-use prost::Message as _;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use wire::packed::{
-    DeleteRequest, EraseRequest, EraseResponse, LookupRequest, LookupResponse, ScanPage,
-    ScanRequest, WriteAck, WriteError, WriteRequest, WriteResponse,
-    feature_service_server::FeatureService, write_ack::Outcome,
+    DeleteRequest, EraseRequest, EraseResponse, ScanPage, ScanRequest, WriteAck, WriteError,
+    WriteRequest, WriteResponse, feature_service_server::FeatureService, write_ack::Outcome,
 };
 
 /// Converts between gRPC and the gateway.
@@ -30,7 +28,7 @@ impl GrpcFeatureHandler {
 }
 
 /// Counts a request as pending until the returned value is dropped.
-fn count_request(
+pub(super) fn count_request(
     gateway: &Gateway,
     method: ApiMethod,
     request: &impl prost::Message,
@@ -46,25 +44,6 @@ fn count_request(
 
 #[async_trait]
 impl FeatureService for GrpcFeatureHandler {
-    async fn lookup(
-        &self,
-        request: Request<LookupRequest>,
-    ) -> Result<Response<LookupResponse>, Status> {
-        let _pending = count_request(&self.gateway, ApiMethod::Lookup, request.get_ref())
-            .map_err(to_status)?;
-        let timeout = parse_timeout(request.metadata().as_ref());
-        let caller = Caller::from_request(&request);
-        let lookup_response = self
-            .gateway
-            .lookup(&caller, request.get_ref(), timeout)
-            .await;
-        let lookup_response = lookup_response.map_err(to_status)?;
-        let size = ResponseSize(lookup_response.encoded_len());
-        let mut response = Response::new(lookup_response);
-        response.extensions_mut().insert(size);
-        Ok(response)
-    }
-
     async fn write(
         &self,
         request: Request<WriteRequest>,

@@ -6,6 +6,7 @@
 use super::{
     body_limits::with_limits,
     coalescing::{RejectionFlag, coalesce},
+    last_lookup::LastLookup,
 };
 use crate::{
     ConnectionSlot, ConnectionTasks, admission::PendingRequests,
@@ -87,6 +88,7 @@ pub(super) async fn serve<S, Connection, Fault>(
                     service,
                     slot,
                     pending_requests,
+                    last_lookup: LastLookup::default(),
                 };
                 serve_connection(service, connection, stop_receiver)
             });
@@ -129,7 +131,11 @@ async fn serve_connection<S, Connection>(
         return;
     }
     let flag = RejectionFlag::default();
-    let mut builder = http2::Builder::new(CallExecutor(flag.clone()));
+    let last_lookup = service.last_lookup.clone();
+    let mut builder = http2::Builder::new(CallExecutor {
+        flag: flag.clone(),
+        last_lookup: last_lookup.clone(),
+    });
     builder
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -140,7 +146,7 @@ async fn serve_connection<S, Connection>(
         .keep_alive_timeout(PING_INTERVAL);
     let (connection, sender) = coalesce(connection, &flag);
     let connection = builder.serve_connection(TokioIo::new(connection), service);
-    let connection_result = sender.drive(async {
+    let connection_future = async {
         let mut connection = pin!(connection);
         tokio::select! {
             result = connection.as_mut() => result,
@@ -149,8 +155,8 @@ async fn serve_connection<S, Connection>(
                 connection.await
             }
         }
-    });
-    match connection_result.await {
+    };
+    match sender.drive(connection_future, &last_lookup).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a gRPC connection ended with an error"),
         Err(error) => tracing::debug!(%error, "a gRPC connection failed while data was sent"),
@@ -180,24 +186,27 @@ fn respond_to_http1(start: &[u8]) -> Option<String> {
     ))
 }
 
-/// Starts each call on the task of its connection, and spawns a task only if the call has to wait.
-/// A call that completes at once was rejected: its response is sent together with others, and reads
-/// from the connection pause.
+/// Starts each call on the task of its connection. A call that completes at once was rejected: its
+/// response is sent together with others, and reads from the connection pause. All others continue
+/// on tasks of their own, except the last lookup.
 #[derive(Clone)]
-struct CallExecutor(RejectionFlag);
+struct CallExecutor {
+    flag: RejectionFlag,
+    last_lookup: LastLookup,
+}
 
 impl<F> Executor<F> for CallExecutor
 where
-    F: Future<Output: Send> + Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, call: F) {
         let mut call = Box::pin(call);
-        // The spawned task polls again at once and registers its own waker.
+        // Whoever continues the call polls it again at once and registers a waker.
         let mut context = Context::from_waker(Waker::noop());
         if call.as_mut().poll(&mut context).is_pending() {
-            tokio::spawn(call);
+            self.last_lookup.continue_call(call);
         } else {
-            self.0.set();
+            self.flag.set();
         }
     }
 }
@@ -207,6 +216,7 @@ struct ConnectionService<S> {
     service: S,
     slot: Arc<ConnectionSlot>,
     pending_requests: PendingRequests,
+    last_lookup: LastLookup,
 }
 
 impl<S> HyperService<Request<Incoming>> for ConnectionService<S>
@@ -219,6 +229,7 @@ where
 
     fn call(&self, request: Request<Incoming>) -> S::Future {
         self.slot.mark_used();
+        self.last_lookup.announce_call(request.uri().path());
         let (head, body) = request.into_parts();
         let body = with_limits(head.uri.path(), body, self.pending_requests.start());
         // All services are always ready.
@@ -229,7 +240,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::open_timeout::OPEN_TIMEOUT;
+    use crate::{grpc::lookup, open_timeout::OPEN_TIMEOUT};
     use axum::http::StatusCode;
     use h2::client::{self, SendRequest};
     use std::io;
@@ -293,17 +304,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_call_delays_no_other_call_and_completes_before_shutdown() {
-        let (mut server, connection) = TestConnection::new();
-        let mut calls = connect(connection).await;
-        let slow = call(&mut calls, "/later");
-        assert!(call(&mut calls, "/now").await.is_ok());
-        server.stop.notify_one();
-        let ends = timeout(Duration::from_secs(5), &mut server.server_task);
-        assert!(ends.await.is_err(), "a call is in flight");
-        server.release.notify_one();
-        assert_eq!(slow.await.unwrap().status(), StatusCode::OK);
-        drop(calls);
-        server.server_task.await.unwrap();
+        for path in ["/later", lookup::PATH] {
+            let (mut server, connection) = TestConnection::new();
+            let mut calls = connect(connection).await;
+            let slow = call(&mut calls, path);
+            assert!(call(&mut calls, "/now").await.is_ok());
+            server.stop.notify_one();
+            let ends = timeout(Duration::from_secs(5), &mut server.server_task);
+            assert!(ends.await.is_err(), "a call is in flight");
+            server.release.notify_one();
+            assert_eq!(slow.await.unwrap().status(), StatusCode::OK);
+            drop(calls);
+            server.server_task.await.unwrap();
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,10 +2,12 @@
 //! built from this list, so every endpoint must declare the access that it requires.
 
 use super::{
-    cluster, examples, feast, lookup, openapi,
+    cluster, examples, feast, lookup,
+    lookup_format::LookupFormat,
+    openapi,
     operation::{
         BodyDescription, ErrorFormat, HttpOperation, OperationDescription, get, json_body,
-        json_body_with_schema, post, text_body, with_audit_log,
+        json_body_with_schema, post, text_body, with_audit_log, with_binary_forms,
     },
     registry, static_responses, write,
 };
@@ -41,7 +43,7 @@ macro_rules! body_reasons {
 
 pub const LOOKUP_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownService WrongType MissingKey UnequalLengths TooManyRows Stale
-    TokenUnknown NotHeldHere NotAGateway NoPrimary Damaged
+    TokenUnknown NotHeldHere NotAGateway NoPrimary Damaged NotAcceptable
 );
 pub const WRITE_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownEntity WrongType MissingKey UnequalLengths TooManyRows
@@ -78,8 +80,9 @@ fn feature_operations() -> Vec<HttpOperation> {
                 tag: "features",
                 summary: "Reads features of one shared entity (the user) and any number of rows (the candidates)",
                 request: Some(json_body::<lookup::LookupBody>(examples::LOOKUPS)),
-                response: json_body::<lookup::LookupResponseBody<'static>>(
-                    examples::LOOKUP_RESPONSES,
+                response: with_binary_forms(
+                    json_body::<lookup::LookupResponseBody<'static>>(examples::LOOKUP_RESPONSES),
+                    LookupFormat::BINARY_FORMS,
                 ),
                 errors: ErrorFormat::Atoll(LOOKUP_ERRORS),
             },

@@ -1,7 +1,9 @@
 //! `POST /v1/lookup`.
 
 use super::{
+    arrow,
     body::{JsonObject, ShortList, TextBody, for_each_element, parse},
+    lookup_format::{LookupFormat, encode_npy},
     scalar::parse_scalar,
     text::{
         encode_bytes, format_seconds, format_timestamp, parse_optional_bytes,
@@ -18,6 +20,10 @@ use crate::{
         FeatureSelection, admit::check_row_count, assemble::ValueStatus, check_feature_count,
     },
 };
+use axum::{
+    http::header,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use proto::{
     limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP},
@@ -27,7 +33,10 @@ use proto::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::{Value as Json, value::RawValue};
+use serde_json::{
+    Value as Json,
+    value::{RawValue, to_raw_value},
+};
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 use wire::packed::{self, lookup_request::Select};
 
@@ -74,6 +83,9 @@ pub struct LookupBody<'a> {
     /// floats.
     #[serde(default)]
     int64_as: JsonInt64,
+    /// The type of the numbers in a response as `application/x-npy`. Other formats ignore it.
+    #[serde(default)]
+    matrix: MatrixNumbers,
 }
 
 const fn default_true() -> bool {
@@ -96,21 +108,45 @@ enum JsonInt64 {
     String,
 }
 
+#[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum MatrixNumbers {
+    #[default]
+    Float32,
+    Float64,
+}
+
 /// Executes a lookup.
 pub async fn lookup(
     gateway: &Arc<Gateway>,
     caller: &Caller,
+    format: LookupFormat,
     TextBody(text, mut pending): TextBody,
-) -> Result<LookupJsonResponse, ApiError> {
-    let (request, deadline, style) = parse_lookup(gateway, caller, &text, &mut pending)?;
+) -> Result<Response, ApiError> {
+    let (request, deadline, style) = parse_lookup(gateway, caller, format, &text, &mut pending)?;
     drop(text);
-    let response = gateway.lookup(caller, &request, deadline).await?;
-    Ok(LookupJsonResponse { response, style })
+    let response = gateway.lookup(caller, &request, deadline).await?.decode();
+    // Without rows, the features of the shared entity are one row.
+    let row_count = if request.rows.is_empty() {
+        1
+    } else {
+        response.row_count as usize
+    };
+    let body = match format {
+        LookupFormat::Json => {
+            let json = LookupJsonResponse { response, style }.to_json()?;
+            return Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response());
+        }
+        LookupFormat::Npy => encode_npy(&response, request.matrix(), row_count),
+        LookupFormat::Arrow => arrow::encode_stream(&response, row_count)?,
+    };
+    Ok(format.new_response(&response, body))
 }
 
 fn parse_lookup(
     gateway: &Gateway,
     caller: &Caller,
+    format: LookupFormat,
     text: &[u8],
     pending: &mut PendingRequest,
 ) -> Result<(packed::LookupRequest, Option<Duration>, JsonStyle), ApiError> {
@@ -133,6 +169,13 @@ fn parse_lookup(
             ));
         }
     };
+    if body.event_times && format != LookupFormat::Json {
+        return Err(ApiError::for_field(
+            ErrorReason::InvalidRequest,
+            "event_times",
+            "only JSON responses have event times; accept application/json, or leave out event_times",
+        ));
+    }
     let selection = gateway.select(&body.project, Some(&select))?;
     let types = key_types(&selection);
     let shared = body.shared.0.iter().map(|(name, value)| {
@@ -159,7 +202,15 @@ fn parse_lookup(
         .into(),
         event_times: body.event_times,
         no_defaults: !body.defaults,
-        omit_names: false,
+        matrix: match format {
+            LookupFormat::Npy => match body.matrix {
+                MatrixNumbers::Float32 => packed::MatrixType::Float32,
+                MatrixNumbers::Float64 => packed::MatrixType::Float64,
+            },
+            LookupFormat::Json | LookupFormat::Arrow => packed::MatrixType::NoMatrix,
+        }
+        .into(),
+        ..Default::default()
     };
     let deadline = parse_optional_duration("deadline", body.deadline.as_deref())?;
     let style = match body.int64_as {
@@ -330,12 +381,13 @@ impl Serialize for LookupJsonResponse {
             .flatten()
             .filter(|_| by_origin.values().all(Option::is_some));
         let format_micros = |micros: u64| format_seconds(Duration::from_micros(micros));
+        let statuses = StatusLists::new(response);
         LookupResponseBody {
             rows: response.row_count,
             features: response
                 .columns
                 .iter()
-                .map(|column| self.new_feature_body(column))
+                .map(|column| self.new_feature_body(column, &statuses))
                 .collect(),
             region: &response.region,
             fetched_from: &response.fetched_from,
@@ -355,8 +407,50 @@ impl Serialize for LookupJsonResponse {
     }
 }
 
+/// The lists of statuses as JSON. Most columns have the same one, and the text of a list is longer
+/// than the values.
+struct StatusLists {
+    /// The list of a column with one value, which is present.
+    one_present: Box<RawValue>,
+    /// The list of a column whose values are all present.
+    all_present: Box<RawValue>,
+    /// The lists that columns refer to.
+    by_index: Vec<Box<RawValue>>,
+}
+
+impl StatusLists {
+    fn new(response: &packed::LookupResponse) -> Self {
+        let present = ValueStatus::Present as u8;
+        let by_index = response.statuses.iter();
+        Self {
+            one_present: format_statuses(&[present]),
+            all_present: format_statuses(&vec![present; response.row_count as usize]),
+            by_index: by_index.map(|statuses| format_statuses(statuses)).collect(),
+        }
+    }
+}
+
+fn format_statuses(statuses: &[u8]) -> Box<RawValue> {
+    let names: Vec<&str> = statuses.iter().map(|byte| status_name(*byte)).collect();
+    to_raw_value(&names).expect("a list of strings can be serialized")
+}
+
 impl LookupJsonResponse {
-    fn new_feature_body<'a>(&'a self, column: &'a packed::Column) -> FeatureBody<'a> {
+    /// Returns the body of the HTTP response.
+    pub fn to_json(&self) -> Result<Vec<u8>, ApiError> {
+        // A value with its status takes about 20 bytes.
+        let value_count = self.response.columns.len() * (self.response.row_count as usize + 4);
+        let mut body = Vec::with_capacity(value_count * 20);
+        serde_json::to_writer(&mut body, self)
+            .map_err(|error| ApiError::internal(format!("the response is not JSON: {error}")))?;
+        Ok(body)
+    }
+
+    fn new_feature_body<'a>(
+        &'a self,
+        column: &'a packed::Column,
+        status_lists: &'a StatusLists,
+    ) -> FeatureBody<'a> {
         let row_count = if column.shared {
             1
         } else {
@@ -371,10 +465,11 @@ impl LookupJsonResponse {
             ty: type_name(column),
             shared: column.shared,
             values: ColumnValues::new(column, row_count, statuses, self.style),
-            statuses: statuses.map_or_else(
-                || vec![ValueStatus::Present.as_str(); row_count],
-                |bytes| bytes.iter().map(|byte| status_name(*byte)).collect(),
-            ),
+            statuses: match array_index(column.statuses) {
+                Some(index) => &status_lists.by_index[index],
+                None if column.shared => &status_lists.one_present,
+                None => &status_lists.all_present,
+            },
             defaulted: statuses.map_or_else(Vec::new, defaulted_rows),
             event_times: times.map(format_event_times),
         }
@@ -475,7 +570,7 @@ struct FeatureBody<'a> {
     #[schemars(with = "Vec<Json>")]
     values: ColumnValues<'a>,
     #[schemars(with = "Vec<ValueStatusName>")]
-    statuses: Vec<&'static str>,
+    statuses: &'a RawValue,
     /// The rows whose value is the feature's default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     defaulted: Vec<usize>,

@@ -202,6 +202,10 @@ fn describe_content(content: &BodyDescription, generator: &mut SchemaGenerator) 
     }
     let mut by_media = Map::new();
     by_media.insert(content.media.to_owned(), body);
+    for (media, description) in content.binary_forms {
+        let schema = json!({ "description": description });
+        by_media.insert((*media).to_owned(), json!({ "schema": schema }));
+    }
     by_media.into()
 }
 

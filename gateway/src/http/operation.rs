@@ -63,6 +63,9 @@ pub(super) struct BodyDescription {
     pub schema: BodySchema,
     /// Examples in JSON; empty for other media types.
     pub examples: &'static [&'static str],
+    /// Binary forms of the same body that the header `Accept` can select: the media type of each, and
+    /// its description.
+    pub binary_forms: &'static [(&'static str, &'static str)],
 }
 
 /// The source of a body's schema.
@@ -93,6 +96,7 @@ pub(super) fn json_body<T: JsonSchema>(examples: &'static [&'static str]) -> Bod
         media: JSON,
         schema: BodySchema::Type(SchemaGenerator::subschema_for::<T>),
         examples,
+        binary_forms: &[],
     }
 }
 
@@ -105,6 +109,7 @@ pub(super) fn json_body_with_schema(
         media: JSON,
         schema: BodySchema::Handwritten(schema),
         examples,
+        binary_forms: &[],
     }
 }
 
@@ -114,6 +119,18 @@ pub(super) fn text_body(media: &'static str) -> BodyDescription {
         media,
         schema: BodySchema::Handwritten(json!({ "type": "string" })),
         examples: &[],
+        binary_forms: &[],
+    }
+}
+
+/// Adds binary forms to the description of a response.
+pub(super) fn with_binary_forms(
+    body: BodyDescription,
+    binary_forms: &'static [(&'static str, &'static str)],
+) -> BodyDescription {
+    BodyDescription {
+        binary_forms,
+        ..body
     }
 }
 

@@ -142,9 +142,9 @@ fn parse_int8(json: &Json) -> Result<i8, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        http::values::{ColumnValues, JsonStyle},
-        lookup::assemble::buffer::ColumnBuffer,
+    use crate::http::{
+        values::{ColumnValues, JsonStyle},
+        write::column_buffer::ColumnBuffer,
     };
     use proptest::{collection::vec, prelude::*};
     use serde_json::json;

@@ -1,7 +1,7 @@
 //! Serializes a column of a response as JSON: one value per row, or null if there is none.
 
 use super::text::{encode_bytes, format_timestamp};
-use crate::lookup::assemble::{DEFAULTED, ValueStatus};
+use crate::lookup::assemble::has_value;
 use bytes::Bytes;
 use half::f16;
 use serde::{Serialize, Serializer, ser::SerializeSeq};
@@ -29,6 +29,19 @@ pub struct ColumnValues<'a> {
     style: JsonStyle,
 }
 
+/// Returns the concatenated values of a column of fixed width; empty for other columns.
+pub fn concat_fixed_bytes(column: &packed::Column) -> Bytes {
+    match column.r#type() {
+        packed::Type::Bool => concat_pieces(&column.bools),
+        packed::Type::Int32 => concat_pieces(&column.i32),
+        packed::Type::Int64 | packed::Type::Timestamp => concat_pieces(&column.i64),
+        packed::Type::Float32 => concat_pieces(&column.f32),
+        packed::Type::Float64 => concat_pieces(&column.f64),
+        packed::Type::Float16 | packed::Type::Int8 => column.raw.clone(),
+        packed::Type::String | packed::Type::Bytes | packed::Type::Unspecified => Bytes::new(),
+    }
+}
+
 impl<'a> ColumnValues<'a> {
     pub fn new(
         column: &'a packed::Column,
@@ -36,22 +49,9 @@ impl<'a> ColumnValues<'a> {
         statuses: Option<&'a [u8]>,
         style: JsonStyle,
     ) -> Self {
-        let pieces = match column.r#type() {
-            packed::Type::Bool => &column.bools,
-            packed::Type::Int32 => &column.i32,
-            packed::Type::Int64 | packed::Type::Timestamp => &column.i64,
-            packed::Type::Float32 => &column.f32,
-            packed::Type::Float64 => &column.f64,
-            _ => &column.f64,
-        };
-        let fixed_bytes = if column.raw.is_empty() {
-            concat_pieces(pieces)
-        } else {
-            column.raw.clone()
-        };
         Self {
             column,
-            fixed_bytes,
+            fixed_bytes: concat_fixed_bytes(column),
             row_count,
             statuses,
             style,
@@ -59,9 +59,8 @@ impl<'a> ColumnValues<'a> {
     }
 
     fn has_value(&self, row: usize) -> bool {
-        self.statuses.is_none_or(|statuses| {
-            statuses[row] == ValueStatus::Present as u8 || statuses[row] & DEFAULTED != 0
-        })
+        self.statuses
+            .is_none_or(|statuses| has_value(statuses[row]))
     }
 
     fn scalar(&self, index: usize) -> JsonScalar<'_> {

@@ -3,6 +3,7 @@
 //! Converts rows of JSON into columns. An invalid row is rejected with its reason and keeps its
 //! number, and the other rows are written.
 
+pub(super) mod column_buffer;
 pub(super) mod columns;
 mod response;
 

@@ -54,6 +54,13 @@ pub fn admit(request: &packed::LookupRequest) -> Result<RequestKeys<'_>, ApiErro
             "on_stale must be fail or serve",
         ));
     }
+    if packed::MatrixType::try_from(request.matrix).is_err() {
+        return Err(ApiError::for_field(
+            ErrorReason::InvalidRequest,
+            "matrix",
+            "matrix must be FLOAT32 or FLOAT64",
+        ));
+    }
     let mut keys = RequestKeys {
         columns: BTreeMap::new(),
         row_count: 0,

@@ -1,19 +1,21 @@
-//! Step 4 of a lookup: turns staged rows into the columns of the response, and gives each value its
-//! status. It uses no clock: the caller passes one `now` for the whole lookup.
+//! Step 4 of a lookup: turns staged rows into the encoded columns of the response, and gives each
+//! value its status. It uses no clock: the caller passes one `now` for the whole lookup.
 //!
-//! Rows that have values in all columns are copied several at a time. Only exceptional rows
-//! (missing rows, nulls, expired values, regional values, failed shards) are processed cell by
-//! cell.
+//! Two passes do this. The first changes only exceptional rows (missing rows, nulls, expired values,
+//! regional values, failed shards), in their staged form. The second writes all rows to their place
+//! in the response, several at a time.
 
-pub(crate) mod buffer;
+mod column_encoding;
+mod encode;
 mod exceptional_cell;
-mod narrow;
+mod matrix;
+mod resolve;
 mod statuses;
-mod view;
 
 use super::{
     fetch::{self, ValidatedRows},
-    plan::{LookupPlan, response_too_large_error},
+    plan::LookupPlan,
+    respond::EncodedResponse,
     select::{FeatureSelection, SelectedView},
     staging::StagedRows,
 };
@@ -21,12 +23,18 @@ use crate::{
     catalog::{GatewayCatalog, GatewayView},
     error::ApiError,
 };
-use bytes::Bytes;
-use proto::{limits::MESSAGE_BYTES, time::EventTime};
+use encode::ResolvedView;
+use proto::time::EventTime;
+use resolve::ViewResolver;
+use statuses::ResponseArrays;
 use std::time::Duration;
 use wire::packed;
 
-pub use statuses::{DEFAULTED, ValueStatus};
+pub(crate) use column_encoding::type_number;
+pub(super) use column_encoding::{ColumnEncoding, ValueEncoding};
+pub(super) use encode::EncodedColumns;
+pub use matrix::MatrixLayout;
+pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
 
 /// What a response contains in addition to the values.
 #[derive(Debug, Clone, Copy)]
@@ -37,17 +45,6 @@ pub struct LookupOptions {
     pub include_event_times: bool,
     /// Whether columns have their names.
     pub include_names: bool,
-}
-
-/// The columns of a response, and the arrays that they share.
-#[derive(Debug, Default, PartialEq)]
-pub struct AssembledColumns {
-    /// The columns in the order of the selection.
-    pub columns: Vec<packed::Column>,
-    /// The arrays of statuses that the columns refer to.
-    pub statuses: Vec<Bytes>,
-    /// The arrays of event times that the columns refer to.
-    pub times: Vec<packed::Times>,
 }
 
 /// The event times that decide whether data of a view is served.
@@ -102,10 +99,10 @@ pub fn sample_value_ages(
     sample_number: usize,
 ) -> Vec<(usize, Duration)> {
     let age = |(index, selected): (usize, &SelectedView)| {
-        let (group, index_in_group) = find_in_groups(selection, index);
         let all_node_rows = rows.node_rows.iter();
-        let times = all_node_rows
-            .flat_map(|node_rows| node_rows.groups[group].views[index_in_group].times());
+        let times = all_node_rows.flat_map(|node_rows| {
+            node_rows.groups[selected.group].views[selected.index_in_group].times()
+        });
         let count = times.clone().count();
         let time = *times.cycle().nth(sample_number.checked_rem(count)?)?;
         let is_served = time > EventTime::default()
@@ -126,97 +123,92 @@ pub fn assemble(
     rows: &mut ValidatedRows,
     now: EventTime,
     options: LookupOptions,
-) -> Result<AssembledColumns, ApiError> {
-    let mut columns = AssembledColumns::default();
-    let mut views = Vec::with_capacity(selection.views.len());
-    for (index, selected) in selection.views.iter().enumerate() {
-        let (group, index_in_group) = find_in_groups(selection, index);
-        let row_count = if plan.is_shared[group] {
-            1
-        } else {
-            plan.row_count
+) -> Result<EncodedColumns, ApiError> {
+    let row_count = |selected: &SelectedView| match plan.is_shared[selected.group] {
+        true => 1,
+        false => plan.row_count,
+    };
+    let mut arrays = ResponseArrays::default();
+    let mut array_indexes = Vec::with_capacity(selection.views.len());
+    for selected in &selection.views {
+        let resolver = ViewResolver {
+            view: selected,
+            row_count: row_count(selected),
+            limits: EventTimeLimits::for_view(catalog, &selected.view, now),
+            options,
+            rows_by_node: &mut view_rows_by_node(selected, &mut rows.node_rows),
         };
-        let rows_by_node = view_rows_by_node(group, index_in_group, &mut rows.node_rows);
-        let limits = EventTimeLimits::for_view(catalog, &selected.view, now);
-        let assembler = view::ViewAssembler::new(selected, row_count, limits, options);
-        views.push(assembler.assemble(rows_by_node, &rows.missing_keys[group], &mut columns)?);
+        let missing = &rows.missing_keys[selected.group];
+        array_indexes.push(resolver.resolve(missing, &mut arrays)?);
     }
-    let mut bytes = 0;
-    for column in &selection.columns {
-        let group = find_in_groups(selection, column.view).0;
-        let assembled: &mut packed::Column = &mut views[column.view][column.column];
-        let mut response_column = match selection.has_duplicates {
-            true => assembled.clone(),
-            false => std::mem::take(assembled),
-        };
-        let staged_type = selection.views[column.view].layout.columns()[column.column].ty;
-        if column.ty != staged_type {
-            narrow::narrow_column(&mut response_column, column.ty, &mut columns);
-        }
-        response_column.shared = plan.is_shared[group];
-        if options.include_names {
-            response_column.feature = column.label.as_ref().to_owned();
-        }
-        bytes += buffer::estimate_encoded_bytes(&response_column);
-        columns.columns.push(response_column);
+    let node_rows = &rows.node_rows;
+    let views = selection.views.iter().zip(array_indexes);
+    let views = views.map(|(selected, array_indexes)| ResolvedView {
+        is_shared: plan.is_shared[selected.group],
+        row_count: row_count(selected),
+        rows_by_node: node_rows
+            .iter()
+            .map(|node_rows| {
+                let rows = &node_rows.groups[selected.group];
+                (&*rows.keys, &rows.views[selected.index_in_group])
+            })
+            .collect(),
+        array_indexes,
+    });
+    let views: Vec<_> = views.collect();
+    match &plan.matrix {
+        None => encode::encode_columns(selection, &views, arrays, options),
+        Some(layout) => encode::encode_matrix(selection, &views, layout, arrays, options),
     }
-    if bytes > MESSAGE_BYTES {
-        return Err(response_too_large_error());
-    }
-    Ok(columns)
 }
 
-/// Creates the columns for rows of a selection with a single view. Each staged row becomes the row
-/// with the same index.
+/// Creates the columns for rows of a selection with a single view, as a response that has nothing
+/// else. Each staged row becomes the row with the same index.
 pub(crate) fn assemble_rows(
     selection: &FeatureSelection,
     staging: &mut StagedRows,
     limits: EventTimeLimits,
     options: LookupOptions,
-) -> Result<AssembledColumns, ApiError> {
-    let selected = &selection.views[0];
+) -> Result<packed::LookupResponse, ApiError> {
     let rows: Vec<u32> = (0..).take(staging.row_count()).collect();
-    let assembler = view::ViewAssembler::new(selected, rows.len(), limits, options);
-    let node_rows = NodeViewRows {
-        row_indexes: &rows,
-        staging,
+    let mut arrays = ResponseArrays::default();
+    let resolver = ViewResolver {
+        view: &selection.views[0],
+        row_count: rows.len(),
+        limits,
+        options,
+        rows_by_node: &mut [NodeViewRows {
+            row_indexes: &rows,
+            staging: &mut *staging,
+        }],
     };
-    let mut assembled_columns = AssembledColumns::default();
-    let columns = assembler.assemble(vec![node_rows], &[], &mut assembled_columns)?;
-    let with_name = |column: &super::select::SelectedColumn| packed::Column {
-        feature: column.label.as_ref().to_owned(),
-        ..columns[column.column].clone()
+    let view = ResolvedView {
+        is_shared: false,
+        row_count: rows.len(),
+        array_indexes: resolver.resolve(&[], &mut arrays)?,
+        rows_by_node: vec![(&rows[..], &*staging)],
     };
-    assembled_columns.columns = selection.columns.iter().map(with_name).collect();
-    Ok(assembled_columns)
-}
-
-fn find_in_groups(selection: &FeatureSelection, view: usize) -> (usize, usize) {
-    let mut matches = selection
-        .groups
-        .iter()
-        .enumerate()
-        .filter_map(|(group, views)| {
-            views
-                .views
-                .iter()
-                .position(|candidate| *candidate == view)
-                .map(|index| (group, index))
-        });
-    matches.next().expect("every view is in its entity's group")
+    let columns = encode::encode_columns(selection, &[view], arrays, options)?;
+    let arrays = packed::LookupResponse {
+        statuses: columns.arrays.statuses,
+        times: columns.arrays.times,
+        ..Default::default()
+    };
+    Ok(EncodedResponse::new(columns.bytes, &arrays)?.decode())
 }
 
 /// Returns the rows of one view from each node.
-fn view_rows_by_node(
-    group: usize,
-    index_in_group: usize,
-    node_rows: &mut [fetch::NodeRows],
-) -> Vec<NodeViewRows<'_>> {
-    let groups = node_rows.iter_mut().map(|part| &mut part.groups[group]);
+fn view_rows_by_node<'a>(
+    selected: &SelectedView,
+    node_rows: &'a mut [fetch::NodeRows],
+) -> Vec<NodeViewRows<'a>> {
+    let groups = node_rows
+        .iter_mut()
+        .map(|part| &mut part.groups[selected.group]);
     groups
         .map(|rows| NodeViewRows {
             row_indexes: &rows.keys,
-            staging: &mut rows.views[index_in_group],
+            staging: &mut rows.views[selected.index_in_group],
         })
         .collect()
 }

@@ -3,7 +3,7 @@
 //! The columns are in the order of their feature ids, as in a stored record. So adjacent columns of
 //! fixed width can be copied as one run of bytes. A value of variable length is not in the row
 //! itself: the row contains the start and end of the value in the [variable
-//! bytes](super::staging::StagedRows::take_variable_bytes), which all rows share.
+//! bytes](super::staging::StagedRows::variable_bytes), which all rows share.
 
 use proto::{
     id::{FeatureId, ViewId},

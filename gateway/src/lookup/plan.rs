@@ -6,6 +6,7 @@
 
 use super::{
     admit::{KeySource, RequestKeys},
+    assemble::MatrixLayout,
     fetch::{EntityRead, KeyBatch},
     select::{EntityGroup, FeatureSelection},
 };
@@ -21,7 +22,8 @@ use proto::{
     reason::ErrorReason,
     shard::Sharding,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
+use wire::packed;
 
 /// The rows to read, and how they fill the response.
 #[derive(Debug)]
@@ -34,11 +36,14 @@ pub struct LookupPlan {
     pub is_shared: Vec<bool>,
     /// The number of rows in the response.
     pub row_count: usize,
+    /// The layout of the matrix, if the request asks for one.
+    pub matrix: Option<MatrixLayout>,
 }
 
 /// Plans the reads of `selection` for the join keys of the request.
 pub fn plan(
     selection: &FeatureSelection,
+    request: &packed::LookupRequest,
     request_keys: &RequestKeys<'_>,
     sharding: &Sharding,
 ) -> Result<LookupPlan, ApiError> {
@@ -55,7 +60,9 @@ pub fn plan(
             message,
         ));
     }
-    let mut shards = ShardNumbering::default();
+    let matrix = MatrixLayout::for_request(request, selection, request_keys.row_count)?;
+    let mut shards = ShardNumbering::new(sharding);
+    let mut key = EntityKey::new();
     let mut groups = Vec::with_capacity(selection.groups.len());
     let mut response_bytes = 0;
     let mut is_shared = Vec::with_capacity(selection.groups.len());
@@ -82,8 +89,9 @@ pub fn plan(
         };
         let mut entity_read = new_entity_read(selection, group, row_count);
         for row in 0..row_count {
-            let (key, shard) =
-                locator.locate(|key_index, key| keys.append_to_key(key_index, row, key))?;
+            let shard = locator.replace_and_locate(&mut key, |key_index, key| {
+                keys.append_to_key(key_index, row, key)
+            })?;
             entity_read
                 .hashes
                 .push(key.hash(selection.project, group.entity.id));
@@ -97,12 +105,13 @@ pub fn plan(
         groups,
         is_shared,
         row_count: request_keys.row_count,
+        matrix,
     })
 }
 
 /// Creates the error for a response that exceeds the message limit. The plan step returns it if the
 /// columns of fixed width alone are too large.
-pub(super) fn response_too_large_error() -> ApiError {
+pub(crate) fn response_too_large_error() -> ApiError {
     let message = format!(
         "the response exceeds the {MESSAGE_BYTES} bytes of a message; request fewer rows or features"
     );
@@ -175,7 +184,7 @@ fn new_entity_read(
     let layout = |view: &usize| Arc::clone(&selection.views[*view].layout);
     EntityRead {
         entity: group.entity.id,
-        keys: KeyBatch::default(),
+        keys: KeyBatch::with_capacity(row_count),
         hashes: Vec::with_capacity(row_count),
         shard_indexes: Vec::with_capacity(row_count),
         views: group.views.iter().map(layout).collect(),
@@ -183,17 +192,27 @@ fn new_entity_read(
 }
 
 /// Numbers the shards that a lookup reads.
-#[derive(Default)]
 struct ShardNumbering {
     shards: Vec<ShardId>,
-    indexes: BTreeMap<ShardId, u16>,
+    /// For each shard of the cluster, its number from 1; 0 if the lookup does not read it.
+    numbers: Vec<u16>,
 }
 
 impl ShardNumbering {
+    fn new(sharding: &Sharding) -> Self {
+        Self {
+            shards: Vec::new(),
+            numbers: vec![0; sharding.shard_ids().count()],
+        }
+    }
+
+    /// Returns the index of `shard` in the list of shards, to which it is added if necessary.
     fn index_of(&mut self, shard: ShardId) -> u16 {
-        *self.indexes.entry(shard).or_insert_with(|| {
+        let number = &mut self.numbers[usize::from(shard.0)];
+        if *number == 0 {
             self.shards.push(shard);
-            u16::try_from(self.shards.len() - 1).expect("shards are counted in 16 bits")
-        })
+            *number = u16::try_from(self.shards.len()).expect("shards are counted in 16 bits");
+        }
+        *number - 1
     }
 }

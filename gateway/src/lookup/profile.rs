@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Debug, Clone, Default)]
 pub struct LookupProfile {
     /// Rows of the response.
-    pub row_count: u32,
+    pub row_count: usize,
     /// Keys that were read, summed over all entities.
     pub key_count: usize,
     /// Views that were read, summed over all entities.

@@ -1,14 +1,59 @@
 //! Step 5 of a lookup: creates the response, or the error `STALE` if the caller does not accept
 //! stale data.
 
-use super::{assemble::AssembledColumns, fetch::FetchResponse};
+use super::{assemble::EncodedColumns, fetch::FetchResponse, plan::response_too_large_error};
 use crate::{environment::MonotonicInstant, error::ApiError};
+use bytes::Bytes;
+use prost::Message as _;
 use proto::{
     id::{Revision, ShardId},
+    limits::MESSAGE_BYTES,
     reason::{ErrorReason, RequestError},
 };
 use std::time::Duration;
 use wire::packed;
+
+/// The size of the flag and the length that precede a message in gRPC.
+pub const FRAME_HEADER_BYTES: usize = 5;
+
+/// An encoded response, with the header that precedes a message in gRPC.
+#[derive(Debug, Clone)]
+pub struct EncodedResponse(Bytes);
+
+impl EncodedResponse {
+    /// Completes a message. `bytes` has space for the header, and then the encoded columns. `rest`
+    /// has all other fields.
+    pub(super) fn new(mut bytes: Vec<u8>, rest: &packed::LookupResponse) -> Result<Self, ApiError> {
+        rest.encode(&mut bytes)
+            .expect("a vector has space for any message");
+        let length = bytes.len() - FRAME_HEADER_BYTES;
+        if length > MESSAGE_BYTES {
+            return Err(response_too_large_error());
+        }
+        let length = u32::try_from(length).expect("the length was checked");
+        bytes[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
+        Ok(Self(bytes.into()))
+    }
+
+    /// Returns the message with its header.
+    #[must_use]
+    pub fn into_frame(self) -> Bytes {
+        self.0
+    }
+
+    /// Returns the size of the message.
+    #[must_use]
+    pub fn message_bytes(&self) -> usize {
+        self.0.len() - FRAME_HEADER_BYTES
+    }
+
+    /// Decodes the message. The values are not copied.
+    #[must_use]
+    pub fn decode(&self) -> packed::LookupResponse {
+        let message = self.0.slice(FRAME_HEADER_BYTES..);
+        packed::LookupResponse::decode(message).expect("the gateway encoded the message itself")
+    }
+}
 
 /// The facts that a response reports in addition to its columns.
 #[derive(Debug)]
@@ -27,10 +72,10 @@ pub struct ResponseContext<'a> {
 /// Creates the response.
 pub fn respond(
     on_stale: packed::OnStale,
-    columns: AssembledColumns,
+    columns: EncodedColumns,
     fetch_response: FetchResponse,
     context: ResponseContext<'_>,
-) -> Result<packed::LookupResponse, ApiError> {
+) -> Result<EncodedResponse, ApiError> {
     // This staleness includes the gateway's own waiting time, which the replicas could not know.
     let staleness_of =
         |moment: Option<MonotonicInstant>| moment.map(|moment| moment.age(context.now_micros));
@@ -59,10 +104,12 @@ pub fn respond(
     let region = region.map_or(context.region, String::as_str).to_owned();
     let mut fetched_from = fetch_response.regions;
     fetched_from.retain(|region| region != context.region);
-    Ok(packed::LookupResponse {
-        columns: columns.columns,
-        statuses: columns.statuses,
-        times: columns.times,
+    let rest = packed::LookupResponse {
+        // The values are already encoded.
+        columns: Vec::new(),
+        matrix: Bytes::new(),
+        statuses: columns.arrays.statuses,
+        times: columns.arrays.times,
         row_count: u32::try_from(context.row_count).expect("rows of a lookup are limited"),
         region,
         revision: context.revision.0,
@@ -71,7 +118,8 @@ pub fn respond(
         token: fetch_response.token,
         fetched_from,
         excluded_regions: fetch_response.excluded_regions,
-    })
+    };
+    EncodedResponse::new(columns.bytes, &rest)
 }
 
 fn format_staleness(staleness: Option<Duration>) -> String {

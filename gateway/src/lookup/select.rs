@@ -3,7 +3,10 @@
 //! A selection does not depend on the keys. So one selection serves all requests for the same
 //! feature service or the same features, until the definitions change.
 
-use super::layout::RowLayout;
+use super::{
+    assemble::{ColumnEncoding, ValueEncoding},
+    layout::RowLayout,
+};
 use crate::{
     catalog::{
         GatewayCatalog, GatewayEntity, GatewayFeature, GatewayProject, GatewayServiceColumn,
@@ -33,8 +36,6 @@ pub struct FeatureSelection {
     pub groups: Vec<EntityGroup>,
     /// The columns of the response in order.
     pub columns: Vec<SelectedColumn>,
-    /// Whether the response contains a feature more than once.
-    pub has_duplicates: bool,
 }
 
 /// A view and the columns to read from it.
@@ -43,6 +44,23 @@ pub struct SelectedView {
     pub view: Arc<GatewayView>,
     /// The columns to read.
     pub layout: Arc<RowLayout>,
+    /// Index into [`FeatureSelection::groups`].
+    pub group: usize,
+    /// Index into [`EntityGroup::views`].
+    pub index_in_group: usize,
+    /// The columns of the response whose values are copied from the view's rows.
+    pub(super) copied_columns: Vec<CopiedColumn>,
+}
+
+/// A column of the response whose values are the bytes of staged rows.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CopiedColumn {
+    /// Index into [`FeatureSelection::columns`].
+    pub index: usize,
+    /// The offset of the value in a staged row.
+    pub row_offset: usize,
+    /// The size of the value.
+    pub width: usize,
 }
 
 /// Views with the same entity and residency. They are read with the same keys, in the same region.
@@ -62,10 +80,12 @@ pub struct SelectedColumn {
     pub view: usize,
     /// Index into the columns of the view's layout.
     pub column: usize,
-    /// The column's name in the response.
-    pub label: Arc<str>,
     /// The column's type in the response. The staged values may have a wider one.
     pub ty: FeatureType,
+    /// The name in the response, such as `view:feature`.
+    pub label: Arc<str>,
+    /// How the column is encoded in the response.
+    pub(super) encoding: ColumnEncoding,
 }
 
 impl SelectedView {
@@ -96,7 +116,6 @@ impl FeatureSelection {
             views: vec![],
             groups: vec![],
             columns: vec![],
-            has_duplicates: false,
         };
         for column in columns {
             if !selection
@@ -107,13 +126,9 @@ impl FeatureSelection {
                 selection.add_view(&column.view, columns);
             }
         }
-        selection.columns = columns
-            .iter()
-            .map(|column| selection.select_column(column))
-            .collect();
-        let layout_columns = selection.views.iter().map(|view| view.layout.columns());
-        selection.has_duplicates =
-            layout_columns.map(<[_]>::len).sum::<usize>() < selection.columns.len();
+        for column in columns {
+            selection.add_column(column);
+        }
         Ok(selection)
     }
 
@@ -124,25 +139,29 @@ impl FeatureSelection {
             .map(|column| column.feature);
         let layout = Arc::new(RowLayout::new(Arc::clone(&view.schema), features));
         let index = self.views.len();
+        let has_view = |group: &EntityGroup| {
+            (group.entity.id, group.residency) == (view.entity.id, view.residency)
+        };
+        let group = self.groups.iter().position(has_view).unwrap_or_else(|| {
+            self.groups.push(EntityGroup {
+                entity: Arc::clone(&view.entity),
+                residency: view.residency,
+                views: vec![],
+            });
+            self.groups.len() - 1
+        });
+        let views_of_group = &mut self.groups[group].views;
+        views_of_group.push(index);
         self.views.push(SelectedView {
             view: Arc::clone(view),
             layout,
+            group,
+            index_in_group: views_of_group.len() - 1,
+            copied_columns: vec![],
         });
-        match self
-            .groups
-            .iter_mut()
-            .find(|group| (group.entity.id, group.residency) == (view.entity.id, view.residency))
-        {
-            Some(group) => group.views.push(index),
-            None => self.groups.push(EntityGroup {
-                entity: Arc::clone(&view.entity),
-                residency: view.residency,
-                views: vec![index],
-            }),
-        }
     }
 
-    fn select_column(&self, column: &GatewayServiceColumn) -> SelectedColumn {
+    fn add_column(&mut self, column: &GatewayServiceColumn) {
         let is_selected_view =
             |selected_view: &SelectedView| selected_view.view.id == column.view.id;
         let view = self
@@ -152,12 +171,22 @@ impl FeatureSelection {
             .expect("the views of all columns were added");
         let index = self.views[view].layout.column_index(column.feature);
         let column_index = index.expect("a view's layout has all its columns");
-        SelectedColumn {
+        let staged = self.views[view].layout.columns()[column_index];
+        let encoding = ColumnEncoding::new(&column.label, column.ty, staged.ty);
+        if matches!(encoding.values, ValueEncoding::Copied(_)) {
+            self.views[view].copied_columns.push(CopiedColumn {
+                index: self.columns.len(),
+                row_offset: staged.offset,
+                width: staged.width,
+            });
+        }
+        self.columns.push(SelectedColumn {
             view,
             column: column_index,
-            label: Arc::clone(&column.label),
             ty: column.ty,
-        }
+            label: Arc::clone(&column.label),
+            encoding,
+        });
     }
 }
 

@@ -82,6 +82,20 @@ impl StagedRows {
         }
     }
 
+    /// Creates rows that [`Self::set_record`], [`Self::set_absent`] and [`Self::set_unavailable`]
+    /// fill in any order, each row once. After that, call [`Self::sort_exceptional_rows`].
+    #[must_use]
+    pub fn unfilled(layout: Arc<RowLayout>, row_count: usize) -> Self {
+        Self {
+            fixed_bytes: vec![0; row_count * layout.row_bytes()],
+            times: vec![EventTime::default(); row_count],
+            variable_bytes: Vec::new(),
+            exceptional_rows: Vec::new(),
+            is_truncated: false,
+            layout,
+        }
+    }
+
     #[must_use]
     pub fn layout(&self) -> &Arc<RowLayout> {
         &self.layout
@@ -111,9 +125,26 @@ impl StagedRows {
         &self.exceptional_rows
     }
 
-    /// Returns where the value of a variable-length column is in [`Self::take_variable_bytes`].
+    /// The values of the variable-length columns of all rows.
     #[must_use]
-    pub fn variable_range(&self, row: usize, column: &StagedColumn) -> std::ops::Range<usize> {
+    pub fn variable_bytes(&self) -> &[u8] {
+        &self.variable_bytes
+    }
+
+    /// Returns the value of a column. It is zero or empty if the row has none. `None` if the staged
+    /// bytes are malformed.
+    #[must_use]
+    pub fn value(&self, row: usize, column: &StagedColumn) -> Option<&[u8]> {
+        if column.is_variable() {
+            return self.variable_bytes.get(self.variable_range(row, column));
+        }
+        let start = row * self.layout.row_bytes() + column.offset;
+        self.fixed_bytes.get(start..start + column.width)
+    }
+
+    /// Returns where the value of a variable-length column is in [`Self::variable_bytes`].
+    #[must_use]
+    fn variable_range(&self, row: usize, column: &StagedColumn) -> std::ops::Range<usize> {
         let start = row * self.layout.row_bytes() + column.offset;
         let read_u32 = |offset: usize| {
             u32::from_le_bytes(
@@ -171,18 +202,66 @@ impl StagedRows {
         });
     }
 
-    /// Takes the values of the variable-length columns of all rows.
-    #[must_use]
-    pub fn take_variable_bytes(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.variable_bytes)
+    /// Takes the exceptional rows. From then on, their staged bytes are what is served.
+    pub(super) fn take_exceptional_rows(&mut self) -> Vec<(u32, ExceptionalRow)> {
+        std::mem::take(&mut self.exceptional_rows)
+    }
+
+    /// Builds the bytes of a row, for [`Self::replace_row`]. `value_of` returns the value of the
+    /// column with this index, or `None` for zero or an empty value.
+    pub(super) fn build_row<'v>(
+        &mut self,
+        value_of: impl Fn(usize) -> Option<&'v [u8]>,
+    ) -> Vec<u8> {
+        let layout = Arc::clone(&self.layout);
+        let row = self.push_empty_row();
+        let start = row * layout.row_bytes();
+        for (index, column) in layout.columns().iter().enumerate() {
+            if let Some(value) = value_of(index) {
+                self.write_value(start, column, value);
+            }
+        }
+        self.times.truncate(row);
+        self.fixed_bytes.split_off(start)
+    }
+
+    /// Replaces all values of a row by those of a row that [`Self::build_row`] built.
+    pub(super) fn replace_row(&mut self, row: usize, bytes: &[u8]) {
+        let start = row * bytes.len();
+        self.fixed_bytes[start..start + bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// Replaces the value of one column. An empty `value` is zero or an empty value.
+    pub(super) fn replace_value(&mut self, row: usize, column: &StagedColumn, value: &[u8]) {
+        let row_start = row * self.layout.row_bytes();
+        let start = row_start + column.offset;
+        self.fixed_bytes[start..start + column.width].fill(0);
+        if !value.is_empty() {
+            self.write_value(row_start, column, value);
+        }
     }
 
     pub fn push_absent(&mut self) {
-        self.push_exceptional_row(ExceptionalRow::Absent);
+        let row = self.push_empty_row();
+        self.set_absent(row);
     }
 
     pub fn push_unavailable(&mut self) {
-        self.push_exceptional_row(ExceptionalRow::Unavailable);
+        let row = self.push_empty_row();
+        self.set_unavailable(row);
+    }
+
+    pub fn set_absent(&mut self, row: usize) {
+        self.add_exceptional_row(row, ExceptionalRow::Absent);
+    }
+
+    pub fn set_unavailable(&mut self, row: usize) {
+        self.add_exceptional_row(row, ExceptionalRow::Unavailable);
+    }
+
+    /// Restores the order of the exceptional rows after rows were set in any order.
+    pub fn sort_exceptional_rows(&mut self) {
+        self.exceptional_rows.sort_unstable_by_key(|(row, _)| *row);
     }
 
     /// Adds a row whose values have one version, from the concatenated [runs](RowLayout::runs) of
@@ -212,82 +291,9 @@ impl StagedRows {
         record: &RecordView<'_>,
         schema: &RowSchema,
     ) -> Result<(), DecodeError> {
-        self.stage_atomically(|staging| staging.stage_record(record, schema))
-    }
-
-    /// Removes a partially staged row after an error, because it would shift the rows after it.
-    fn stage_atomically(
-        &mut self,
-        stage: impl FnOnce(&mut Self) -> Result<(), DecodeError>,
-    ) -> Result<(), DecodeError> {
-        let previous_length = self.fixed_bytes.len();
-        let result = stage(self);
-        if result.is_err() {
-            self.fixed_bytes.truncate(previous_length);
-        }
-        result
-    }
-
-    fn stage_record(
-        &mut self,
-        record: &RecordView<'_>,
-        schema: &RowSchema,
-    ) -> Result<(), DecodeError> {
-        if record.kind().is_tombstone() {
-            self.push_absent();
-            return Ok(());
-        }
-        let cells = record.cells(schema)?;
-        let layout = Arc::clone(&self.layout);
-        let is_plain = record.is_all_values()
-            && record.extra_versions() == 0
-            && schema.version() == layout.schema().version()
-            && !layout.has_regional_values();
-        if !is_plain {
-            return self.push_cells(&cells, schema);
-        }
-        let start = self.begin_row();
-        let record_fixed_area = &record.bytes()[record.fixed_area_offset()..];
-        for run in layout.runs() {
-            self.fixed_bytes[start + run.row_range.start..start + run.row_range.end]
-                .copy_from_slice(&record_fixed_area[run.record_range.clone()]);
-        }
-        for column in layout
-            .columns()
-            .iter()
-            .filter(|column| column.is_variable())
-        {
-            self.write_value(start, column, cells.bytes(column.feature)?);
-        }
-        self.times.push(record.version().event_time);
-        Ok(())
-    }
-
-    fn push_cells(
-        &mut self,
-        cells: &RecordCells<'_>,
-        schema: &RowSchema,
-    ) -> Result<(), DecodeError> {
-        self.push_cells_with(
-            |column| {
-                let feature = column.feature;
-                if schema.column(feature).is_none() || cells.state(feature)? == CellState::NotSet {
-                    return Ok(None);
-                }
-                if column.combine != Combine::Latest {
-                    return cells.regional_values(feature).map(Cell::Regional).map(Some);
-                }
-                let version = cells.version(feature)?;
-                let content = match cells.state(feature)? {
-                    CellState::Null | CellState::NotSet => CellValue::Null,
-                    CellState::Value => {
-                        CellValue::Value(bytes::Bytes::copy_from_slice(cells.bytes(feature)?))
-                    }
-                };
-                Ok(Some(Cell::Latest { version, content }))
-            },
-            schema,
-        )
+        let row = self.push_empty_row();
+        let result = self.set_record(row, record, schema);
+        self.remove_if_failed(row, result)
     }
 
     /// Adds a row whose values have the types of `schema`.
@@ -297,19 +303,101 @@ impl StagedRows {
             return Ok(());
         }
         let find_cell = |column: &StagedColumn| Ok(row.cell(column.feature).cloned());
-        self.stage_atomically(|staging| staging.push_cells_with(find_cell, schema))
+        let index = self.push_empty_row();
+        let result = self.set_cells(index, find_cell, schema);
+        self.remove_if_failed(index, result)
     }
 
-    /// Adds a row from its cells. It is an exception unless all cells have values with the same
-    /// event time.
-    fn push_cells_with(
+    /// Removes the last row after an error, because it would shift the rows after it.
+    fn remove_if_failed(
         &mut self,
+        row: usize,
+        result: Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        if result.is_err() {
+            self.times.truncate(row);
+            self.fixed_bytes.truncate(row * self.layout.row_bytes());
+        }
+        result
+    }
+
+    /// Fills a row from a record that was stored with `schema`. If the record is malformed, the row
+    /// must be [unavailable](Self::set_unavailable).
+    pub fn set_record(
+        &mut self,
+        row: usize,
+        record: &RecordView<'_>,
+        schema: &RowSchema,
+    ) -> Result<(), DecodeError> {
+        if record.kind().is_tombstone() {
+            self.set_absent(row);
+            return Ok(());
+        }
+        let cells = record.cells(schema)?;
+        let is_plain = record.is_all_values()
+            && record.extra_versions() == 0
+            && schema.version() == self.layout.schema().version()
+            && !self.layout.has_regional_values();
+        if !is_plain {
+            return self.set_record_cells(row, &cells, schema);
+        }
+        let start = row * self.layout.row_bytes();
+        let record_fixed_area = &record.bytes()[record.fixed_area_offset()..];
+        for run in self.layout.runs() {
+            self.fixed_bytes[start + run.row_range.start..start + run.row_range.end]
+                .copy_from_slice(&record_fixed_area[run.record_range.clone()]);
+        }
+        if !self.layout.has_only_runs() {
+            let layout = Arc::clone(&self.layout);
+            for column in layout
+                .columns()
+                .iter()
+                .filter(|column| column.is_variable())
+            {
+                self.write_value(start, column, cells.bytes(column.feature)?);
+            }
+        }
+        self.times[row] = record.version().event_time;
+        Ok(())
+    }
+
+    fn set_record_cells(
+        &mut self,
+        row: usize,
+        cells: &RecordCells<'_>,
+        schema: &RowSchema,
+    ) -> Result<(), DecodeError> {
+        let find_cell = |column: &StagedColumn| {
+            let feature = column.feature;
+            if schema.column(feature).is_none() || cells.state(feature)? == CellState::NotSet {
+                return Ok(None);
+            }
+            if column.combine != Combine::Latest {
+                return cells.regional_values(feature).map(Cell::Regional).map(Some);
+            }
+            let version = cells.version(feature)?;
+            let content = match cells.state(feature)? {
+                CellState::Null | CellState::NotSet => CellValue::Null,
+                CellState::Value => {
+                    CellValue::Value(bytes::Bytes::copy_from_slice(cells.bytes(feature)?))
+                }
+            };
+            Ok(Some(Cell::Latest { version, content }))
+        };
+        self.set_cells(row, find_cell, schema)
+    }
+
+    /// Fills a row from its cells. It is an exception unless all cells have values with the same
+    /// event time.
+    fn set_cells(
+        &mut self,
+        row: usize,
         mut find_cell: impl FnMut(&StagedColumn) -> Result<Option<Cell>, DecodeError>,
         schema: &RowSchema,
     ) -> Result<(), DecodeError> {
         let layout = Arc::clone(&self.layout);
         let mut staged_cells = Vec::with_capacity(layout.columns().len());
-        let start = self.begin_row();
+        let start = row * layout.row_bytes();
         for column in layout.columns() {
             let cell = match find_cell(column)? {
                 None => StagedCell::NotSet,
@@ -331,27 +419,29 @@ impl StagedRows {
             };
             staged_cells.push(cell);
         }
-        let row = u32::try_from(self.times.len()).expect("rows of a lookup are limited");
-        let common_time = find_common_time(&staged_cells);
-        self.times.push(common_time.unwrap_or_default());
-        if common_time.is_none() {
-            self.exceptional_rows
-                .push((row, ExceptionalRow::Cells(staged_cells)));
+        match find_common_time(&staged_cells) {
+            Some(time) => self.times[row] = time,
+            None => {
+                let row = to_row_number(row);
+                self.exceptional_rows
+                    .push((row, ExceptionalRow::Cells(staged_cells)));
+            }
         }
         Ok(())
     }
 
-    fn push_exceptional_row(&mut self, exception: ExceptionalRow) {
-        let row = u32::try_from(self.times.len()).expect("rows of a lookup are limited");
-        self.begin_row();
-        self.times.push(EventTime::default());
-        self.exceptional_rows.push((row, exception));
+    fn add_exceptional_row(&mut self, row: usize, exception: ExceptionalRow) {
+        // A malformed record may have left some values.
+        let row_bytes = self.layout.row_bytes();
+        self.fixed_bytes[row * row_bytes..(row + 1) * row_bytes].fill(0);
+        self.exceptional_rows.push((to_row_number(row), exception));
     }
 
-    fn begin_row(&mut self) -> usize {
-        let start = self.fixed_bytes.len();
-        self.fixed_bytes.resize(start + self.layout.row_bytes(), 0);
-        start
+    fn push_empty_row(&mut self) -> usize {
+        self.times.push(EventTime::default());
+        self.fixed_bytes
+            .resize(self.times.len() * self.layout.row_bytes(), 0);
+        self.times.len() - 1
     }
 
     fn write_value(&mut self, row_start: usize, column: &StagedColumn, bytes: &[u8]) {
@@ -376,6 +466,10 @@ impl StagedRows {
         self.fixed_bytes[offset + VARIABLE_RANGE_BYTES / 2..offset + VARIABLE_RANGE_BYTES]
             .copy_from_slice(&end);
     }
+}
+
+fn to_row_number(index: usize) -> u32 {
+    u32::try_from(index).expect("rows of a lookup are limited")
 }
 
 /// Returns the event time of the cells if all are values with the same event time.

@@ -15,6 +15,28 @@ pub fn plan(plan: &v1::PlanResponse) -> Value {
         "changes": changes(&plan.changes),
         "unlisted": plan.unlisted,
         "errors": plan.errors.iter().map(convert_error).collect::<Vec<_>>(),
+        "mappings": plan.mappings.iter().map(mapping).collect::<Vec<_>>(),
+    })
+}
+
+/// Converts the mapping of a source to a view.
+fn mapping(mapping: &v1::SourceMapping) -> Value {
+    let fields = mapping.fields.iter().map(|field| {
+        json!({
+            "name": field.name,
+            "type": field.r#type,
+            "field": field.field,
+            "field_type": field.field_type,
+            "problem": field.problem,
+        })
+    });
+    json!({
+        "project": mapping.project,
+        "source": mapping.source,
+        "view": mapping.view,
+        "format": mapping.format,
+        "fields": fields.collect::<Vec<_>>(),
+        "warnings": mapping.warnings,
     })
 }
 
@@ -98,6 +120,7 @@ mod tests {
             unlisted: vec!["view kept@1".into()],
             errors: vec![refused_change],
             breaks_readers: true,
+            mappings: Vec::new(),
         });
         let expected = json!({
             "base_revision": 41,
@@ -109,6 +132,7 @@ mod tests {
             }],
             "unlisted": ["view kept@1"],
             "errors": [{ "reason": "INCOMPATIBLE_CHANGE", "field": "view old@1", "message": "no" }],
+            "mappings": [],
         });
         assert_eq!(actual, expected);
     }

@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use wire::{codec::concat_pieces, packed};
 
 /// A row and its destination.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RoutedRow {
     pub shard: ShardId,
     /// The regions that hold the row.
@@ -200,8 +200,7 @@ impl RowParser<'_> {
                     Ok((key, shard, event_time, changes.for_row(row, &mut cells)?))
                 });
             let routed_row = parsed_row.and_then(|(key, shard, event_time, change)| {
-                let size = estimate_size(key.as_bytes().len(), &change, &view.schema);
-                check_size(size.record)?;
+                let entry_bytes = measure_row(key.as_bytes().len(), &change, &view.schema)?;
                 let hash = key.hash(self.project.id, view.entity.id);
                 let (view, schema) = (view, view.schema.version());
                 let row = WriteRow {
@@ -217,7 +216,7 @@ impl RowParser<'_> {
                 Ok(RoutedRow {
                     shard,
                     residency: view.residency,
-                    entry_bytes: size.entry,
+                    entry_bytes,
                     row,
                 })
             });
@@ -388,21 +387,17 @@ impl RowChanges {
     }
 }
 
-/// The number of bytes that a row needs as a record and in a log entry.
-struct RowSize {
-    record: usize,
-    entry: usize,
-}
-
-/// Estimates the size of a row. A record reserves the fixed area of the entire schema. In a log
-/// entry, a partial row needs a second record, with the merged row.
-fn estimate_size(key_bytes: usize, change: &RowChange, schema: &RowSchema) -> RowSize {
+/// Estimates the number of bytes that a row needs in a log entry, and refuses a row that is too
+/// large. A record reserves the fixed area of the entire schema. In a log entry, a partial row needs
+/// a second record, with the merged row.
+pub fn measure_row(
+    key_bytes: usize,
+    change: &RowChange,
+    schema: &RowSchema,
+) -> Result<usize, RequestError> {
     const OVERHEAD: usize = 96;
     let RowChange::Set(cells) = change else {
-        return RowSize {
-            record: OVERHEAD + key_bytes,
-            entry: OVERHEAD + key_bytes,
-        };
+        return Ok(OVERHEAD + key_bytes);
     };
     let columns = schema.columns();
     let variable: usize = cells
@@ -411,23 +406,16 @@ fn estimate_size(key_bytes: usize, change: &RowChange, schema: &RowSchema) -> Ro
         .map(|(_, value)| value.map_or(0, <[u8]>::len).max(32))
         .sum();
     let record = OVERHEAD + key_bytes + columns.len().div_ceil(4) + schema.fixed_bytes() + variable;
+    if record > ROW_BYTES {
+        let message = format!(
+            "a row may take {ROW_BYTES} bytes, and this one takes {record}; write fewer or smaller features"
+        );
+        return Err(RequestError::new(ErrorReason::TooLarge, message));
+    }
     let record_count = if usize::from(cells.count()) == columns.len() {
         1
     } else {
         2
     };
-    RowSize {
-        record,
-        entry: record * record_count,
-    }
-}
-
-fn check_size(record: usize) -> Result<(), RequestError> {
-    if record <= ROW_BYTES {
-        return Ok(());
-    }
-    let message = format!(
-        "a row may take {ROW_BYTES} bytes, and this one takes {record}; write fewer or smaller features"
-    );
-    Err(RequestError::new(ErrorReason::TooLarge, message))
+    Ok(record * record_count)
 }

@@ -8,7 +8,10 @@ use crate::{environment::Deadline, trace::TraceContext};
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
-    id::{NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId, ViewId},
+    id::{
+        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
+        ShardId, ViewId,
+    },
     key::{EntityKey, KeyHash},
     reason::RequestError,
     request::{RequestId, RequestPartNumber, WriteOutcome},
@@ -54,8 +57,21 @@ pub struct WriteBatch {
     pub deadline: Deadline,
     /// The caller's trace context.
     pub trace: Option<TraceContext>,
+    /// Set if the rows come from a Kafka topic that this node reads.
+    pub reader: Option<ReaderToken>,
     /// The rows, in parts that each become one log entry of their shard.
     pub parts: Vec<WritePart>,
+}
+
+/// The right to read a partition of a Kafka topic, which belongs to the primary of a shard. Shards
+/// refuse the writes of a reader that was replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReaderToken {
+    /// The shard that the partition belongs to.
+    pub shard: ShardId,
+    /// The incarnation and epoch of that shard under which the node reads.
+    pub incarnation: Incarnation,
+    pub epoch: Epoch,
 }
 
 /// Rows with the same shard and residency that become one log entry and are therefore atomic.

@@ -26,9 +26,9 @@ impl GatewayHarness {
     pub async fn channel(&self) -> Channel {
         let (connection_sender, connections) = mpsc::unbounded_channel::<DuplexStream>();
         let connections = UnboundedReceiverStream::new(connections).map(Ok::<_, std::io::Error>);
-        let routes = gateway::grpc::routes(&self.gateway);
+        let services = gateway::grpc::services(&self.gateway);
         tokio::spawn(gateway::grpc::serve(
-            routes,
+            services,
             (
                 self.gateway.guard().clone(),
                 Arc::clone(self.gateway.admission()),

@@ -1,11 +1,10 @@
-//! The credentials that a node presents to the Kafka brokers of regions. They are only in the
-//! node's own file or environment; a region's settings refer to them by name.
+//! The credentials that a node presents to Kafka brokers and schema registries. They are only in the
+//! node's own file or environment; other settings refer to them by name.
 
 use super::{
     NodeConfig,
     region::{KafkaMechanism, KafkaSecurity},
 };
-use proto::name::Name;
 use raft::registry::region::KafkaConfig;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -45,33 +44,39 @@ impl fmt::Debug for Password {
     }
 }
 
-/// The node cannot connect to a region's brokers because a setting is missing or unknown.
+/// The node cannot connect to brokers because a setting is missing or unknown. `owner` is what needs
+/// the brokers, such as `region eu` or `[kafka.shop]`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BrokerConfigError {
     /// The registry has a value that this release does not know.
     #[error(
-        "region {region}: kafka.{key} is {found:?}, which this release does not know; upgrade this node"
+        "{owner}: the Kafka setting {key} is {found:?}, which this release does not know; upgrade this node"
     )]
     UnknownValue {
-        region: Name,
+        owner: String,
         key: &'static str,
         found: String,
     },
     /// The node has no section with the name that the region gives, or the region gives none.
     #[error(
-        "region {region} needs credentials {name:?}, which this node does not have; add [credentials.{name}] \
+        "{owner} needs credentials {name:?}, which this node does not have; add [credentials.{name}] \
          with username and password_file to its settings"
     )]
-    MissingSection { region: Name, name: String },
+    MissingSection { owner: String, name: String },
     /// The section does not have a required key.
     #[error(
-        "[credentials.{name}] has no {key}, and the Kafka of region {region} needs it; set it in this node's settings"
+        "[credentials.{name}] has no {key}, and {owner} needs it; set it in this node's settings"
     )]
     MissingKey {
-        region: Name,
+        owner: String,
         name: String,
         key: &'static str,
     },
+    #[error(
+        "{owner} needs TLS or SCRAM to its brokers, and this binary was built without them; use the \
+         package or the image, or build with `cargo build --release --features kafka-tls`"
+    )]
+    NotSupported { owner: String },
     #[error(transparent)]
     File(#[from] CredentialFileError),
 }
@@ -94,7 +99,7 @@ impl CredentialsSection {
         Ok(())
     }
 
-    fn password(&self, name: &str) -> Result<Option<String>, CredentialFileError> {
+    pub(super) fn password(&self, name: &str) -> Result<Option<String>, CredentialFileError> {
         if let Some(Password(text)) = &self.password {
             return Ok(Some(text.clone()));
         }
@@ -136,31 +141,40 @@ fn file_error(name: &str, key: &'static str, path: &Path, reason: String) -> Cre
     }
 }
 
-/// Builds the configuration with which this node connects to a region's brokers. It reads the files
-/// on each call, so a changed password applies to the next client.
+/// Builds the configuration with which this node connects to the brokers of `owner`. It reads the
+/// files on each call, so a changed password applies to the next client.
 pub fn broker_config(
-    region: &Name,
+    owner: &str,
     kafka: &KafkaConfig,
     settings: &NodeConfig,
 ) -> Result<BrokerConfig, BrokerConfigError> {
     let input = BrokerConfigInput {
-        region,
+        owner,
         kafka,
         settings,
     };
-    Ok(BrokerConfig {
-        addresses: kafka.brokers.clone(),
-        security: input.security()?,
-    })
+    let config = input.read()?;
+    if !config.security.is_supported() {
+        let owner = owner.to_owned();
+        return Err(BrokerConfigError::NotSupported { owner });
+    }
+    Ok(config)
 }
 
 struct BrokerConfigInput<'a> {
-    region: &'a Name,
+    owner: &'a str,
     kafka: &'a KafkaConfig,
     settings: &'a NodeConfig,
 }
 
 impl BrokerConfigInput<'_> {
+    fn read(&self) -> Result<BrokerConfig, BrokerConfigError> {
+        Ok(BrokerConfig {
+            addresses: self.kafka.brokers.clone(),
+            security: self.security()?,
+        })
+    }
+
     fn security(&self) -> Result<BrokerSecurity, BrokerConfigError> {
         let security_name = &self.kafka.security;
         let mut all_protocols = KafkaSecurity::ALL.into_iter();
@@ -178,7 +192,7 @@ impl BrokerConfigInput<'_> {
 
     fn unknown_value_error(&self, key: &'static str, found: &str) -> BrokerConfigError {
         BrokerConfigError::UnknownValue {
-            region: self.region.clone(),
+            owner: self.owner.to_owned(),
             key,
             found: found.into(),
         }
@@ -190,7 +204,7 @@ impl BrokerConfigInput<'_> {
             return Ok(None);
         };
         let missing = || BrokerConfigError::MissingSection {
-            region: self.region.clone(),
+            owner: self.owner.to_owned(),
             name: name.clone(),
         };
         let matching_section = self.settings.find_credentials(name);
@@ -206,12 +220,12 @@ impl BrokerConfigInput<'_> {
 
     fn credentials(&self) -> Result<BrokerCredentials, BrokerConfigError> {
         let missing = || BrokerConfigError::MissingSection {
-            region: self.region.clone(),
+            owner: self.owner.to_owned(),
             name: "NAME".into(),
         };
         let (name, section) = self.section()?.ok_or_else(missing)?;
         let missing_key = |key| BrokerConfigError::MissingKey {
-            region: self.region.clone(),
+            owner: self.owner.to_owned(),
             name: name.into(),
             key,
         };
@@ -268,8 +282,25 @@ mod tests {
     }
 
     fn resolve(kafka: &KafkaConfig, settings: &NodeConfig) -> Result<BrokerConfig, String> {
-        let region = Name::new("eu").unwrap();
-        broker_config(&region, kafka, settings).map_err(|error| error.to_string())
+        let owner = "region eu";
+        let input = BrokerConfigInput {
+            owner,
+            kafka,
+            settings,
+        };
+        input.read().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn build_without_tls_says_how_to_get_it() {
+        let settings = config_with_credentials(Some(CredentialsSection::default()));
+        let config = broker_config("region eu", &sasl("ssl"), &settings);
+        if BrokerSecurity::Ssl(BrokerAuthority::default()).is_supported() {
+            config.unwrap();
+        } else {
+            let message = config.unwrap_err().to_string();
+            assert!(message.contains("--features kafka-tls"), "{message}");
+        }
     }
 
     #[test]

@@ -58,6 +58,35 @@ pub fn load<T: DeserializeOwned>(
     refuse_passwords(&table).map_err(invalid)?;
     let mut sources = BTreeMap::new();
     record_sources("", &table, &path.display().to_string(), &mut sources);
+    set_from_environment(&mut table, environment, &mut sources);
+    let settings = table
+        .try_into()
+        .map_err(|error: toml::de::Error| invalid(one_line(&error)))?;
+    Ok((settings, sources))
+}
+
+/// Lets variables of the `environment` override settings that come from no file.
+pub fn override_settings(
+    settings: &NodeConfig,
+    mut sources: BTreeMap<String, String>,
+    environment: impl Iterator<Item = (String, String)>,
+) -> Result<(NodeConfig, BTreeMap<String, String>), ConfigError> {
+    let mut table = Table::try_from(settings).expect("settings are a table");
+    set_from_environment(&mut table, environment, &mut sources);
+    let settings = table.try_into();
+    let settings = settings.map_err(|error: toml::de::Error| ConfigError::Invalid {
+        path: "the environment".into(),
+        message: one_line(&error),
+    })?;
+    Ok((settings, sources))
+}
+
+/// Sets the keys that variables of the environment name, and records them as their source.
+fn set_from_environment(
+    table: &mut Table,
+    environment: impl Iterator<Item = (String, String)>,
+    sources: &mut BTreeMap<String, String>,
+) {
     for (variable, text) in environment {
         if let Some(key) = parse_key(&variable) {
             let value = match key.first().is_some_and(|section| section == CREDENTIALS) {
@@ -65,14 +94,10 @@ pub fn load<T: DeserializeOwned>(
                 true => Value::String(text),
                 false => parse_value(&text),
             };
-            let key = set_key(&mut table, &key, value);
+            let key = set_key(table, &key, value);
             sources.insert(key, format!("environment {variable}"));
         }
     }
-    let settings = table
-        .try_into()
-        .map_err(|error: toml::de::Error| invalid(one_line(&error)))?;
-    Ok((settings, sources))
 }
 
 /// Formats the effective settings as a file, each key with its source in a comment.

@@ -3,6 +3,7 @@
 use super::{
     credentials::CredentialsSection,
     loader,
+    source::{SchemaRegistrySection, SourceBrokersSection},
     units::{ByteSize, ConfigDuration},
 };
 use proto::{limits, name::Name};
@@ -33,7 +34,13 @@ pub struct NodeConfig {
     pub feast: FeastSection,
     #[serde(default)]
     pub log: LogSection,
-    /// Credentials for the Kafka brokers of regions, by the names that the regions' settings use.
+    /// The brokers of sources, by the names that definitions use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka: BTreeMap<String, SourceBrokersSection>,
+    /// The schema registries of sources, by the names that definitions use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schema_registry: BTreeMap<String, SchemaRegistrySection>,
+    /// Credentials for Kafka brokers and schema registries, by the names that their settings use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub credentials: BTreeMap<String, CredentialsSection>,
 }

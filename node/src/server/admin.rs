@@ -24,11 +24,11 @@ mod warnings;
 use super::{
     audit_log::AuditLogFile, catalog_feed::CatalogFeed, clock_offsets::ClockOffsets,
     consistency_check::ConsistencyChecker, debug_bundle::DebugBundle, explain::RowExplainer,
-    gossip::liveness::Liveness, metadata_group::MetadataGroup, other_regions::OtherRegions,
-    readiness::count_unreadable_shards, region_directory::RegionDirectory,
-    region_operations::RegionOperationDriver, region_view::RegionView,
-    registry_client::RegistryClient, replica_fetcher::RemoteRowCache, restore::RestoreWriter,
-    shard_scans::BackupReader, shards::ShardStatusTable,
+    gossip::liveness::Liveness, ingest::SourceOperator, metadata_group::MetadataGroup,
+    other_regions::OtherRegions, readiness::count_unreadable_shards,
+    region_directory::RegionDirectory, region_operations::RegionOperationDriver,
+    region_view::RegionView, registry_client::RegistryClient, replica_fetcher::RemoteRowCache,
+    restore::RestoreWriter, shard_scans::BackupReader, shards::ShardStatusTable,
 };
 use gateway::{
     access::{AuditNote, Caller},
@@ -101,6 +101,8 @@ pub struct AdminHandler {
     pub catalog_feed: Arc<CatalogFeed>,
     /// Records administrators' calls to this node.
     pub audit_log_file: Arc<AuditLogFile>,
+    /// Shows and operates the sources of the region.
+    pub source_operator: Arc<SourceOperator>,
     /// Collects the files of `atoll debug` for this process.
     pub debug_bundle: DebugBundle,
     pub clock: Arc<dyn Clock>,
@@ -349,6 +351,38 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let tokens = self.tokens.list(&Caller::from_request(&request));
         Ok(Response::new(v1::ListTokensResponse { tokens }))
+    }
+
+    async fn list_sources(
+        &self,
+        request: Request<v1::ListSourcesRequest>,
+    ) -> Result<Response<v1::ListSourcesResponse>, Status> {
+        let caller = Caller::from_request(&request);
+        let response = self.source_operator.list(&caller, request.get_ref()).await;
+        response.map(Response::new).map_err(to_status)
+    }
+
+    async fn operate_source(
+        &self,
+        request: Request<v1::OperateSourceRequest>,
+    ) -> Result<Response<v1::SourceStatus>, Status> {
+        let caller = Caller::from_request(&request);
+        let operation = request.get_ref();
+        AuditNote::from_request(&request).write(format!(
+            "{} source {}",
+            operation.operation, operation.source
+        ));
+        let response = self.source_operator.operate(&caller, operation).await;
+        response.map(Response::new).map_err(to_status)
+    }
+
+    async fn peek_source(
+        &self,
+        request: Request<v1::PeekSourceRequest>,
+    ) -> Result<Response<v1::PeekSourceResponse>, Status> {
+        let caller = Caller::from_request(&request);
+        let response = self.source_operator.peek(&caller, request.get_ref()).await;
+        response.map(Response::new).map_err(to_status)
     }
 
     async fn audit_log(

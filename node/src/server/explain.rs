@@ -20,7 +20,7 @@ use gateway::write::rows::RoutedRow;
 use proto::id::NodeId;
 use report::{ExplainContext, ExplainReport};
 use std::{sync::Arc, time::Duration};
-use store::{CopyMode, ReadPlan, ReadRequest, RowState, StagingBuffer, Store};
+use store::{ReadRequest, RowState, StagingBuffer, Store};
 use transport::peer::{PeerHandlerError, TrafficClass};
 use wire::v1;
 
@@ -90,27 +90,23 @@ impl RowExplainer {
 }
 
 fn read_from_store(store: &Store, request: &ReplicaRowRequest) -> ReplicaRowResponse {
-    let plans = [ReadPlan {
-        view: request.view,
-        copy: CopyMode::Record,
-    }];
     let requests = [ReadRequest {
         shard: request.shard,
-        plan: 0,
+        view_index: 0,
         hash: request.hash,
         key: &request.key,
     }];
     let mut staging = StagingBuffer::new();
-    store.read_batch(&requests, &plans, &mut staging);
+    store.read_batch(&requests, &[request.view], &mut staging);
     match staging.rows()[0].state {
         RowState::Missing => ReplicaRowResponse::Absent,
-        RowState::Found | RowState::WholeRecord | RowState::Deleted => {
+        RowState::Found | RowState::Deleted => {
             let record = staging.record(0);
             record.map_or(ReplicaRowResponse::Absent, |record| {
                 ReplicaRowResponse::Row(Bytes::copy_from_slice(record.bytes()))
             })
         }
-        RowState::Damaged | RowState::Cold => ReplicaRowResponse::Unreadable(
+        RowState::Damaged => ReplicaRowResponse::Unreadable(
             "the row is corrupt on this replica and waits for repair".into(),
         ),
     }

@@ -25,7 +25,7 @@ pub use handler::FetchHandler;
 pub use hedging::{HedgeBudget, HedgeMetrics, HedgeOutcome};
 pub use layout_cache::CurrentLayoutCache;
 pub use local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse, ShardReadStatus};
-pub use node_health::{Locality, NodeHealthTable};
+pub use node_health::{DEFAULT_HEDGE_DELAY_MICROS, Locality, NodeHealthTable};
 pub use replica_selector::{
     FetchCommand, ReplicaCandidate, ReplicaSelector, ResponseQuality, RoutingContext,
 };

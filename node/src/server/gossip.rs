@@ -35,13 +35,17 @@ use transport::{
 };
 
 /// How often a node gossips.
-const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the liveness of the other nodes is published.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 /// A node counts as dead if its heartbeats are missing for this many times their usual interval.
 /// That is after 2 to 4 s, because heartbeats also arrive through other nodes. With a lower
 /// threshold, a node on a busy machine would count as dead.
-const FAILURE_THRESHOLD: f64 = 16.0;
+const FAILURE_THRESHOLD: f64 = 8.0;
 /// The number of recent heartbeat intervals whose mean is the usual interval.
 const SAMPLED_INTERVALS: usize = 100;
+/// The usual interval that is assumed for a new node.
+const INITIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum heartbeat interval that is included in the mean.
 const MAX_SAMPLED_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a dead node stays in the gossip state.
@@ -164,7 +168,7 @@ impl GossipDependencies {
                 FAILURE_THRESHOLD,
                 SAMPLED_INTERVALS,
                 MAX_SAMPLED_INTERVAL,
-                GOSSIP_INTERVAL,
+                INITIAL_INTERVAL,
                 DEAD_NODE_RETENTION,
             ),
             marked_for_deletion_grace_period: DEAD_NODE_RETENTION,
@@ -186,7 +190,7 @@ impl GossipDependencies {
         handle: &ChitchatHandle,
         liveness_sender: &LivenessSender,
     ) -> Infallible {
-        let mut ticks = interval(GOSSIP_INTERVAL);
+        let mut ticks = interval(PUBLISH_INTERVAL);
         loop {
             ticks.tick().await;
             let usage = (self.measure_usage)();

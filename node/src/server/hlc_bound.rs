@@ -26,9 +26,9 @@ const FILE_BYTES: u64 = 8192;
 const LINE_BYTES: usize = 43;
 /// The size of the file that earlier releases wrote.
 const SINGLE_BOUND_BYTES: usize = 26;
-/// How far ahead of the wall clock the bound is set: far enough that it is raised rarely, and so
-/// little that a restart skips hardly any time.
-pub const HEADROOM: Duration = Duration::from_secs(1);
+/// How far ahead of the wall clock the bound is set: so far that an idle node raises it at most once
+/// a second, and so little that a restart skips hardly any time.
+pub const HEADROOM: Duration = Duration::from_millis(1_300);
 /// The bound is raised when less headroom than this remains, before a write has to wait for it.
 pub const LOW_HEADROOM: Duration = Duration::from_millis(600);
 

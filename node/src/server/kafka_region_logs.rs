@@ -82,8 +82,12 @@ impl KafkaRegionLogs {
         let suffix = (residency != ALL_REGIONS).then(|| format!("p{}", residency.0));
         let name = topic_name(&cluster, region.settings.name.as_str(), suffix.as_deref());
         Ok(ResidencyTopic {
-            brokers: config::broker_config(&region.settings.name, &kafka, &self.settings)
-                .map_err(|error| error.to_string())?,
+            brokers: config::broker_config(
+                &format!("region {}", region.settings.name),
+                &kafka,
+                &self.settings,
+            )
+            .map_err(|error| error.to_string())?,
             topic: TopicConfig {
                 name,
                 partitions: kafka.partitions,

@@ -54,6 +54,8 @@ pub enum PeerCall {
     ReplicationStatus = 23,
     /// Tells primaries which data to copy from other regions and merge.
     RegionCopies = 24,
+    /// Fetches how far the callee has read the sources of its region.
+    Sources = 25,
     /// Forwards a part of a write that the caller's region cannot accept.
     ForwardWrite = 30,
     /// Fetches rows that the caller's region cannot read.
@@ -98,6 +100,7 @@ impl PeerCall {
             Self::Authority,
             Self::ReplicationStatus,
             Self::RegionCopies,
+            Self::Sources,
             Self::ForwardWrite,
             Self::FetchFromOtherRegion,
         ];
@@ -132,6 +135,7 @@ impl PeerCall {
             | Self::Authority
             | Self::ReplicationStatus
             | Self::RegionCopies
+            | Self::Sources
             | Self::ForwardWrite
             | Self::FetchFromOtherRegion => false,
         }

@@ -204,11 +204,9 @@ impl PlacementDriver {
     async fn maintain_voter_addresses(self) {
         loop {
             sleep(VOTER_ADDRESS_INTERVAL).await;
-            let status = self.group.status();
-            if status.is_leader {
-                let peers = peer_addresses(&self.group.latest(), &status.voters);
-                update_voter_addresses(&self.group, &peers).await;
-            }
+            self.group.wait_until_leader().await;
+            let peers = peer_addresses(&self.group.latest(), &self.group.status().voters);
+            update_voter_addresses(&self.group, &peers).await;
         }
     }
 

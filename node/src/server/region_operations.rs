@@ -131,9 +131,7 @@ impl RegionOperationDriver {
     async fn run(self) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if !self.global.group().status().is_leader {
-                continue;
-            }
+            self.global.group().wait_until_leader().await;
             let catalog = self.global.catalog();
             let regions = catalog.registry().regions.values();
             for region in regions.filter(|region| has_pending_operation(region)) {

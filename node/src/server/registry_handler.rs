@@ -6,6 +6,7 @@ mod responses;
 
 use super::{
     catalog_feed::CatalogFeed,
+    ingest::{SourceConnector, check_mappings},
     registry_client::{RegistryClient, idempotency_key},
 };
 use async_trait::async_trait;
@@ -23,7 +24,10 @@ use proto::{
 };
 use raft::{
     idempotency::IdempotencyKey,
-    registry::{self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryRequest},
+    registry::{
+        self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan,
+        RegistryRequest,
+    },
 };
 use std::sync::Arc;
 use wire::v1;
@@ -35,17 +39,41 @@ const MAX_HISTORY_ENTRIES: usize = 1_000;
 pub struct RegistryHandler {
     global: Arc<RegistryClient>,
     catalog_feed: Arc<CatalogFeed>,
+    /// Finds the schemas of Kafka topics.
+    connector: SourceConnector,
 }
 
 impl RegistryHandler {
     /// Creates a handler for the registry of `global`. `catalog_feed` has the definitions that this
     /// process uses for requests.
     #[must_use]
-    pub fn new(global: Arc<RegistryClient>, catalog_feed: Arc<CatalogFeed>) -> Self {
+    pub fn new(
+        global: Arc<RegistryClient>,
+        catalog_feed: Arc<CatalogFeed>,
+        connector: SourceConnector,
+    ) -> Self {
         Self {
             global,
             catalog_feed,
+            connector,
         }
+    }
+
+    /// Plans the application of definition files. Adds how records of Kafka topics become rows, and
+    /// the refusal of what cannot become any.
+    async fn plan_definitions(
+        &self,
+        definitions: &[registry::DefinitionFile],
+        omitted: OmittedObjects,
+    ) -> (RegistryPlan, Vec<v1::SourceMapping>) {
+        let catalog = self.catalog();
+        let (mut plan, next) = catalog.registry().draft(definitions, omitted);
+        if !plan.is_possible() {
+            return (plan, Vec::new());
+        }
+        let checked = check_mappings(&self.connector, &catalog, &next).await;
+        plan.refusals.extend(checked.refusals);
+        (plan, checked.mappings)
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -100,13 +128,11 @@ impl RegistryBackend for RegistryHandler {
         require_in_projects(caller, Permission::See, &definitions)?;
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
-        let omitted = if request.prune {
-            OmittedObjects::Remove
-        } else {
-            OmittedObjects::Keep
-        };
-        let plan = catalog.registry().plan(&definitions, omitted);
-        Ok(responses::plan_response(plan, &request.files))
+        let omitted = omitted_objects(request.prune);
+        let (plan, mappings) = self.plan_definitions(&definitions, omitted).await;
+        let mut response = responses::plan_response(plan, &request.files);
+        response.mappings = mappings;
+        Ok(response)
     }
 
     async fn apply(
@@ -116,6 +142,11 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::ApplyResponse, ApiError> {
         let definitions = responses::parse_files(&request.files)?;
         require_in_projects(caller, Permission::Define, &definitions)?;
+        let omitted = omitted_objects(request.prune);
+        let (plan, _) = self.plan_definitions(&definitions, omitted).await;
+        if !plan.is_possible() {
+            return Err(responses::refusals_to_error(plan.refusals, &request.files));
+        }
         let key = idempotency_key(&request.request_id, &request)?;
         let command = RegistryRequest::Apply {
             definitions,
@@ -267,6 +298,13 @@ fn require_in_projects(
 ) -> Result<(), ApiError> {
     let mut projects = files.iter().map(|file| file.project.as_str());
     projects.try_for_each(|project| caller.require_in_project(permission, project))
+}
+
+const fn omitted_objects(prune: bool) -> OmittedObjects {
+    match prune {
+        true => OmittedObjects::Remove,
+        false => OmittedObjects::Keep,
+    }
 }
 
 const fn breaking_changes(is_allowed: bool) -> BreakingChanges {

@@ -168,13 +168,13 @@ impl ReplicaFetcher {
         merger.finish(self.cluster)
     }
 
-    /// Ranks the nodes for this lookup, the preferred one first: all nodes of this region, and
-    /// `remote_nodes`, which are one node of each other region with the nearest region first.
+    /// Ranks the nodes for this lookup: all nodes of this region, and `remote_nodes`, which are one
+    /// node of each other region with the nearest region first.
     fn rank_nodes(
         &self,
         placement: &Placement,
         remote_nodes: &[NodeId],
-    ) -> BTreeMap<NodeId, usize> {
+    ) -> BTreeMap<NodeId, NodeRank> {
         let own_node = self.region.node_id();
         let zone = placement.nodes.get(&own_node).map(|member| &member.zone);
         let locality = |node: NodeId| match placement.nodes.get(&node) {
@@ -200,8 +200,27 @@ impl ReplicaFetcher {
         let order = routing_history
             .health
             .order_by_preference(nodes.chain(regions), self.now_micros());
-        order.into_iter().zip(0..).collect()
+        let rank = |(node, order)| {
+            let hedge_after_micros = routing_history.health.hedge_after_micros(node);
+            (
+                node,
+                NodeRank {
+                    order,
+                    hedge_after_micros,
+                },
+            )
+        };
+        order.into_iter().zip(0..).map(rank).collect()
     }
+}
+
+/// How a lookup uses a node.
+#[derive(Debug, Clone, Copy)]
+struct NodeRank {
+    /// 0 is the preferred node.
+    order: usize,
+    /// How long to wait for the node before a request is hedged.
+    hedge_after_micros: u64,
 }
 
 /// Whether this process's replica is as good a choice as any other replica in the region.

@@ -146,6 +146,7 @@ impl RestoreWriter {
             value_region: self.region.id(),
             deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
             trace: None,
+            reader: None,
             parts: group(rows.into_iter().map(|(_, row)| row).collect()),
         };
         let outcome = self.writer.write(Arc::new(batch)).await;

@@ -11,6 +11,7 @@ mod driver;
 mod effects;
 mod event;
 mod housekeeping;
+mod log_reads;
 mod log_retention;
 pub mod message_codec;
 mod peer_messages;
@@ -26,7 +27,9 @@ pub mod runner;
 mod snapshots;
 mod status_table;
 mod tombstone_collectors;
+mod write_preparer;
 
+pub use admit::check_reader;
 pub use disk_schedule::SyncPolicy;
 pub use driver::{ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal};
 pub use event::{
@@ -45,6 +48,7 @@ pub use row_merge::row_hash;
 pub use snapshots::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::{ReplicaStatus, ShardStatusTable};
 pub use tombstone_collectors::CompletePosition;
+pub use write_preparer::WritePreparer;
 
 #[cfg(test)]
 pub mod tests;

@@ -31,6 +31,8 @@ pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
         remote_read_cache: crate::config::RemoteReadCacheSection::default(),
         feast: crate::config::FeastSection::default(),
         log: crate::config::LogSection::default(),
+        kafka: std::collections::BTreeMap::new(),
+        schema_registry: std::collections::BTreeMap::new(),
         credentials: std::collections::BTreeMap::new(),
     };
     (node, cluster_config)

@@ -204,6 +204,7 @@ async fn run(
         gateway.register_backup_handlers(&runtime, &global, &region_directory);
     let (consistency_checker, row_explainer) =
         runtime.register_row_handlers(&global, &region_directory, components, &mut background);
+    let source_operator = runtime.register_source_handler(environment, &global, &groups);
     let admin = Arc::new(AdminHandler {
         tokens: TokenHandler::new(cluster, &global, guard_revision),
         catalog_feed,
@@ -225,6 +226,7 @@ async fn run(
         position_collector: runtime.positions.clone(),
         lag_collector: runtime.register_lag_handler(&global, components),
         audit_log_file: audit_log,
+        source_operator,
         clock: Arc::clone(&components.clock),
     });
     let listeners = joined.client_listeners;
@@ -351,6 +353,10 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     for (name, credentials) in &settings.credentials {
         let result = credentials.check(name);
         result.map_err(|error| StartError::Setting(error.to_string()))?;
+    }
+    for (name, brokers) in &settings.kafka {
+        let result = brokers.check();
+        result.map_err(|error| StartError::Setting(format!("[kafka.{name}]: {error}")))?;
     }
     let unsecured_address = settings.listen.unsecured_client_address();
     match unsecured_address {

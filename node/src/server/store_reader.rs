@@ -2,23 +2,19 @@
 
 use gateway::lookup::{
     fetch::{EntityRead, EntityRows, FetchRequest, NodeRows},
-    layout::RowLayout,
     staging::StagedRows,
 };
-use parking_lot::Mutex;
-use proto::{record::RecordView, schema::SchemaProvider};
+use proto::{
+    id::{RegionId, ResidencyId, ShardId, ViewId},
+    record::RecordView,
+    schema::{RowSchema, SchemaProvider},
+};
 use raft::registry::Catalog;
 use std::sync::Arc;
-use store::{CopyMode, CopyRange, ReadPlan, ReadRequest, RowState, Store};
-
-/// The number of staging buffers that are retained for later reads.
-const MAX_POOLED_BUFFERS: usize = 64;
+use store::{ReadRequest, RowSink, ShardState, Store, StoredWatermark};
 
 /// Reads the rows of lookups from one store.
-pub struct StoreReader {
-    store: Arc<Store>,
-    staging_pool: Mutex<Vec<store::StagingBuffer>>,
-}
+pub struct StoreReader(Arc<Store>);
 
 /// The keys of a fetch that are to be read: their indexes in each group, in ascending order.
 pub struct KeySelection(Vec<Vec<u32>>);
@@ -29,20 +25,25 @@ pub struct StoreRows {
     pub rows: NodeRows,
     /// For each shard of the fetch, whether the store has it.
     pub has_shard: Vec<bool>,
+    /// How far the rows reflect each replication stream.
+    pub watermarks: Vec<ReadWatermark>,
 }
 
-/// The reads for one fetch, ordered by group, view and key.
-struct StoreReadBatch<'a> {
-    rows: Vec<ReadRequest<'a>>,
-    plans: Vec<ReadPlan>,
+/// How far a replication stream was applied to a shard when its rows were read.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadWatermark {
+    pub shard: ShardId,
+    pub stream: (RegionId, ResidencyId),
+    pub watermark: StoredWatermark,
 }
 
 impl KeySelection {
     /// Selects the keys in some shards. `is_selected` receives a shard's index in the fetch.
     pub fn from_shards(fetch: &FetchRequest, is_selected: impl Fn(u16) -> bool) -> Self {
+        let is_selected: Vec<bool> = (0..).take(fetch.shards.len()).map(is_selected).collect();
         let select_keys = |group: &EntityRead| {
             let keys = group.shard_indexes.iter().zip(0..);
-            keys.filter(|(index, _)| is_selected(**index))
+            keys.filter(|(index, _)| is_selected[usize::from(**index)])
                 .map(|(_, key)| key)
                 .collect()
         };
@@ -58,15 +59,12 @@ impl KeySelection {
 impl StoreReader {
     #[must_use]
     pub fn new(store: Arc<Store>) -> Self {
-        Self {
-            store,
-            staging_pool: Mutex::default(),
-        }
+        Self(store)
     }
 
     #[must_use]
     pub fn store(&self) -> &Store {
-        &self.store
+        &self.0
     }
 
     /// Reads the rows from memory. Returns `None` if a row has to be read from disk; [`Self::read`]
@@ -77,14 +75,10 @@ impl StoreReader {
         selection: &KeySelection,
         catalog: &Catalog,
     ) -> Option<StoreRows> {
-        let requests = StoreReadBatch::new(fetch, selection);
-        let mut staged = self.staging_pool.lock().pop().unwrap_or_default();
-        self.store
-            .read_cached(&requests.rows, &requests.plans, &mut staged);
-        let rows =
-            (!staged.has_cold_rows()).then(|| store_rows(fetch, selection, &staged, catalog));
-        self.return_buffer(staged);
-        rows
+        let (requests, views) = new_requests(fetch, selection);
+        let mut sink = LookupSink::new(fetch, selection, catalog);
+        let cold = self.0.read_cached(&requests, &views, &mut sink);
+        cold.is_empty().then(|| sink.finish(fetch, selection))
     }
 
     /// Reads the rows, and waits for the disk if necessary.
@@ -94,147 +88,173 @@ impl StoreReader {
         selection: &KeySelection,
         catalog: &Catalog,
     ) -> StoreRows {
-        let requests = StoreReadBatch::new(fetch, selection);
-        let mut staged = self.staging_pool.lock().pop().unwrap_or_default();
-        self.store
-            .read_batch(&requests.rows, &requests.plans, &mut staged);
-        let rows = store_rows(fetch, selection, &staged, catalog);
-        self.return_buffer(staged);
-        rows
-    }
-
-    fn return_buffer(&self, staged: store::StagingBuffer) {
-        let mut buffers = self.staging_pool.lock();
-        if buffers.len() < MAX_POOLED_BUFFERS {
-            buffers.push(staged);
-        }
+        let (requests, views) = new_requests(fetch, selection);
+        let mut sink = LookupSink::new(fetch, selection, catalog);
+        self.0.read_batch(&requests, &views, &mut sink);
+        sink.finish(fetch, selection)
     }
 }
 
-impl<'a> StoreReadBatch<'a> {
-    fn new(fetch: &'a FetchRequest, selection: &KeySelection) -> Self {
-        let mut requests = Self {
-            rows: Vec::new(),
-            plans: Vec::new(),
-        };
+/// Creates the reads for one fetch, ordered by group, view and key, and the list of their views.
+fn new_requests<'a>(
+    fetch: &'a FetchRequest,
+    selection: &KeySelection,
+) -> (Vec<ReadRequest<'a>>, Vec<ViewId>) {
+    let groups = || fetch.groups.iter().zip(&selection.0);
+    let request_count = groups().map(|(group, keys)| group.views.len() * keys.len());
+    let mut requests = Vec::with_capacity(request_count.sum());
+    let mut views = Vec::new();
+    for (group, keys) in groups() {
+        for layout in &group.views {
+            let view = layout.view();
+            let view_index =
+                u16::try_from(views.len()).expect("a lookup names at most 4,096 features");
+            views.push(view);
+            requests.extend(keys.iter().map(|key| {
+                let index = *key as usize;
+                ReadRequest {
+                    shard: fetch.shards[usize::from(group.shard_indexes[index])],
+                    view_index,
+                    hash: group.hashes[index].with_view(view),
+                    key: group.keys.get(index),
+                }
+            }));
+        }
+    }
+    (requests, views)
+}
+
+/// Stages the rows of a lookup as the store reads them.
+struct LookupSink<'a> {
+    catalog: &'a Catalog,
+    /// The views of all groups.
+    views: Vec<ViewSink<'a>>,
+    /// For each request, whether the store has returned its row.
+    is_staged: Vec<bool>,
+    /// The shards that the store has, in ascending order.
+    shards: Vec<ShardId>,
+    watermarks: Vec<ReadWatermark>,
+}
+
+/// The rows of one view.
+struct ViewSink<'a> {
+    /// The index of the request for the first row.
+    first_request: usize,
+    schema: &'a RowSchema,
+    rows: StagedRows,
+}
+
+impl<'a> LookupSink<'a> {
+    fn new(fetch: &'a FetchRequest, selection: &KeySelection, catalog: &'a Catalog) -> Self {
+        let mut views = Vec::new();
+        let mut first_request = 0;
         for (group, keys) in fetch.groups.iter().zip(&selection.0) {
             for layout in &group.views {
-                requests.add(fetch, group, keys, layout);
+                views.push(ViewSink {
+                    first_request,
+                    schema: layout.schema(),
+                    rows: StagedRows::unfilled(Arc::clone(layout), keys.len()),
+                });
+                first_request += keys.len();
             }
         }
-        requests
+        Self {
+            catalog,
+            views,
+            is_staged: Vec::new(),
+            shards: Vec::with_capacity(fetch.shards.len()),
+            watermarks: Vec::with_capacity(fetch.shards.len()),
+        }
     }
 
-    fn add(
-        &mut self,
-        fetch: &FetchRequest,
-        group: &'a EntityRead,
-        keys: &[u32],
-        layout: &RowLayout,
-    ) {
-        let plan = u16::try_from(self.plans.len()).expect("a lookup names at most 4,096 features");
-        self.plans.push(ReadPlan {
-            view: layout.view(),
-            copy: copy_mode(layout),
-        });
-        let rows = keys.iter().map(|key| {
-            let index = *key as usize;
-            ReadRequest {
-                shard: fetch.shards[usize::from(group.shard_indexes[index])],
-                plan,
-                hash: group.hashes[index].with_view(layout.view()),
-                key: group.keys.get(index),
-            }
-        });
-        self.rows.extend(rows);
+    /// Returns the view of a request, and the index of its row.
+    fn find_row(&mut self, request_index: usize) -> (&mut ViewSink<'a>, usize) {
+        self.is_staged[request_index] = true;
+        let next_view = self
+            .views
+            .partition_point(|view| view.first_request <= request_index);
+        let view = &mut self.views[next_view - 1];
+        let row = request_index - view.first_request;
+        (view, row)
     }
-}
 
-/// Copies byte ranges if all columns have a fixed width; otherwise the complete record.
-fn copy_mode(layout: &RowLayout) -> CopyMode {
-    if !layout.has_only_runs() {
-        return CopyMode::Record;
-    }
-    let to_u32 = |at: usize| u32::try_from(at).expect("a row is limited to 900 KiB");
-    let run = |run: &gateway::lookup::layout::ByteRun| CopyRange {
-        source: to_u32(run.record_range.start),
-        target: to_u32(run.row_range.start),
-        length: to_u32(run.record_range.len()),
-    };
-    CopyMode::Ranges {
-        schema: layout.schema().version(),
-        ranges: layout.runs().iter().map(run).collect(),
-        stride: to_u32(layout.row_bytes()),
-    }
-}
-
-fn store_rows(
-    fetch: &FetchRequest,
-    selection: &KeySelection,
-    staged: &store::StagingBuffer,
-    catalog: &Catalog,
-) -> StoreRows {
-    let applied = staged.applied_positions();
-    let has_shard = |shard| {
-        applied
-            .binary_search_by_key(shard, |(shard_id, _)| *shard_id)
-            .is_ok()
-    };
-    let has_shard: Vec<bool> = fetch.shards.iter().map(has_shard).collect();
-    let mut index = 0;
-    let groups = fetch.groups.iter().zip(&selection.0);
-    let groups = groups.map(|(group, keys)| {
-        let is_in_store = |key: &u32| has_shard[usize::from(group.shard_indexes[*key as usize])];
-        let read_view = |layout: &Arc<RowLayout>| {
-            let mut rows = StagedRows::with_capacity(Arc::clone(layout), keys.len());
-            for key in keys {
-                if is_in_store(key) {
-                    push_row(&mut rows, staged, index, catalog);
+    fn finish(mut self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
+        for ViewSink {
+            first_request,
+            rows,
+            ..
+        } in &mut self.views
+        {
+            for row in 0..rows.row_count() {
+                if !self.is_staged[*first_request + row] {
+                    rows.set_absent(row);
                 }
-                index += 1;
             }
-            rows
-        };
-        EntityRows {
-            views: group.views.iter().map(read_view).collect(),
-            keys: keys.iter().copied().filter(is_in_store).collect(),
+            rows.sort_exceptional_rows();
         }
-    });
-    StoreRows {
-        rows: NodeRows {
+        let mut views = self.views.into_iter().map(|view| view.rows);
+        let groups = fetch.groups.iter().zip(&selection.0);
+        let groups = groups.map(|(group, keys)| EntityRows {
+            views: views.by_ref().take(group.views.len()).collect(),
+            keys: keys.clone(),
+        });
+        let mut rows = NodeRows {
             groups: groups.collect(),
-        },
-        has_shard,
-    }
-}
-
-/// Adds a row. A row that cannot be read is unavailable, never absent.
-fn push_row(rows: &mut StagedRows, staged: &store::StagingBuffer, index: usize, catalog: &Catalog) {
-    let row = &staged.rows()[index];
-    match row.state {
-        RowState::Missing | RowState::Deleted => rows.push_absent(),
-        RowState::Damaged | RowState::Cold => rows.push_unavailable(),
-        RowState::Found if rows.layout().has_only_runs() => {
-            let version = row.version.expect("a row that was found has a version");
-            rows.push_runs(staged.cells(index), version.event_time);
+        };
+        let has_shard = |shard| self.shards.binary_search(shard).is_ok();
+        let has_shard: Vec<bool> = fetch.shards.iter().map(has_shard).collect();
+        if has_shard.contains(&false) {
+            rows.retain_shards(fetch, |index| has_shard[usize::from(index)]);
         }
-        RowState::Found | RowState::WholeRecord => {
-            let record = staged
-                .record(index)
-                .expect("rows that are not copied as byte ranges have their record");
-            push_record(rows, &record, catalog);
+        StoreRows {
+            rows,
+            has_shard,
+            watermarks: self.watermarks,
         }
     }
 }
 
-fn push_record(rows: &mut StagedRows, record: &RecordView<'_>, catalog: &Catalog) {
-    let Some(schema) = catalog.schema(record.view(), record.schema_version()) else {
-        tracing::warn!(view = %record.view(), schema = %record.schema_version(), "a row has an unknown schema version and is unavailable");
-        rows.push_unavailable();
-        return;
-    };
-    if let Err(error) = rows.push_record(record, schema) {
-        tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
-        rows.push_unavailable();
+impl RowSink for LookupSink<'_> {
+    fn start_batch(&mut self, request_count: usize) {
+        self.is_staged = vec![false; request_count];
+    }
+
+    fn add_shard(&mut self, shard: ShardId, state: &ShardState) {
+        self.shards.push(shard);
+        let streams = state.streams.iter();
+        self.watermarks
+            .extend(streams.map(|(stream, watermark)| ReadWatermark {
+                shard,
+                stream: *stream,
+                watermark: *watermark,
+            }));
+    }
+
+    /// Stages a row. A row that cannot be decoded is unavailable, never absent.
+    fn add_record(&mut self, request_index: usize, record: &RecordView<'_>) {
+        let catalog = self.catalog;
+        let (view, row) = self.find_row(request_index);
+        if record.kind().is_tombstone() {
+            view.rows.set_absent(row);
+            return;
+        }
+        let schema = match view.schema.version() == record.schema_version() {
+            true => Some(view.schema),
+            false => catalog.schema(record.view(), record.schema_version()),
+        };
+        let Some(schema) = schema else {
+            tracing::warn!(view = %record.view(), schema = %record.schema_version(), "a row has an unknown schema version and is unavailable");
+            view.rows.set_unavailable(row);
+            return;
+        };
+        if let Err(error) = view.rows.set_record(row, record, schema) {
+            tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
+            view.rows.set_unavailable(row);
+        }
+    }
+
+    fn add_damaged(&mut self, request_index: usize) {
+        let (view, row) = self.find_row(request_index);
+        view.rows.set_unavailable(row);
     }
 }

@@ -74,6 +74,7 @@ impl VoterManager {
             let status = self.global.status();
             if !status.is_leader {
                 observations = None;
+                self.global.wait_until_leader().await;
                 continue;
             }
             let observations = observations.get_or_insert_with(|| CandidateObservations {

@@ -9,16 +9,13 @@ mod part_attempt;
 mod region_response;
 
 pub(super) use part_attempt::{
-    PartAttempt, no_primary_response, overloaded_response, refused_response, submit_to_local_shards,
+    LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
 };
 pub(super) use region_response::RegionWriteResponse;
 
 use super::{
-    confirmations::ConfirmationWaiter,
-    region_view::RegionView,
-    shards::{PartWriteResponse, ShardDriverEvent},
-    write_forwarding::WriteForwarder,
-    write_rpc::WriteClient,
+    confirmations::ConfirmationWaiter, region_view::RegionView, shards::PartWriteResponse,
+    write_forwarding::WriteForwarder, write_rpc::WriteClient,
 };
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -33,7 +30,7 @@ use proto::{
 use raft::registry::Catalog;
 use replication::failover::PrimaryOutageMap;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use transport::components::Clock;
 
 /// The maximum size of the rows, in KiB, whose writes are in progress in this gateway. Further
@@ -46,7 +43,7 @@ pub struct WriteRouter {
     kib_in_progress: Semaphore,
     cluster: ClusterId,
     region: RegionView,
-    shards: mpsc::Sender<ShardDriverEvent>,
+    shards: LocalShardWriter,
     write_client: WriteClient,
     clock: Arc<dyn Clock>,
     max_offset: Duration,
@@ -75,7 +72,7 @@ impl WriteRouter {
     pub fn new(
         cluster: ClusterId,
         region: RegionView,
-        shards: mpsc::Sender<ShardDriverEvent>,
+        shards: LocalShardWriter,
         write_client: WriteClient,
         clock: Arc<dyn Clock>,
         max_offset: Duration,

@@ -12,11 +12,10 @@ pub(super) use check::shard_of;
 use super::{
     gateway_runtime::NodeGatewayClock,
     peer_dispatcher::PeerCallHandler,
-    shards::{PartWriteResponse, ShardDriverEvent},
+    shards::PartWriteResponse,
     write_codec::{PartWriteMessage, decode_part, decode_response, encode_part, encode_response},
     write_router::{
-        PartAttempt, no_primary_response, overloaded_response, refused_response,
-        submit_to_local_shards,
+        LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
     },
 };
 use crate::server::peer_methods::PeerCall;
@@ -29,7 +28,7 @@ use proto::{
 };
 use raft::registry::Catalog;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use transport::{
     components::{Clock, ClockReading},
     peer::{Mesh, PeerCallError, PeerHandlerError, TrafficClass},
@@ -95,7 +94,7 @@ pub(super) fn response_for_call_error(
 pub struct WriteHandler {
     /// Has a permit for each KiB of parts that may be in progress.
     kib_in_progress: Semaphore,
-    shards: mpsc::Sender<ShardDriverEvent>,
+    shards: LocalShardWriter,
     catalogs: watch::Receiver<Arc<Catalog>>,
     slow_log: SlowLog,
     clock: Arc<dyn Clock>,
@@ -106,7 +105,7 @@ impl WriteHandler {
     /// or longer.
     #[must_use]
     pub fn new(
-        shards: mpsc::Sender<ShardDriverEvent>,
+        shards: LocalShardWriter,
         catalogs: watch::Receiver<Arc<Catalog>>,
         slow_threshold: Option<Duration>,
         clock: &Arc<dyn Clock>,
@@ -143,7 +142,7 @@ impl WriteHandler {
             fence,
             after_hlc,
         };
-        submit_to_local_shards(&self.shards, part, timeout).await
+        self.shards.write(part, timeout).await
     }
 }
 
@@ -180,6 +179,7 @@ pub(super) fn into_write_batch(message: PartWriteMessage, now: ClockReading) -> 
         token: Bytes::new(),
         value_region: message.value_region,
         trace: message.trace,
+        reader: message.reader,
         deadline: Deadline(now.monotonic_micros().saturating_add(timeout_micros)),
         parts: vec![message.part],
     }

@@ -81,6 +81,24 @@ pub fn unpack<T: PackedMessage>(message: &T) -> T::Public {
         .expect("both types have the same wire format")
 }
 
+/// Decodes a message that a client sent, unless it would need too much memory.
+pub fn decode_request<T: PackedMessage>(bytes: Bytes) -> Result<T, Status> {
+    if bytes.len() > UNCHECKED_BYTES {
+        let message = NESTED_MESSAGES
+            .iter()
+            .position(|(name, _)| *name == T::NAME);
+        let message = message.expect("every packed message is in the schema");
+        if bytes.len() + estimate_decoded_bytes(&bytes, message) > MAX_DECODED_BYTES {
+            return Err(Status::out_of_range(
+                "the message has too many small elements to fit into memory; split it",
+            ));
+        }
+    }
+    decode(bytes).map_err(|error| {
+        Status::invalid_argument(format!("the message does not match the schema: {error}"))
+    })
+}
+
 /// Estimates the memory of a decoded message, without its values. Two bytes can encode a message whose Rust type has
 /// hundreds. `message` is the index in [`NESTED_MESSAGES`]. Invalid bytes end the estimate, because
 /// decoding stops there too.
@@ -161,21 +179,7 @@ impl<U: PackedMessage> Decoder for PackedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        let bytes = source.copy_to_bytes(source.remaining());
-        if bytes.len() > UNCHECKED_BYTES {
-            let message = NESTED_MESSAGES
-                .iter()
-                .position(|(name, _)| *name == U::NAME);
-            let message = message.expect("every packed message is in the schema");
-            if bytes.len() + estimate_decoded_bytes(&bytes, message) > MAX_DECODED_BYTES {
-                return Err(Status::out_of_range(
-                    "the message has too many small elements to fit into memory; split it",
-                ));
-            }
-        }
-        decode(bytes).map(Some).map_err(|error| {
-            Status::invalid_argument(format!("the message does not match the schema: {error}"))
-        })
+        decode_request(source.copy_to_bytes(source.remaining())).map(Some)
     }
 }
 

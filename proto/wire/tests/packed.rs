@@ -106,12 +106,13 @@ proptest! {
         check_wire_format::<packed::LookupRequest>(&v1::LookupRequest {
             project: "p".into(), select: Some(select), shared, rows, token: Bytes::from_static(b"t"),
             max_staleness_us: staleness, on_stale: 1, event_times: which, no_defaults: !which, omit_names: which,
+            matrix: 2,
         });
         check_wire_format::<packed::LookupResponse>(&v1::LookupResponse {
             columns, statuses, times: vec![v1::Times { micros: times }], row_count: 3, region: "eu".into(),
             revision: 7, stale: which, token: Bytes::new(),
             staleness: vec![v1::OriginStaleness { origin: "us".into(), micros: staleness }],
-            fetched_from: vec!["us".into()], excluded_regions: vec!["ap".into()],
+            fetched_from: vec!["us".into()], excluded_regions: vec!["ap".into()], matrix: Bytes::from_static(&[0; 8]),
         });
     }
 

@@ -24,7 +24,9 @@ impl Placement {
             | PlacementCommand::Register(_)
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
-            | PlacementCommand::ChangeMany { .. } => None,
+            | PlacementCommand::ChangeMany { .. }
+            | PlacementCommand::SaveCheckpoints { .. }
+            | PlacementCommand::ChangeSource { .. } => None,
         };
         let mut next = self.clone();
         let result = next.execute(command);
@@ -125,6 +127,14 @@ impl Placement {
                         }
                     }
                 }
+                Ok(())
+            }
+            PlacementCommand::SaveCheckpoints { checkpoints } => {
+                self.save_checkpoints(checkpoints);
+                Ok(())
+            }
+            PlacementCommand::ChangeSource { source, command } => {
+                self.change_source(source, command);
                 Ok(())
             }
         }

@@ -3,9 +3,12 @@
 //! The log stores commands for ever; [`crate::state_machine::VersionedCommand`] says how they may
 //! evolve.
 
-use super::state::{PlacementPolicy, RegisteredNode, ReplicaId, ShardConfig};
+use super::{
+    source::{CheckpointUpdate, SourceCommand},
+    state::{PlacementPolicy, RegisteredNode, ReplicaId, ShardConfig},
+};
 use crate::{idempotency::IdempotencyKey, state_machine};
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId, StoreId};
+use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId, SourceId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -47,6 +50,13 @@ pub enum PlacementCommand {
     /// prevent the others. A node that fails takes part in many shards, and single entries would
     /// keep the group busy for seconds.
     ChangeMany { changes: Vec<ShardUpdate> },
+    /// Records up to where a node has written the partitions that it reads. Since version 3.
+    SaveCheckpoints { checkpoints: Vec<CheckpointUpdate> },
+    /// Pauses, resumes or replays a source. Since version 3.
+    ChangeSource {
+        source: SourceId,
+        command: SourceCommand,
+    },
 }
 
 impl PlacementCommand {
@@ -228,5 +238,5 @@ pub enum PlacementError {
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 2;
+    const VERSION: u8 = 3;
 }

@@ -1,7 +1,10 @@
 //! The state that a regional Raft group agrees on: the nodes of the region and its shard map.
 
+use super::source::SourceState;
 use crate::idempotency::IdempotencyKey;
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, RegionId, Revision, ShardId, StoreId};
+use proto::id::{
+    Epoch, Incarnation, NodeId, ProcessRunId, RegionId, Revision, ShardId, SourceId, StoreId,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,6 +25,8 @@ pub struct Placement {
     /// accepted their loss.
     pub retired_stores: BTreeSet<StoreId>,
     pub shards: BTreeMap<ShardId, Arc<ShardConfig>>,
+    /// The sources that the region reads, or has read.
+    pub sources: BTreeMap<SourceId, Arc<SourceState>>,
     /// The newest changes that operators made, by the revision that each one created. At most
     /// [`OPERATOR_CHANGES`].
     pub operator_changes: BTreeMap<Revision, Arc<OperatorChange>>,

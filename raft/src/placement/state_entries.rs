@@ -2,13 +2,14 @@
 
 use super::{
     command::{PlacementCommand, PlacementOutcome},
+    source::SourceState,
     state::{OperatorChange, Placement, PlacementPolicy, RegisteredNode, ShardConfig},
 };
 use crate::state_machine::{
     InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,
     decode_entry, decode_family, encode_entry,
 };
-use proto::id::{NodeId, Revision, ShardId, StoreId};
+use proto::id::{NodeId, Revision, ShardId, SourceId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -60,6 +61,13 @@ impl StateMachine for Placement {
             &mut changes,
         );
         collect_changes(
+            "source",
+            |id: &SourceId| id.0.into(),
+            &self.sources,
+            &next.sources,
+            &mut changes,
+        );
+        collect_changes(
             "operator_change",
             |revision: &Revision| revision.0,
             &self.operator_changes,
@@ -81,6 +89,9 @@ impl StateMachine for Placement {
             nodes: decode_family::<_, Arc<RegisteredNode>>(entries, "node", |id| Some(NodeId(id)))?,
             shards: decode_family::<_, Arc<ShardConfig>>(entries, "shard", |id| {
                 u16::try_from(id).ok().map(ShardId)
+            })?,
+            sources: decode_family::<_, Arc<SourceState>>(entries, "source", |id| {
+                u32::try_from(id).ok().map(SourceId)
             })?,
             operator_changes: decode_family::<_, Arc<OperatorChange>>(
                 entries,

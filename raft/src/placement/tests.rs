@@ -6,6 +6,7 @@ mod drain;
 mod model;
 mod moves;
 mod rules;
+mod sources;
 
 use super::state::{NodeAddresses, Placement, PlacementPolicy, RegisteredNode, ReplicaId};
 use super::{PlacementCommand, PlacementOutcome};

@@ -138,6 +138,15 @@ impl Catalog {
             })
     }
 
+    /// How far an event time may lie ahead of the write time.
+    #[must_use]
+    pub fn max_future(&self) -> Duration {
+        self.cluster_settings()
+            .map_or(proto::limits::MAX_FUTURE, |settings| {
+                Duration::from_millis(settings.max_future_millis)
+            })
+    }
+
     pub fn projects(&self) -> impl Iterator<Item = &Arc<CatalogProject>> {
         self.projects.values()
     }

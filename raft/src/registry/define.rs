@@ -134,6 +134,10 @@ impl Registry {
             let revisions = previous.entities.get(&id).map(|old| old.revisions);
             Arc::make_mut(entity).revisions = next_revisions(revisions);
         }
+        for (id, source) in changed_objects(&mut self.sources, &previous.sources) {
+            let revisions = previous.sources.get(&id).map(|old| old.revisions);
+            Arc::make_mut(source).revisions = next_revisions(revisions);
+        }
         for (id, view) in changed_objects(&mut self.views, &previous.views) {
             let revisions = previous.views.get(&id).map(|old| old.revisions);
             Arc::make_mut(view).revisions = next_revisions(revisions);

@@ -9,6 +9,7 @@ use super::{
     literal::Literal,
     reference::FeatureReference,
     schema,
+    source::{SourceDefinition, ViewSourceDefinition},
 };
 use proto::{
     name::Name,
@@ -29,6 +30,9 @@ pub struct DefinitionFile {
     /// The entities: the kinds of object that features describe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entities: Vec<EntityDefinition>,
+    /// The sources: Kafka topics that feed views.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<SourceDefinition>,
     /// The feature views.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub views: Vec<ViewDefinition>,
@@ -127,6 +131,9 @@ pub struct ViewDefinition {
     /// An alert fires when served values are older than this; `none` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freshness: Option<DurationLimit>,
+    /// The source that feeds the view, and the fields that it takes; none by default.
+    #[serde(default, rename = "from", skip_serializing_if = "Option::is_none")]
+    pub source: Option<ViewSourceDefinition>,
     /// The features of the view.
     #[schemars(schema_with = "schema::features")]
     pub features: Vec<FeatureDefinition>,

@@ -9,6 +9,7 @@ use super::{
         ViewDefinition, ViewResidency,
     },
     duration::DurationLimit,
+    source::{Source, SourceDefinition, SourceOptions},
     state::{ALL_REGIONS, Entity, Feature, ObjectInfo, Registry, Service, View, ViewOptions},
 };
 use proto::{
@@ -26,6 +27,10 @@ impl Registry {
             .entities
             .values()
             .filter(|entity| entity.project == project);
+        let sources = self
+            .sources
+            .values()
+            .filter(|source| source.project == project);
         let views = self.views.values().filter(|view| view.project == project);
         let services = self
             .services
@@ -34,6 +39,9 @@ impl Registry {
         Some(DefinitionFile {
             project: name,
             entities: entities.map(|entity| entity_definition(entity)).collect(),
+            sources: sources
+                .map(|source| self.source_definition(source))
+                .collect(),
             views: views.map(|view| self.view_definition(view)).collect(),
             services: services
                 .map(|service| self.service_definition(service))
@@ -58,6 +66,28 @@ impl Registry {
         Some(files)
     }
 
+    fn source_definition(&self, source: &Source) -> SourceDefinition {
+        let defaults = SourceOptions::default();
+        let SourceOptions {
+            topic,
+            brokers,
+            format,
+            registry,
+            schema,
+            start,
+        } = &source.settings;
+        SourceDefinition {
+            name: source.name.clone(),
+            topic: topic.clone(),
+            region: Some(self.regions[&source.region].settings.name.clone()),
+            brokers: brokers.clone(),
+            format: unless_default(format, &defaults.format),
+            registry: registry.clone(),
+            schema: schema.clone(),
+            start: unless_default(start, &defaults.start),
+        }
+    }
+
     fn view_definition(&self, view: &View) -> ViewDefinition {
         let defaults = ViewOptions::default();
         let options = &view.settings;
@@ -75,6 +105,10 @@ impl Registry {
             description: unless_default(&options.description, &defaults.description),
             tags: unless_default(&options.tags, &defaults.tags),
             freshness: unless_default(&options.freshness, &defaults.freshness),
+            source: options
+                .source
+                .as_ref()
+                .map(|source| source.definition.clone()),
             features: view.features.iter().map(feature_definition).collect(),
         }
     }

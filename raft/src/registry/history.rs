@@ -7,11 +7,12 @@
 use super::{
     command::RegistryOutcome,
     plan::RegistryPlan,
+    source::Source,
     state::{Entity, Registry, Service, View},
 };
 use crate::idempotency::IdempotencyKey;
 use proto::{
-    id::{EntityId, ProjectId, Revision, ServiceId, ViewId},
+    id::{EntityId, ProjectId, Revision, ServiceId, SourceId, ViewId},
     reason::{ErrorReason, RequestError},
 };
 use serde::{Deserialize, Serialize};
@@ -54,16 +55,19 @@ pub struct HistoryEntry {
     pub bytes: u64,
 }
 
-/// An entity, view or service as it was before a change.
+/// An entity, source, view or service as it was before a change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PreviousObject {
     /// The entity did not exist.
     NoEntity(EntityId),
+    /// The source did not exist.
+    NoSource(SourceId),
     /// The view did not exist.
     NoView(ViewId),
     /// The service did not exist.
     NoService(ServiceId),
     Entity(Arc<Entity>),
+    Source(Arc<Source>),
     View(Arc<View>),
     Service(Arc<Service>),
 }
@@ -126,11 +130,14 @@ impl Registry {
         }
     }
 
-    /// The entities, views and services that differ in `next`, as they are in `self`.
+    /// The entities, sources, views and services that differ in `next`, as they are in `self`.
     pub(super) fn previous_objects(&self, next: &Self) -> Vec<PreviousObject> {
         let mut before = Vec::new();
         visit_differences(&self.entities, &next.entities, |id, old| {
             before.push(old.map_or(PreviousObject::NoEntity(id), PreviousObject::Entity));
+        });
+        visit_differences(&self.sources, &next.sources, |id, old| {
+            before.push(old.map_or(PreviousObject::NoSource(id), PreviousObject::Source));
         });
         visit_differences(&self.views, &next.views, |id, old| {
             before.push(old.map_or(PreviousObject::NoView(id), PreviousObject::View));
@@ -147,6 +154,10 @@ impl Registry {
         visit_differences(&self.entities, &next.entities, |id, old| {
             let either = old.as_ref().or(next.entities.get(&id));
             projects.extend(either.map(|entity| entity.project));
+        });
+        visit_differences(&self.sources, &next.sources, |id, old| {
+            let either = old.as_ref().or(next.sources.get(&id));
+            projects.extend(either.map(|source| source.project));
         });
         visit_differences(&self.views, &next.views, |id, old| {
             let either = old.as_ref().or(next.views.get(&id));
@@ -189,10 +200,14 @@ impl Registry {
     fn restore_object(&mut self, before: &PreviousObject) {
         match before {
             PreviousObject::NoEntity(id) => drop(self.entities.remove(id)),
+            PreviousObject::NoSource(id) => drop(self.sources.remove(id)),
             PreviousObject::NoView(id) => drop(self.views.remove(id)),
             PreviousObject::NoService(id) => drop(self.services.remove(id)),
             PreviousObject::Entity(entity) => {
                 drop(self.entities.insert(entity.id, Arc::clone(entity)));
+            }
+            PreviousObject::Source(source) => {
+                drop(self.sources.insert(source.id, Arc::clone(source)));
             }
             PreviousObject::View(view) => drop(self.views.insert(view.id, Arc::clone(view))),
             PreviousObject::Service(service) => {

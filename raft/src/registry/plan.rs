@@ -9,6 +9,7 @@ mod entity;
 mod feature;
 mod omitted;
 mod service;
+mod source;
 mod view;
 
 use super::{definition::DefinitionFile, state::Registry};
@@ -158,7 +159,8 @@ impl Registry {
 
     /// Returns the plan and the registry after it. That registry is only valid if the plan is
     /// possible.
-    pub(super) fn draft(
+    #[must_use]
+    pub fn draft(
         &self,
         files: &[DefinitionFile],
         omitted_objects: OmittedObjects,
@@ -169,10 +171,12 @@ impl Registry {
         }
         if draft.plan.is_possible() {
             files.iter().for_each(|file| draft.plan_entities(file));
+            files.iter().for_each(|file| draft.plan_sources(file));
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
             draft.registry.add_column_types();
             draft.handle_omitted();
+            draft.check_view_sources();
         }
         draft.finish()
     }

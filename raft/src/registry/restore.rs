@@ -195,7 +195,18 @@ impl Registry {
                 && *id == view.id
                 && entity.is_some_and(|entity| entity.project == view.project)
                 && view.schema > SchemaVersion(0)
+                && view
+                    .settings
+                    .source
+                    .as_ref()
+                    .is_none_or(|source| self.sources.contains_key(&source.id))
                 && features.all(|feature| !feature.types.is_empty())
+        });
+        let sources = self.sources.iter().all(|(id, source)| {
+            *id < self.next_ids.source
+                && self.projects.contains_key(&source.project)
+                && self.regions.contains_key(&source.region)
+                && self.regions.contains_key(&source.value_region)
         });
         let services = self.services.values().all(|service| {
             let mut columns = service.columns.iter();
@@ -207,7 +218,11 @@ impl Registry {
                 })
         });
         let last = self.projects.keys().last();
-        entities && views && services && last.is_none_or(|last| *last < self.next_ids.project)
+        entities
+            && sources
+            && views
+            && services
+            && last.is_none_or(|last| *last < self.next_ids.project)
     }
 
     /// Maps the regions of the backup to those of this cluster, and adds missing ones as removed.
@@ -264,6 +279,13 @@ impl Registry {
         };
         self.projects = backup_registry.projects;
         self.entities = backup_registry.entities;
+        self.sources = backup_registry.sources;
+        for source in self.sources.values_mut() {
+            let source = Arc::make_mut(source);
+            for region in [&mut source.region, &mut source.value_region] {
+                *region = regions.get(region).copied().unwrap_or(*region);
+            }
+        }
         self.views = backup_registry.views;
         self.services = backup_registry.services;
         self.quotas = backup_registry.quotas;

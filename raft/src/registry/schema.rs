@@ -90,6 +90,43 @@ pub(super) fn columns(_: &mut SchemaGenerator) -> Schema {
     or_null(&list(&column, 0, FEATURES_PER_LOOKUP))
 }
 
+pub(super) fn optional_name(generator: &mut SchemaGenerator) -> Schema {
+    or_null(&name(generator))
+}
+
+pub(super) fn topic(_: &mut SchemaGenerator) -> Schema {
+    let pattern = format!("^[a-zA-Z0-9._-]{{1,{}}}$", super::validate::TOPIC_BYTES);
+    json_schema!({ "type": "string", "pattern": pattern })
+}
+
+pub(super) fn record_format(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["auto", "json", "avro", "protobuf", "debezium", "hopsworks", null] })
+}
+
+pub(super) fn source_start(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": ["string", "null"], "pattern": "^(earliest|latest|[0-9]{4}-.+)$" })
+}
+
+pub(super) fn fields(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "object",
+        "propertyNames": name(generator),
+        "additionalProperties": { "type": "string" },
+    })
+}
+
+pub(super) fn null_handling(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["value", "absent"] })
+}
+
+pub(super) fn tombstone_handling(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["delete", "ignore"] })
+}
+
+pub(super) fn time_unit(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["s", "ms", "us", "ns", null] })
+}
+
 pub(super) fn regions(generator: &mut SchemaGenerator) -> Schema {
     let mut names = list(&name(generator), 1, REGIONS);
     names.insert("uniqueItems".into(), json!(true));

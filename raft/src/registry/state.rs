@@ -15,11 +15,12 @@ use super::{
     reference::FeatureReference,
     region::{ClusterSettings, Region, RegionState},
     restore::RestoreProgress,
+    source::{Source, ViewSource},
 };
 use proto::{
     id::{
         EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ServiceId,
-        ViewId,
+        SourceId, ViewId,
     },
     name::Name,
     schema::{Column, Combine, RowSchema},
@@ -56,6 +57,8 @@ pub struct Registry {
     pub residencies: BTreeMap<ResidencyId, BTreeSet<RegionId>>,
     pub projects: BTreeMap<ProjectId, Name>,
     pub entities: BTreeMap<EntityId, Arc<Entity>>,
+    /// The Kafka topics that feed views.
+    pub sources: BTreeMap<SourceId, Arc<Source>>,
     /// Every version of every view.
     pub views: BTreeMap<ViewId, Arc<View>>,
     pub services: BTreeMap<ServiceId, Arc<Service>>,
@@ -77,6 +80,7 @@ pub struct NextIds {
     pub entity: EntityId,
     pub view: ViewId,
     pub service: ServiceId,
+    pub source: SourceId,
     pub residency: ResidencyId,
     pub region: RegionId,
 }
@@ -88,6 +92,7 @@ impl Default for NextIds {
             entity: EntityId(1),
             view: ViewId(1),
             service: ServiceId(1),
+            source: SourceId(1),
             residency: ResidencyId(1),
             region: RegionId(1),
         }
@@ -189,6 +194,9 @@ pub struct ViewOptions {
     pub tags: Vec<String>,
     /// An alert fires when served values are older than this.
     pub freshness: DurationLimit,
+    /// The source that feeds the view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<ViewSource>,
 }
 
 impl View {
@@ -214,6 +222,7 @@ impl Default for ViewOptions {
             description: String::new(),
             tags: Vec::new(),
             freshness: DurationLimit::Unlimited,
+            source: None,
         }
     }
 }
@@ -363,6 +372,23 @@ impl Registry {
         self.services
             .values()
             .find(|service| service.project == project && service.name.as_str() == name)
+    }
+
+    /// Finds a source by name.
+    #[must_use]
+    pub fn source(&self, project: ProjectId, name: &str) -> Option<&Arc<Source>> {
+        self.sources
+            .values()
+            .find(|source| source.project == project && source.name.as_str() == name)
+    }
+
+    /// The views that a source feeds.
+    pub fn views_of_source(&self, id: SourceId) -> impl Iterator<Item = &Arc<View>> {
+        let is_fed = move |view: &&Arc<View>| {
+            let source = view.settings.source.as_ref();
+            source.is_some_and(|source| source.id == id)
+        };
+        self.views.values().filter(is_fed)
     }
 
     /// Finds a region by name.

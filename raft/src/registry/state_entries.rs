@@ -12,7 +12,9 @@ use crate::state_machine::{
     InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,
     decode_entry, decode_family, encode_entry, entry_key,
 };
-use proto::id::{EntityId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, TokenId, ViewId};
+use proto::id::{
+    EntityId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, SourceId, TokenId, ViewId,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -89,6 +91,13 @@ impl StateMachine for Registry {
             &mut changes,
         );
         collect_changes(
+            "source",
+            |id: &SourceId| id.0.into(),
+            &self.sources,
+            &next.sources,
+            &mut changes,
+        );
+        collect_changes(
             "view",
             |id: &ViewId| id.0.into(),
             &self.views,
@@ -121,6 +130,7 @@ impl StateMachine for Registry {
             residencies: decode_family(entries, "residency", |id| convert_id(id).map(ResidencyId))?,
             projects: decode_family(entries, "project", |id| convert_id(id).map(ProjectId))?,
             entities: decode_family(entries, "entity", |id| convert_id(id).map(EntityId))?,
+            sources: decode_family(entries, "source", |id| convert_id(id).map(SourceId))?,
             views: decode_family(entries, "view", |id| convert_id(id).map(ViewId))?,
             services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
             access: AccessControl {

@@ -10,6 +10,7 @@ mod replay;
 mod restore;
 mod rules;
 mod schema;
+mod sources;
 
 use super::{
     command::{BreakingChanges, RegistryCommand, RegistryOutcome, RegistryRequest},

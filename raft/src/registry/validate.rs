@@ -8,6 +8,7 @@ use super::{
         ViewResidency,
     },
     reference::FeatureReference,
+    source::SourceDefinition,
 };
 use proto::{
     limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
@@ -23,6 +24,10 @@ pub const OBJECTS_PER_FILE: usize = 2_000;
 const DESCRIPTION_BYTES: usize = 4 << 10;
 pub(super) const MAX_LABEL_BYTES: usize = 256;
 pub(super) const MAX_TAGS: usize = 32;
+/// The limit of Kafka for the name of a topic.
+pub(super) const TOPIC_BYTES: usize = 249;
+/// The limit for the text of a schema, since every node receives it.
+const SCHEMA_BYTES: usize = 256 << 10;
 /// The limit for the stored text of a default, since every gateway receives it.
 const DEFAULT_BYTES: usize = 64 << 10;
 /// The bytes that a row needs besides the fixed parts of its columns: header, key, versions.
@@ -85,6 +90,12 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
         DefinitionValidator::validate_entity,
     );
     validator.validate_list(
+        "sources",
+        &file.sources,
+        OBJECTS_PER_FILE,
+        DefinitionValidator::validate_source,
+    );
+    validator.validate_list(
         "views",
         &file.views,
         OBJECTS_PER_FILE,
@@ -100,6 +111,11 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
         "entities",
         "entity",
         file.entities.iter().map(|entity| entity.name.to_string()),
+    );
+    validator.check_unique(
+        "sources",
+        "source",
+        file.sources.iter().map(|source| source.name.to_string()),
     );
     validator.check_unique(
         "views",
@@ -215,6 +231,28 @@ impl DefinitionValidator {
                     format!("{name} is not a join key of entity {}", entity.name),
                 );
             }
+        }
+    }
+
+    fn validate_source(&mut self, source: &SourceDefinition) {
+        let is_topic_character =
+            |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+        if !(1..=TOPIC_BYTES).contains(&source.topic.len())
+            || !source.topic.chars().all(is_topic_character)
+        {
+            self.add_error_at(
+                "topic",
+                format!(
+                    "the name of a Kafka topic has 1 to {TOPIC_BYTES} of a-z, A-Z, 0-9, ., _ and -"
+                ),
+            );
+        }
+        let schema = source.schema.as_deref().unwrap_or_default();
+        if schema.len() > SCHEMA_BYTES {
+            self.add_error_at(
+                "schema",
+                format!("a schema has at most {SCHEMA_BYTES} bytes; store it in a schema registry"),
+            );
         }
     }
 

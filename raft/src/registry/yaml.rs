@@ -188,7 +188,9 @@ fn describe_missing_fields(
     (line, column): (u64, u64),
     message: &str,
 ) -> Option<String> {
-    const LISTS: [&str; 5] = ["entities", "keys", "views", "features", "services"];
+    const LISTS: [&str; 6] = [
+        "entities", "keys", "sources", "views", "features", "services",
+    ];
     if !message.contains("mapping start") {
         return None;
     }
@@ -228,9 +230,12 @@ pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
         let view = views.position(|view| belongs_to_view(object, view));
         let services = &mut file.services.iter();
         let service = services.position(|service| object == format!("service {}", service.name));
+        let sources = &mut file.sources.iter();
+        let source = sources.position(|source| object == format!("source {}", source.name));
         let path = path_of("entities", entity)
             .or_else(|| path_of("views", view))
-            .or_else(|| path_of("services", service));
+            .or_else(|| path_of("services", service))
+            .or_else(|| path_of("sources", source));
         if let Some(path) = path {
             return Some(locate(text, document, &path));
         }

@@ -17,8 +17,8 @@ use std::collections::VecDeque;
 pub(super) enum TransferMode {
     /// It sends entries from the uncommitted part of the log as it appends them.
     Streaming,
-    /// It is reading committed entries from the log.
-    Reading,
+    /// It is reading committed entries from the log, from this position on.
+    Reading(Position),
     /// It is sending a snapshot.
     Snapshot,
     /// The connection to the peer is down.
@@ -135,7 +135,7 @@ impl Peer {
         let stalled = |since| now.since(since) >= PEER_PROGRESS_TIMEOUT;
         let response_timeout = match self.transfer_mode {
             TransferMode::Down => DISCONNECTED_PEER_TIMEOUT,
-            TransferMode::Streaming | TransferMode::Reading | TransferMode::Snapshot => {
+            TransferMode::Streaming | TransferMode::Reading(_) | TransferMode::Snapshot => {
                 PEER_TIMEOUT
             }
         };

@@ -82,7 +82,7 @@ impl Primary {
         peer.process_run = Some(mismatch.process_run);
         if matches!(
             peer.transfer_mode,
-            TransferMode::Snapshot | TransferMode::Reading
+            TransferMode::Snapshot | TransferMode::Reading(_)
         ) {
             effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::AlreadySending));
             return;
@@ -112,16 +112,19 @@ impl Primary {
         let Some(peer) = self.peers.get_mut(&member) else {
             return;
         };
-        if peer.transfer_mode != TransferMode::Reading {
+        // This is the response to an earlier request.
+        if peer.transfer_mode != TransferMode::Reading(from) {
             return;
         }
         peer.transfer_mode = TransferMode::Streaming;
+        // The peer has acknowledged some of the entries in the meantime.
+        if peer.next != from {
+            replicate_to(core, ctx, peer, last_complete_round, effects);
+            return;
+        }
         match response {
-            ReadLogResponse::Entries(entries) if peer.next == from && !entries.is_empty() => {
+            ReadLogResponse::Entries(entries) => {
                 send_entries(core, ctx, peer, entries, last_complete_round, effects);
-                replicate_to(core, ctx, peer, last_complete_round, effects);
-            }
-            ReadLogResponse::Entries(_) => {
                 replicate_to(core, ctx, peer, last_complete_round, effects);
             }
             ReadLogResponse::Compacted => {
@@ -145,7 +148,7 @@ pub(super) fn replicate_to(
             return;
         }
         if peer.next <= core.log.committed().position {
-            peer.transfer_mode = TransferMode::Reading;
+            peer.transfer_mode = TransferMode::Reading(peer.next);
             effects.push(ReplicaEffect::ReadLog {
                 peer: peer.member,
                 from: peer.next,

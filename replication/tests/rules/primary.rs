@@ -169,6 +169,41 @@ fn lagging_peer_receives_committed_and_uncommitted_entries() {
     );
 }
 
+#[test]
+fn response_to_an_earlier_read_of_the_log_is_ignored() {
+    let mut harness = primary(2, &[1]);
+    harness.complete_syncs();
+    harness.mismatch(2, 2, 0, 1);
+    // Before the log is read, the connection breaks, and the peer asks for later entries.
+    harness.step(ReplicaEvent::PeerDown(NodeId(2)));
+    harness.step(ReplicaEvent::PeerUp(NodeId(2)));
+    let effects = harness.mismatch(2, 2, 0, 2);
+    assert!(
+        matches!(
+            effects[..],
+            [ReplicaEffect::ReadLog {
+                from: Position(2),
+                ..
+            }]
+        ),
+        "{effects:?}"
+    );
+    let mut read = |from, response| {
+        harness.step(ReplicaEvent::LogRead {
+            peer: member(2),
+            from: Position(from),
+            response,
+        })
+    };
+    assert_eq!(
+        read(1, ReadLogResponse::Compacted),
+        [],
+        "the peer needs no snapshot"
+    );
+    let effects = read(2, ReadLogResponse::Entries(entries(3)[1..].to_vec()));
+    assert_eq!(append_requests(&effects, 2)[0].entries.len(), 2);
+}
+
 /// `node` requests entries that the log no longer contains.
 fn request_compacted_entries(
     harness: &mut ReplicaHarness,

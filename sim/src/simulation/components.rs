@@ -18,6 +18,7 @@ use transport::components::{
     Clock, ClockReading, Components, Connection, Entropy, Listener, Network, PlainLinkNetwork,
     StorageProvider,
 };
+use transport::source_topic::MemoryTopics;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Builds the components of a host: its own randomness, a wall clock whose error `clock` sets, and
@@ -36,6 +37,7 @@ pub fn build_components(
         links: Arc::new(PlainLinkNetwork(Arc::new(SimNetwork))),
         datagrams: Arc::new(SimDatagrams),
         storage,
+        topics: Arc::new(MemoryTopics::default()),
         blocking: BlockingExecutor::Inline,
         max_open_files: u64::MAX,
         injected_bug: BugInjection::NONE,

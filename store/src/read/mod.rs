@@ -1,21 +1,26 @@
-//! Reads rows: a batch of keys and a read plan produce staged rows.
+//! Reads a batch of rows and passes them to a [`RowSink`].
 //!
-//! The read has several passes. It sorts the keys by shard. Under each shard's read lock it looks
-//! up all keys of the shard, copies the rows that the row cache has, and pins the segments of the
-//! others. Without the lock it reads the records that are in the system's page cache, verifies
-//! checksum and key, and copies them. Records never change and pinned segments stay readable, so
-//! all rows of a shard reflect one applied position. Records that are not in memory are left for
-//! [`Store::read_cold`], which may wait for the device and therefore runs on another thread.
+//! The read has several passes. Under each shard's read lock it finds the shard's keys in the
+//! index. Without the locks it then passes on the records that are in the row cache, and after them
+//! those in the system's page cache, whose checksum it verifies. Records never change, and no
+//! segment is deleted meanwhile, so all rows of a shard reflect one applied position. Records that
+//! are not in memory are left for [`Store::read_cold`], which may wait for the device and therefore
+//! runs on another thread.
 
-mod plan;
 mod staging;
 
-pub use plan::{CopyMode, CopyRange, ReadPlan};
 pub use staging::{RowState, StagedRow, StagingBuffer};
 
 use crate::{
-    cache::RecordId, counters::ReadCounts, disk::BatchRead, index::RowIndex,
-    index_entry::RecordLocation, segment_table::TrackedSegment, store::Store, views::ViewNumber,
+    cache::RecordId,
+    counters::ReadCounts,
+    disk::BatchRead,
+    index::RowIndex,
+    index_entry::{IndexEntry, RecordLocation},
+    segment_table::TrackedSegment,
+    state::ShardState,
+    store::Store,
+    views::ViewNumber,
 };
 use proto::{
     id::{ShardId, ViewId},
@@ -30,21 +35,57 @@ use std::{io, sync::Arc};
 pub struct ReadRequest<'a> {
     /// The shard of the key.
     pub shard: ShardId,
-    /// The index of the row's plan in the batch's plans.
-    pub plan: u16,
+    /// The index of the row's view in the batch's views.
+    pub view_index: u16,
     /// The row's hash in the index: [`proto::key::KeyHash::with_view`].
     pub hash: u64,
     /// The canonical form of the key.
     pub key: &'a [u8],
 }
 
-/// The locations of a row's possible records: nearly always one, and more where keys share a hash.
-pub(crate) type RecordCandidates = SmallVec<[(Arc<TrackedSegment>, RecordLocation); 1]>;
+/// Receives the rows of a batch. A row for which it receives nothing does not exist, unless its
+/// shard is not in the store.
+pub trait RowSink {
+    /// A new batch with this number of requests begins.
+    fn start_batch(&mut self, request_count: usize);
+    /// The store has this shard, and the shard's rows reflect `state`.
+    fn add_shard(&mut self, shard: ShardId, state: &ShardState);
+    /// The record of a requested row, or its tombstone. Rows arrive in any order.
+    fn add_record(&mut self, request_index: usize, record: &RecordView<'_>);
+    /// A row cannot be read, or its shard waits for a new copy. It does not count as absent.
+    fn add_damaged(&mut self, request_index: usize);
+}
 
-/// A plan's view, resolved with the store's table of views.
-struct PlanTarget {
+/// The locations of a row's possible records: nearly always one, and more where keys share a hash.
+type RecordCandidates = SmallVec<[(Arc<TrackedSegment>, RecordLocation); 1]>;
+
+/// The rows of a batch that are not in memory.
+#[derive(Default)]
+pub struct ColdRows(Vec<(usize, RecordCandidates)>);
+
+impl ColdRows {
+    /// Whether the whole batch was in memory.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The indexes of the requests that are still open.
+    pub fn request_indexes(&self) -> impl Iterator<Item = usize> + '_ {
+        self.0.iter().map(|(index, _)| *index)
+    }
+}
+
+/// A view, resolved with the store's table of views.
+struct ReadTarget {
     number: Option<ViewNumber>,
     expiry_watermark: EventTime,
+}
+
+/// A row with a single possible record.
+struct IndexedRow {
+    request_index: usize,
+    location: RecordLocation,
 }
 
 /// What the index shows about a row, without reading the row's record.
@@ -59,229 +100,278 @@ pub enum RowPresence {
     Unknown,
 }
 
+/// The location of a row's committed record. It changes whenever the row does, and also when
+/// compaction copies the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RowLocation(Option<RecordId>);
+
 impl Store {
     /// Looks a row up in the index, without reading its record. The caller must check the
     /// uncommitted entries first, with [`crate::StoreWriter::newest_uncommitted`].
     #[must_use]
     pub fn check_presence(&self, shard: ShardId, view: ViewId, hash: u64) -> RowPresence {
-        let Some(shard) = self.shard(shard) else {
-            return RowPresence::Absent;
-        };
-        let rows = shard.rows.read();
-        let entries = rows.index.find(hash);
-        let number = self.views.read().find_number(view);
-        let mut entries_of_view = entries
-            .iter()
-            .filter(|entry| Some(entry.view_and_event_time.view()) == number);
-        match (entries_of_view.next(), entries_of_view.next()) {
-            _ if !rows.is_usable() => RowPresence::Unknown,
-            (None, _) => RowPresence::Absent,
-            (Some(entry), None)
-                if entry.location.is_full() && number != Some(ViewNumber::SHARED) =>
+        let to_presence = |entry: Option<&IndexEntry>| match entry {
+            None => RowPresence::Absent,
+            Some(entry)
+                if entry.location.is_full()
+                    && entry.view_and_event_time.view() != ViewNumber::SHARED =>
             {
                 RowPresence::Full(entry.view_and_event_time.event_time())
             }
-            _ => RowPresence::Unknown,
+            Some(_) => RowPresence::Unknown,
+        };
+        self.find_entry(shard, view, hash, to_presence)
+            .unwrap_or(RowPresence::Unknown)
+    }
+
+    /// Returns the location of a row's committed record, without reading the record. `None` if only
+    /// the records tell which row is meant, or if the shard cannot be read.
+    #[must_use]
+    pub fn locate_row(&self, shard: ShardId, view: ViewId, hash: u64) -> Option<RowLocation> {
+        let to_record_id = |entry: &IndexEntry| {
+            let segment = self.segments.segment_id(entry.location.slot());
+            RecordId::new(hash, segment, entry.location)
+        };
+        self.find_entry(shard, view, hash, |entry| {
+            RowLocation(entry.map(to_record_id))
+        })
+    }
+
+    /// Passes the only index entry of a row to `use_entry` while the shard is locked. `None` if
+    /// several rows of the view have this hash, or if the shard cannot be read.
+    fn find_entry<T>(
+        &self,
+        shard: ShardId,
+        view: ViewId,
+        hash: u64,
+        use_entry: impl FnOnce(Option<&IndexEntry>) -> T,
+    ) -> Option<T> {
+        let Some(shard) = self.shard(shard) else {
+            return Some(use_entry(None));
+        };
+        let rows = shard.rows.read();
+        if !rows.is_usable() {
+            return None;
         }
+        let number = self.views.read().find_number(view);
+        let entries = rows.index.find(hash);
+        let mut entries_of_view = entries
+            .iter()
+            .filter(|entry| Some(entry.view_and_event_time.view()) == number);
+        let entry = entries_of_view.next();
+        entries_of_view.next().is_none().then(|| use_entry(entry))
     }
 
     /// Reads all rows, and waits for the device where necessary.
     pub fn read_batch(
         &self,
         requests: &[ReadRequest<'_>],
-        plans: &[ReadPlan],
-        staging: &mut StagingBuffer,
+        views: &[ViewId],
+        sink: &mut impl RowSink,
     ) {
-        self.read_cached(requests, plans, staging);
-        if staging.has_cold_rows() {
-            self.read_cold(requests, plans, staging);
+        let cold = self.read_cached(requests, views, sink);
+        if !cold.is_empty() {
+            self.read_cold(requests, views, cold, sink);
         }
     }
 
-    /// Reads the rows that are in memory. The others get the state [`RowState::Cold`].
+    /// Reads the rows that are in memory, and returns the others for [`Self::read_cold`].
+    #[must_use]
     pub fn read_cached(
         &self,
         requests: &[ReadRequest<'_>],
-        plans: &[ReadPlan],
-        staging: &mut StagingBuffer,
-    ) {
-        staging.reset(requests, plans);
-        let (uncached, mut rows) = self.look_up(requests, plans, staging);
-        let mut bytes = std::mem::take(&mut staging.buffer);
-        for (index, candidates) in uncached {
-            for (tracked, location) in &candidates {
-                bytes.resize(location.length(), 0);
-                let result = tracked
-                    .segment
-                    .file()
-                    .and_then(|file| file.read_cached(location.offset(), &mut bytes));
-                if result
-                    .as_ref()
-                    .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        views: &[ViewId],
+        sink: &mut impl RowSink,
+    ) -> ColdRows {
+        sink.start_batch(requests.len());
+        let (uncached, mut counts) = self.read_row_cache(requests, views, sink);
+        let mut cold = ColdRows::default();
+        let mut buffer = Vec::new();
+        for (request_index, candidates) in uncached {
+            let request = &requests[request_index];
+            let mut newest = NewestRecord::default();
+            let is_cold = candidates.iter().any(|(tracked, location)| {
+                buffer.resize(location.length(), 0);
+                let file = tracked.segment.file();
+                let result = file.and_then(|file| file.read_cached(location.offset(), &mut buffer));
+                if let Err(error) = &result
+                    && error.kind() == io::ErrorKind::WouldBlock
                 {
-                    staging.mark_cold(index, candidates.clone());
-                    rows.page_cached -= 1;
-                    rows.cold += 1;
-                    break;
+                    return true;
                 }
-                self.stage_if_match(
-                    index,
-                    &requests[index],
-                    &plans[usize::from(requests[index].plan)],
-                    (tracked, *location),
-                    result.map(|()| &*bytes),
-                    staging,
-                );
+                let bytes = result.map(|()| &*buffer);
+                self.check_candidate(request, views, (tracked, *location), bytes, &mut newest);
+                false
+            });
+            if is_cold {
+                counts.page_cached -= 1;
+                counts.cold += 1;
+                cold.0.push((request_index, candidates));
+            } else {
+                newest.pass_on(request_index, sink);
             }
         }
-        staging.buffer = bytes;
-        self.counters.record_reads(&rows);
+        self.counters.record_reads(&counts);
+        cold
     }
 
     /// Reads the rows that [`Self::read_cached`] did not find in memory. It waits for the device.
-    /// The arguments must be the same.
+    /// The requests and views must be the same.
     pub fn read_cold(
         &self,
         requests: &[ReadRequest<'_>],
-        plans: &[ReadPlan],
-        staging: &mut StagingBuffer,
+        views: &[ViewId],
+        cold: ColdRows,
+        sink: &mut impl RowSink,
     ) {
-        let cold = staging.take_cold();
-        let mut pending_rows = Vec::new();
+        let mut newest_records: Vec<(usize, NewestRecord)> = Vec::with_capacity(cold.0.len());
+        let mut pending_candidates = Vec::new();
         let mut reads = Vec::new();
-        for (index, candidates) in cold {
-            staging.rows[index].state = RowState::Missing;
+        for (request_index, candidates) in cold.0 {
+            let row = newest_records.len();
+            newest_records.push((request_index, NewestRecord::default()));
             for (tracked, location) in candidates {
-                match tracked.segment.file() {
+                let file = tracked.segment.file().map(Arc::clone);
+                match file {
                     Ok(file) => {
                         reads.push(BatchRead {
-                            tag: pending_rows.len(),
-                            file: Arc::clone(file),
+                            tag: pending_candidates.len(),
+                            file,
                             offset: location.offset(),
                             buffer: vec![0; location.length()],
                             result: Ok(()),
                         });
-                        pending_rows.push((index, tracked, location));
+                        pending_candidates.push((row, tracked, location));
                     }
                     Err(error) => {
-                        self.stage_if_match(
-                            index,
-                            &requests[index],
-                            &plans[usize::from(requests[index].plan)],
-                            (&tracked, location),
-                            Err(error),
-                            staging,
-                        );
+                        let (request, newest) =
+                            (&requests[request_index], &mut newest_records[row].1);
+                        let candidate = (&tracked, location);
+                        self.check_candidate(request, views, candidate, Err(error), newest);
                     }
                 }
             }
         }
         self.directory.disk().read_batch(&mut reads);
         for read in reads {
-            let (index, tracked, location) = &pending_rows[read.tag];
+            let (row, tracked, location) = &pending_candidates[read.tag];
+            let (request_index, newest) = &mut newest_records[*row];
             let bytes = read.result.map(|()| read.buffer.as_slice());
-            let plan = &plans[usize::from(requests[*index].plan)];
-            self.stage_if_match(
-                *index,
-                &requests[*index],
-                plan,
-                (tracked, *location),
-                bytes,
-                staging,
-            );
+            let request = &requests[*request_index];
+            self.check_candidate(request, views, (tracked, *location), bytes, newest);
+        }
+        for (request_index, newest) in newest_records {
+            newest.pass_on(request_index, sink);
         }
     }
 
-    /// Looks up all keys, each shard under one lock, and stages the rows that are in the cache.
-    /// Returns the locations of the other rows that may exist.
-    fn look_up(
+    /// Finds all keys in the index and passes on the records that are in the row cache. Returns the
+    /// locations of the other rows that may exist.
+    fn read_row_cache(
         &self,
         requests: &[ReadRequest<'_>],
-        plans: &[ReadPlan],
-        staging: &mut StagingBuffer,
+        views: &[ViewId],
+        sink: &mut impl RowSink,
     ) -> (Vec<(usize, RecordCandidates)>, ReadCounts) {
-        let plan_targets = self.plan_targets(plans);
-        let mut order: Vec<usize> = (0..requests.len()).collect();
-        order.sort_by_key(|index| requests[*index].shard);
-        let (mut uncached, mut cached) = (Vec::new(), 0);
-        for same_shard in order.chunk_by(|a, b| requests[*a].shard == requests[*b].shard) {
-            let id = requests[same_shard[0]].shard;
-            let Some(shard) = self.shard(id) else {
-                continue;
-            };
-            let rows = shard.rows.read();
-            staging.applied.push((id, rows.applied_position()));
-            if !rows.is_usable() {
-                same_shard
-                    .iter()
-                    .for_each(|index| staging.rows[*index].state = RowState::Damaged);
-                continue;
-            }
-            for index in same_shard {
-                let request = &requests[*index];
-                let plan = usize::from(request.plan);
-                let locations = find_locations(&rows.index, request.hash, &plan_targets[plan]);
-                if let [location] = locations[..]
-                    && self.stage_cached(*index, location, request, &plans[plan], staging)
-                {
-                    cached += 1;
-                } else if !locations.is_empty() {
-                    let pinned =
-                        |location: RecordLocation| (self.segments.get(location.slot()), location);
-                    uncached.push((*index, locations.into_iter().map(pinned).collect()));
-                }
+        // The segments must stay until the rows are read.
+        let _pin = self.segments.pin();
+        let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
+        let segments = self.segments.lock_slots();
+        let mut cached = 0;
+        for row in indexed_rows {
+            let request = &requests[row.request_index];
+            let tracked = segments.get(row.location.slot());
+            let id = RecordId::new(request.hash, tracked.segment.id, row.location);
+            // Cached records were verified before.
+            let is_found = self.cache.read(id, |bytes| {
+                let record = RecordView::parse(bytes).ok();
+                let record = record.filter(|record| is_requested(record, request, views));
+                record.map(|record| sink.add_record(row.request_index, &record))
+            });
+            if is_found.flatten().is_some() {
+                cached += 1;
+            } else {
+                let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
+                uncached.push((row.request_index, candidates));
             }
         }
-        let rows = ReadCounts {
+        let counts = ReadCounts {
             cached,
             page_cached: uncached.len(),
             cold: 0,
             absent: requests.len() - cached - uncached.len(),
         };
-        (uncached, rows)
+        (uncached, counts)
     }
 
-    fn plan_targets(&self, plans: &[ReadPlan]) -> Vec<PlanTarget> {
-        let views = self.views.read();
-        let target = |plan: &ReadPlan| PlanTarget {
-            number: views.find_number(plan.view),
-            expiry_watermark: views.purge_policy(plan.view).expiry_watermark,
+    /// Finds all keys in the index, those of each shard under one lock. Returns the rows with one
+    /// possible record, and those with several.
+    fn look_up(
+        &self,
+        requests: &[ReadRequest<'_>],
+        views: &[ViewId],
+        sink: &mut impl RowSink,
+    ) -> (Vec<IndexedRow>, Vec<(usize, RecordCandidates)>) {
+        let targets = self.resolve_views(views);
+        let mut order: Vec<(ShardId, usize)> = requests
+            .iter()
+            .enumerate()
+            .map(|(index, request)| (request.shard, index))
+            .collect();
+        order.sort_unstable();
+        let mut indexed_rows = Vec::with_capacity(requests.len());
+        let mut rows_with_candidates = Vec::new();
+        for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
+            let (id, _) = same_shard[0];
+            let Some(shard) = self.shard(id) else {
+                continue;
+            };
+            let rows = shard.rows.read();
+            sink.add_shard(id, &rows.state);
+            for (_, request_index) in same_shard {
+                if !rows.is_usable() {
+                    sink.add_damaged(*request_index);
+                    continue;
+                }
+                let request = &requests[*request_index];
+                let target = &targets[usize::from(request.view_index)];
+                let locations = find_locations(&rows.index, request.hash, target);
+                match locations[..] {
+                    [] => {}
+                    [location] => indexed_rows.push(IndexedRow {
+                        request_index: *request_index,
+                        location,
+                    }),
+                    _ => {
+                        let find = |location: RecordLocation| {
+                            (self.segments.get(location.slot()), location)
+                        };
+                        let candidates = locations.into_iter().map(find).collect();
+                        rows_with_candidates.push((*request_index, candidates));
+                    }
+                }
+            }
+        }
+        (indexed_rows, rows_with_candidates)
+    }
+
+    fn resolve_views(&self, views: &[ViewId]) -> SmallVec<[ReadTarget; 4]> {
+        let table = self.views.read();
+        let target = |view: &ViewId| ReadTarget {
+            number: table.find_number(*view),
+            expiry_watermark: table.purge_policy(*view).expiry_watermark,
         };
-        plans.iter().map(target).collect()
+        views.iter().map(target).collect()
     }
 
-    /// Stages a row if its record is in the cache. Cached records were verified before.
-    fn stage_cached(
+    /// Verifies a record that was read, and adds it to `newest` if it belongs to the requested row.
+    fn check_candidate(
         &self,
-        index: usize,
-        location: RecordLocation,
         request: &ReadRequest<'_>,
-        plan: &ReadPlan,
-        staging: &mut StagingBuffer,
-    ) -> bool {
-        let id = RecordId::new(
-            request.hash,
-            self.segments.segment_id(location.slot()),
-            location,
-        );
-        let staged = self.cache.read(id, |bytes| {
-            let record = RecordView::parse(bytes).ok();
-            let record =
-                record.filter(|record| record.key() == request.key && record.view() == plan.view);
-            record.map(|record| staging.stage(index, &record, plan))
-        });
-        staged.flatten().is_some()
-    }
-
-    /// Verifies a record that was read and stages it if it belongs to the requested row.
-    fn stage_if_match(
-        &self,
-        index: usize,
-        request: &ReadRequest<'_>,
-        plan: &ReadPlan,
+        views: &[ViewId],
         (tracked, location): (&Arc<TrackedSegment>, RecordLocation),
         bytes: io::Result<&[u8]>,
-        staging: &mut StagingBuffer,
+        newest: &mut NewestRecord,
     ) {
         let verified = match bytes {
             Ok(bytes) => self.verify_record(request.shard, request.hash, tracked, location, bytes),
@@ -292,15 +382,15 @@ impl Store {
         };
         let Some(record) = verified else {
             // The corrupt record may be the requested row, so the row does not count as absent.
-            staging.stage_damaged(index);
+            newest.has_damaged_candidate = true;
             return;
         };
-        if record.key() == request.key && record.view() == plan.view {
-            staging.stage(index, &record, plan);
+        if is_requested(&record, request, views) {
+            newest.add(&record);
             let id = RecordId::new(request.hash, tracked.segment.id, location);
             self.cache.on_read(id, record.bytes());
         } else {
-            self.record_shared_hash(request, plan, &record);
+            self.record_shared_hash(request, views, &record);
         }
     }
 
@@ -309,10 +399,10 @@ impl Store {
     fn record_shared_hash(
         &self,
         request: &ReadRequest<'_>,
-        plan: &ReadPlan,
+        views: &[ViewId],
         record: &RecordView<'_>,
     ) {
-        if record.view() == plan.view
+        if record.view() == views[usize::from(request.view_index)]
             && let Some(shard) = self.shard(request.shard)
         {
             let known = shard.rows.read().shared_hashes.contains(&request.hash);
@@ -323,11 +413,43 @@ impl Store {
     }
 }
 
+/// The newest record of one row among its candidates.
+#[derive(Default)]
+struct NewestRecord {
+    /// Empty if no candidate belongs to the row.
+    bytes: Vec<u8>,
+    has_damaged_candidate: bool,
+}
+
+impl NewestRecord {
+    fn add(&mut self, record: &RecordView<'_>) {
+        let known = RecordView::parse(&self.bytes);
+        if known.is_ok_and(|known| known.position() >= record.position()) {
+            return;
+        }
+        self.bytes.clear();
+        self.bytes.extend_from_slice(record.bytes());
+    }
+
+    fn pass_on(&self, request_index: usize, sink: &mut impl RowSink) {
+        match RecordView::parse(&self.bytes) {
+            Ok(record) => sink.add_record(request_index, &record),
+            Err(_) if self.has_damaged_candidate => sink.add_damaged(request_index),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Whether a record is that of the requested row. Keys can share a hash.
+fn is_requested(record: &RecordView<'_>, request: &ReadRequest<'_>, views: &[ViewId]) -> bool {
+    record.key() == request.key && record.view() == views[usize::from(request.view_index)]
+}
+
 /// The locations of the rows with this view and hash.
 fn find_locations(
     index: &RowIndex,
     hash: u64,
-    target: &PlanTarget,
+    target: &ReadTarget,
 ) -> SmallVec<[RecordLocation; 1]> {
     let entries_of_view = index.find(hash).into_iter().filter(|entry| {
         Some(entry.view_and_event_time.view()) == target.number

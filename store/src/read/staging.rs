@@ -1,11 +1,10 @@
-//! The buffer for the rows of a batch: copied ranges in rows of a fixed size, and whole records one
-//! after the other.
+//! A buffer for the records of a batch.
 
-use super::{CopyMode, ReadPlan, ReadRequest, RecordCandidates, plan::copy_ranges};
+use super::RowSink;
+use crate::state::ShardState;
 use proto::{
     id::{Position, ShardId},
     record::RecordView,
-    version::CellVersion,
 };
 use std::ops::Range;
 
@@ -14,28 +13,20 @@ use std::ops::Range;
 pub enum RowState {
     /// The row does not exist.
     Missing,
-    /// The row is staged as the plan requires.
+    /// The row exists.
     Found,
-    /// The row exists, but the plan's ranges do not fit it (see [`CopyMode`]). Its complete record
-    /// is staged.
-    WholeRecord,
-    /// The row was deleted. The tombstone's record is staged.
+    /// The row was deleted. The buffer has its tombstone.
     Deleted,
     /// The row cannot be read, or the shard waits for a new copy. The row is unavailable; it does
     /// not count as absent.
     Damaged,
-    /// The row is not in memory; see [`crate::Store::read_cold`].
-    Cold,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StagedRow {
     pub state: RowState,
-    /// The row's largest version, if the row was read.
-    pub version: Option<CellVersion>,
     /// The position of the entry that wrote the row.
     pub position: Position,
-    cells: Range<usize>,
     record: Range<usize>,
 }
 
@@ -43,12 +34,9 @@ pub struct StagedRow {
 /// its memory.
 #[derive(Default)]
 pub struct StagingBuffer {
-    pub(super) rows: Vec<StagedRow>,
-    cells: Vec<u8>,
+    rows: Vec<StagedRow>,
     records: Vec<u8>,
-    pub(super) applied: Vec<(ShardId, Position)>,
-    cold: Vec<(usize, RecordCandidates)>,
-    pub(super) buffer: Vec<u8>,
+    applied: Vec<(ShardId, Position)>,
 }
 
 impl StagingBuffer {
@@ -64,20 +52,7 @@ impl StagingBuffer {
         &self.rows
     }
 
-    /// The bytes that the plan's ranges copied for the row at index `index`; zeros unless the row was
-    /// found.
-    #[must_use]
-    pub fn cells(&self, index: usize) -> &[u8] {
-        &self.cells[self.rows[index].cells.clone()]
-    }
-
-    /// The copied ranges of all rows, concatenated.
-    #[must_use]
-    pub fn all_cells(&self) -> &[u8] {
-        &self.cells
-    }
-
-    /// The whole record of the row at index `index`, if it was staged.
+    /// The record of the row at index `index`, if it was read.
     #[must_use]
     pub fn record(&self, index: usize) -> Option<RecordView<'_>> {
         let bytes = &self.records[self.rows[index].record.clone()];
@@ -91,69 +66,40 @@ impl StagingBuffer {
     pub fn applied_positions(&self) -> &[(ShardId, Position)] {
         &self.applied
     }
+}
 
-    /// Whether some rows still have to be read from the device.
-    #[must_use]
-    pub fn has_cold_rows(&self) -> bool {
-        !self.cold.is_empty()
-    }
-
-    pub(super) fn reset(&mut self, requests: &[ReadRequest<'_>], plans: &[ReadPlan]) {
+impl RowSink for StagingBuffer {
+    fn start_batch(&mut self, request_count: usize) {
+        let missing_row = StagedRow {
+            state: RowState::Missing,
+            position: Position(0),
+            record: 0..0,
+        };
         self.rows.clear();
+        self.rows.resize(request_count, missing_row);
         self.records.clear();
         self.applied.clear();
-        self.cold.clear();
-        let mut cells = 0;
-        for request in requests {
-            let stride = plans[usize::from(request.plan)].stride();
-            self.rows.push(StagedRow {
-                state: RowState::Missing,
-                version: None,
-                position: Position(0),
-                cells: cells..cells + stride,
-                record: 0..0,
-            });
-            cells += stride;
-        }
-        self.cells.clear();
-        self.cells.resize(cells, 0);
     }
 
-    pub(super) fn mark_cold(&mut self, index: usize, candidates: RecordCandidates) {
-        self.rows[index].state = RowState::Cold;
-        self.cold.push((index, candidates));
+    fn add_shard(&mut self, shard: ShardId, state: &ShardState) {
+        self.applied.push((shard, state.commit.position));
     }
 
-    pub(super) fn take_cold(&mut self) -> Vec<(usize, RecordCandidates)> {
-        std::mem::take(&mut self.cold)
-    }
-
-    pub(super) fn stage_damaged(&mut self, index: usize) {
-        let row = &mut self.rows[index];
-        if row.state == RowState::Missing {
-            row.state = RowState::Damaged;
-        }
-    }
-
-    pub(super) fn stage(&mut self, index: usize, record: &RecordView<'_>, plan: &ReadPlan) {
-        let row = &mut self.rows[index];
-        // Two records of one key were found: the later one is the current row.
-        if row.version.is_some() && row.position >= record.position() {
-            return;
-        }
-        row.version = Some(record.version());
-        row.position = record.position();
-        row.state = RowState::Found;
-        if record.kind().is_tombstone() {
-            row.state = RowState::Deleted;
-        } else if let CopyMode::Ranges { schema, ranges, .. } = &plan.copy {
-            if copy_ranges(record, *schema, ranges, &mut self.cells[row.cells.clone()]) {
-                return;
-            }
-            row.state = RowState::WholeRecord;
-        }
+    fn add_record(&mut self, request_index: usize, record: &RecordView<'_>) {
         let start = self.records.len();
         self.records.extend_from_slice(record.bytes());
-        self.rows[index].record = start..self.records.len();
+        self.rows[request_index] = StagedRow {
+            state: if record.kind().is_tombstone() {
+                RowState::Deleted
+            } else {
+                RowState::Found
+            },
+            position: record.position(),
+            record: start..self.records.len(),
+        };
+    }
+
+    fn add_damaged(&mut self, request_index: usize) {
+        self.rows[request_index].state = RowState::Damaged;
     }
 }

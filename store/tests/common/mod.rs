@@ -22,8 +22,8 @@ use proto::{
 };
 use std::sync::Arc;
 use store::{
-    CopyMode, NewEntry, ReadPlan, ReadRequest, RowState, StagingBuffer, Store, StoreConfig,
-    StoreWriter, disk::FaultDisk,
+    NewEntry, ReadRequest, RowState, StagingBuffer, Store, StoreConfig, StoreWriter,
+    disk::FaultDisk,
 };
 
 pub const VIEW: ViewId = ViewId(7);
@@ -263,20 +263,13 @@ pub fn read_all(store: &Store, shard: ShardId, view: ViewId, keys: &[u64]) -> Ve
         .zip(&canonical)
         .map(|(n, key)| ReadRequest {
             shard,
-            plan: 0,
+            view_index: 0,
             hash: hash(view, *n),
             key: key.as_bytes(),
         })
         .collect();
     let mut staging = StagingBuffer::new();
-    store.read_batch(
-        &requests,
-        &[ReadPlan {
-            view,
-            copy: CopyMode::Record,
-        }],
-        &mut staging,
-    );
+    store.read_batch(&requests, &[view], &mut staging);
     (0..keys.len())
         .map(|index| (staging.rows()[index].state, value_of(&staging, index, view)))
         .collect()

@@ -5,7 +5,7 @@ use super::frame::{Frame, FrameKind, MAX_FRAME_BYTES};
 use crate::components::Connection;
 use std::{io, time::Duration};
 use tokio::{
-    io::{AsyncWriteExt, BufWriter, ReadHalf, WriteHalf},
+    io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split},
     sync::mpsc,
     time::timeout,
 };
@@ -16,8 +16,20 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_millis(400);
 /// of a broken connection forever, and only a new connection works again.
 pub(super) const SILENCE_LIMIT: Duration = Duration::from_millis(1_600);
 
-pub(super) type ConnectionReader = ReadHalf<Box<dyn Connection>>;
+/// The size of a read buffer. Most frames fit, so that one system call reads a whole frame or
+/// several.
+const READ_BUFFER_BYTES: usize = 32 << 10;
+
+pub(super) type ConnectionReader = BufReader<ReadHalf<Box<dyn Connection>>>;
 pub(super) type ConnectionWriter = WriteHalf<Box<dyn Connection>>;
+
+/// Splits a connection, so that frames can be read and written at the same time.
+pub(super) fn split_connection(
+    connection: Box<dyn Connection>,
+) -> (ConnectionReader, ConnectionWriter) {
+    let (reader, writer) = split(connection);
+    (BufReader::with_capacity(READ_BUFFER_BYTES, reader), writer)
+}
 
 /// Reads the next frame. Fails if the other end is silent for too long.
 pub(super) async fn read_frame(reader: &mut ConnectionReader) -> io::Result<Frame> {

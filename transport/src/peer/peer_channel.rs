@@ -2,7 +2,10 @@
 
 use super::{
     frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
-    frame_io::{ConnectionReader, ConnectionWriter, read_frame, write_frame, write_queued_frames},
+    frame_io::{
+        ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame,
+        write_queued_frames,
+    },
     mesh::{MeshContext, PeerCallError},
 };
 use crate::security::{PeerProof, PeerSecurity};
@@ -11,7 +14,6 @@ use parking_lot::Mutex;
 use proto::id::NodeId;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tokio::{
-    io::split,
     sync::{mpsc, oneshot},
     time::timeout,
 };
@@ -200,7 +202,7 @@ async fn run_connection(
         .map_err(connect_error)?;
     let secured = shared.local_node.security.connect(connection).await;
     let (connection, proof) = secured.map_err(connect_error)?;
-    let (mut reader, mut writer) = split(connection);
+    let (mut reader, mut writer) = split_connection(connection);
     let security = &shared.local_node.security;
     let frame = exchange_hellos(&mut reader, &mut writer, hello, security)
         .await

@@ -3,7 +3,8 @@
 use super::{
     frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES},
     frame_io::{
-        ConnectionReader, ConnectionWriter, read_frame_limited, write_frame, write_queued_frames,
+        ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
+        write_queued_frames,
     },
     mesh::{LocalNode, NonMember, PeerHandler},
 };
@@ -15,7 +16,6 @@ use gateway::ConnectionTasks;
 use proto::id::{ClusterId, NodeId};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
-    io::split,
     sync::{Semaphore, mpsc},
     time::timeout,
 };
@@ -87,14 +87,14 @@ async fn complete_handshake(
     let (connection, proof) = match local_node.security.accept(connection).await? {
         AcceptedPeerConnection::Secured(connection, proof) => (connection, proof),
         AcceptedPeerConnection::Plain(connection) => {
-            let (mut reader, mut writer) = split(connection);
+            let (mut reader, mut writer) = split_connection(connection);
             // Closing a connection with unread data would discard the response.
             let _ = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await;
             reject(&mut writer, TLS_REQUIRED.into()).await?;
             return Ok(None);
         }
     };
-    let (mut reader, mut writer) = split(connection);
+    let (mut reader, mut writer) = split_connection(connection);
     let first = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await?;
     let (hello, peer) = match admit(&first, local_node, &proof) {
         Ok(admitted) => admitted,

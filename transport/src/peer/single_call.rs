@@ -3,7 +3,10 @@
 
 use super::{
     frame::{Frame, FrameKind, PeerHandlerError, TrafficClass},
-    frame_io::{ConnectionReader, ConnectionWriter, PING_INTERVAL, read_frame, write_frame},
+    frame_io::{
+        ConnectionReader, ConnectionWriter, PING_INTERVAL, read_frame, split_connection,
+        write_frame,
+    },
     mesh::{LocalNode, PeerCallError},
     peer_channel::{check_hello_response, exchange_hellos},
 };
@@ -11,10 +14,7 @@ use crate::components::Network;
 use bytes::Bytes;
 use proto::id::NodeId;
 use std::{io, time::Duration};
-use tokio::{
-    io::split,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SingleCallError {
@@ -54,7 +54,7 @@ async fn call(
     let connection = network.connect(address).await.map_err(unreachable)?;
     let secured = local_node.security.connect(connection).await;
     let (connection, proof) = secured.map_err(unreachable)?;
-    let (mut reader, mut writer) = split(connection);
+    let (mut reader, mut writer) = split_connection(connection);
     let hello = local_node.hello(NodeId(0), TrafficClass::Metadata);
     let security = &local_node.security;
     let hello_response = exchange_hellos(&mut reader, &mut writer, &hello, security).await;

@@ -8,6 +8,7 @@ mod topics;
 mod writer;
 
 pub use reader::KafkaReader;
+pub(crate) use reader::LastError;
 pub use topics::{TopicConfig, TopicError, topic_name};
 pub use writer::KafkaWriter;
 
@@ -32,6 +33,19 @@ pub enum BrokerSecurity {
     SaslPlaintext(BrokerCredentials),
     /// TLS; authentication by password.
     SaslSsl(BrokerAuthority, BrokerCredentials),
+}
+
+impl BrokerSecurity {
+    /// Whether this build can connect in this way. TLS and SCRAM need the feature `kafka-tls`.
+    #[must_use]
+    pub fn is_supported(&self) -> bool {
+        let needs_openssl = match self {
+            Self::Plaintext => false,
+            Self::SaslPlaintext(credentials) => credentials.mechanism != SaslMechanism::Plain,
+            Self::Ssl(_) | Self::SaslSsl(..) => true,
+        };
+        !needs_openssl || cfg!(feature = "kafka-tls")
+    }
 }
 
 /// A file with the certificate authorities that sign the brokers' certificates. `None` means the
@@ -74,7 +88,7 @@ impl SaslMechanism {
 
 impl BrokerConfig {
     /// The settings that all clients share.
-    fn config(&self) -> ClientConfig {
+    pub(crate) fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", self.addresses.join(","))
@@ -107,8 +121,7 @@ impl BrokerAuthority {
     fn set<'a>(&self, config: &'a mut ClientConfig, protocol: &str) -> &'a mut ClientConfig {
         config.set("security.protocol", protocol);
         let file = self.0.as_ref().map(|file| file.display().to_string());
-        // The library is built with its own OpenSSL, which does not know this machine's certificate
-        // directory.
+        // With `probe`, the library searches the usual directories of all distributions.
         config.set("ssl.ca.location", file.as_deref().unwrap_or("probe"))
     }
 }

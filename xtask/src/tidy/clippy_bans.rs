@@ -17,6 +17,7 @@ const CORE: &str = "xtask/clippy-core.toml";
 const LINKS: &[(&str, &str)] = &[
     ("proto/clippy.toml", "../xtask/clippy-core.toml"),
     ("proto/wire/clippy.toml", "../../clippy.toml"),
+    ("ingest/clippy.toml", "../xtask/clippy-core.toml"),
     ("store/clippy.toml", "../xtask/clippy-core.toml"),
     ("raft/clippy.toml", "../xtask/clippy-core.toml"),
     ("replication/clippy.toml", "../xtask/clippy-core.toml"),

@@ -13,11 +13,18 @@ pub struct UnsafeException {
 
 /// This list must stay as short as possible. Each entry is a small module with a Miri test, if Miri
 /// can run it.
-pub const UNSAFE: &[UnsafeException] = &[UnsafeException {
-    path: "sim/src/entropy.rs",
-    reason: "defines getrandom and clock_gettime of the C library, whose arguments are raw pointers; \
-             Miri has both of its own and calls neither",
-}];
+pub const UNSAFE: &[UnsafeException] = &[
+    UnsafeException {
+        path: "sim/src/entropy.rs",
+        reason: "defines getrandom and clock_gettime of the C library, whose arguments are raw pointers; \
+                 Miri has both of its own and calls neither",
+    },
+    UnsafeException {
+        path: "transport/src/source_topic/description.rs",
+        reason: "asks librdkafka for the id of a topic, for which rdkafka has no function; Miri cannot \
+                 call C code, and the test with a real broker does",
+    },
+];
 
 pub fn check(tree: &RepositoryTree, exceptions: &[UnsafeException], findings: &mut Vec<Finding>) {
     for (path, text) in tree.texts_ending(".rs") {

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure, Error, InvalidArgument
+from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure, Error, InvalidArgument, require_type
 
 Response = TypeVar("Response", bound=Message)
 Result = TypeVar("Result")
@@ -132,6 +132,7 @@ class Caller:
 
         With `only_first`, the client calls only the first address, even if it fails.
         """
+        require_type("timeout", timeout, (int, float), "give seconds")
         deadline = self._clock() + timeout
         tried: set[str] = set()
         address = self._addresses.addresses[0] if only_first else self._addresses.select(tried)
@@ -197,7 +198,10 @@ def _final_error(failure: CallFailure, address: str, is_unknown: bool) -> Error:
 
 def parse_addresses(address: str | list[str]) -> list[str]:
     """Splits "HOST:PORT,HOST:PORT" and checks each address."""
-    texts = address.split(",") if isinstance(address, str) else list(address)
+    require_type("address", address, (str, list, tuple), "use HOST:PORT")
+    texts = address.split(",") if isinstance(address, str) else address
+    for text in texts:
+        require_type("address", text, str, "use HOST:PORT")
     addresses = [text.strip() for text in texts if text.strip()]
     if not addresses:
         raise InvalidArgument("address is empty; use HOST:PORT", argument="address")

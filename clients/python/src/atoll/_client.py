@@ -84,8 +84,8 @@ class Client:
             token: The `token` of an earlier result that this lookup must reflect.
             defaults: Whether the defaults of features replace missing values.
             event_times: Whether to return the event time of each value.
-            matrix: "float32" or "float64" asks for the values as one matrix, which is faster for wide
-                results that only `to_numpy` reads. Needs numeric features.
+            matrix: "float32" or "float64" returns the values as one matrix of this type, which
+                `to_numpy` then only has to copy. The fastest way to a model. Needs numeric features.
 
         Raises:
             NotFound: The project, service, view or feature does not exist.

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 
 from ._calls import Call, parse_addresses
-from .errors import CallFailure, InvalidArgument, parse_failure
+from .errors import CallFailure, InvalidArgument, parse_failure, require_type
 
 # A fork does not wait longer for calls than this. Only writes and definitions can take longer.
 FORK_WAIT_SECONDS = 5.0
@@ -53,6 +53,8 @@ class ConnectionConfig:
     ) -> ConnectionConfig:
         """Replaces missing arguments by the environment variables of the `atoll` command."""
         address = address or os.environ.get("ATOLL_GATEWAY") or DEFAULT_ADDRESS
+        if token is not None:
+            require_type("token", token, str, "give the access token, as `atoll token create` prints it")
         ca_file = ca_file or os.environ.get("ATOLL_CA_FILE") or None
         if ca_file is not None and not Path(ca_file).is_file():
             raise InvalidArgument(f"there is no file {ca_file}", argument="ca_file")

@@ -39,7 +39,7 @@ from ._registry import (
 )
 from ._tables import Table, from_objects, is_scalar, read_table
 from ._write_result import RejectedRow, WriteResult
-from .errors import Error, InvalidArgument
+from .errors import Error, InvalidArgument, require_type
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
@@ -84,6 +84,7 @@ class Core:
     """The operations on one project."""
 
     def __init__(self, project: str, caller: Caller) -> None:
+        require_type("project", project, str, "give the name of a project")
         self.project = project
         self._caller = caller
         self._schemas: dict[str, ViewSchema] = {}
@@ -91,10 +92,11 @@ class Core:
     def lookup(self, request: messages.LookupRequest, timeout: float) -> Operation[LookupResult]:
         response = yield from self._caller.call(LOOKUP, request, timeout)
         # Without rows there is still the shared entity, whose features are one row for a model.
-        return LookupResult(response, response.row_count if request.rows else 1)
+        return LookupResult(response, response.row_count if request.rows else 1, request.matrix)
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""
+        _check_token(options.token)
         is_cached = view in self._schemas
         try:
             return (yield from self._write_rows(view, data, options, timeout))
@@ -131,6 +133,8 @@ class Core:
     def delete(
         self, view: str, keys: object, event_time: datetime | None, ack: Ack, timeout: float
     ) -> Operation[WriteResult]:
+        if event_time is not None:
+            require_type("event_time", event_time, datetime, "give one datetime for all rows")
         schema = yield from self._get_schema(view, timeout)
         keys = _to_table_data(keys, schema)
         table = read_table(keys, "keys")
@@ -198,6 +202,7 @@ class Core:
 
     def _get_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the types of a view's keys and features, which the client then remembers."""
+        require_type("view", view, str, 'give the name of a view, such as "customer_activity"')
         schema = self._schemas.get(view)
         if schema is None:
             request = messages.GetRequest(project=self.project, object="view", name=view)
@@ -254,10 +259,17 @@ def new_lookup_request(
     """
     if (service is None) == (features is None):
         raise InvalidArgument("give either the name of a feature service or features=[…]", argument="service")
+    if service is not None:
+        require_type("service", service, str, "give the name of a feature service, or features=[…]")
     if isinstance(features, str):
         raise InvalidArgument(
             f'features is a string; give a list, such as features=["{features}"]', argument="features"
         )
+    for feature in () if features is None else features:
+        require_type("features", feature, str, 'give names, such as "view:feature"')
+    if shared is not None:
+        require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
+    _check_token(token)
     if not shared and rows is None:
         raise InvalidArgument(
             "give the join keys: shared={key: value} for one entity, rows={key: [values]} for several",
@@ -272,10 +284,10 @@ def new_lookup_request(
         project=project,
         service=service,
         features=None if features is None else messages.Features(names=features),
-        shared=_encode_shared(shared or {}),
+        shared=[_encode_shared(name, value) for name, value in (shared or {}).items()],
         token=token,
         on_stale=int(on_stale == "serve"),  # type: ignore[arg-type]
-        event_times=event_times,
+        event_times=bool(event_times),
         no_defaults=not defaults,
         matrix={None: 0, "float32": 1, "float64": 2}[matrix],  # type: ignore[arg-type]
     )
@@ -289,14 +301,24 @@ def new_lookup_request(
     return request
 
 
-def _encode_shared(shared: Mapping[str, object]) -> list[messages.KeyColumn]:
-    for name, value in shared.items():
-        if not is_scalar(value):
-            raise InvalidArgument(
-                f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
-                argument=name,
-            )
-    return [encode_key(name, from_objects([value]), f"shared[{name!r}]") for name, value in shared.items()]
+def _check_token(token: object) -> None:
+    if token is not None:
+        require_type("token", token, bytes, "give the `token` of an earlier result")
+
+
+def _encode_shared(name: str, value: object) -> messages.KeyColumn:
+    require_type("shared", name, str, "the names of join keys are strings")
+    # The usual types, which need no column.
+    if type(value) is str:
+        return messages.KeyColumn(name=name, strings=[value])
+    if type(value) is int and -(2**63) <= value < 2**63:
+        return messages.KeyColumn(name=name, ints=[value.to_bytes(8, "little", signed=True)])
+    if not is_scalar(value):
+        raise InvalidArgument(
+            f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
+            argument=name,
+        )
+    return encode_key(name, from_objects([value]), f"shared[{name!r}]")
 
 
 def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
@@ -307,7 +329,7 @@ def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
         match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)
         if match:
             return float(match[1]) * DURATION_SECONDS[match[2]]
-    elif duration >= 0:
+    elif isinstance(duration, (int, float)) and duration >= 0:
         return float(duration)
     raise InvalidArgument(
         f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms"', argument=argument
@@ -330,8 +352,10 @@ def _to_table_data(data: object, schema: ViewSchema) -> object:
 
 def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:
     """Returns the column of the event times, and the unit of its integers."""
-    if not isinstance(options.event_time, str):
+    if options.event_time is None or isinstance(options.event_time, datetime):
         return "event_time", None
+    advice = "give the name of a column, or a datetime for all rows"
+    require_type("event_time", options.event_time, str, advice)
     name, _, unit = options.event_time.partition(":")
     if unit and unit not in (*UNITS, "ns"):
         raise InvalidArgument(

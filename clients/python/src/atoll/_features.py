@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._tables import Mask, TableColumn
-from .errors import InvalidArgument
+from .errors import InvalidArgument, describe
 
 # The number of each element type in the schema.
 TYPE_NUMBERS = {
@@ -191,7 +191,7 @@ def to_text(name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: Fe
     for row, item in enumerate(items):
         if not isinstance(item, kind):
             advice = "convert the column with astype(str)" if kind is str else "encode it to bytes"
-            raise wrong_type(name, feature, f"row {row} is {_describe(item)}", advice)
+            raise wrong_type(name, feature, f"row {row} is {describe(item)}", advice)
     return items
 
 
@@ -207,7 +207,7 @@ def to_fixed_width(
         values = np.where(nulls, values.dtype.type(0), values)
     if values.dtype.kind not in "biuf":
         row = next((i for i, value in enumerate(values.tolist()) if not isinstance(value, (int, float))), 0)
-        raise wrong_type(name, feature, f"row {row} is {_describe(values.tolist()[row])}")
+        raise wrong_type(name, feature, f"row {row} is {describe(values.tolist()[row])}")
     if feature.element.startswith("float"):
         return values
     _check_integers(name, values, feature)
@@ -262,7 +262,7 @@ def _to_micros(
             result[row] = datetime_to_micros(value)
         else:
             advice = "give datetimes, for example with pandas.to_datetime(column, unit=...)"
-            raise wrong_type(name, feature, f"row {row} is {_describe(value)}", advice)
+            raise wrong_type(name, feature, f"row {row} is {describe(value)}", advice)
     return result
 
 
@@ -287,7 +287,7 @@ def _flatten(
         ]
         for row, item in enumerate(rows):
             if not isinstance(item, (list, tuple, np.ndarray)):
-                raise wrong_type(name, feature, f"row {row} is {_describe(item)}", "give lists or arrays")
+                raise wrong_type(name, feature, f"row {row} is {describe(item)}", "give lists or arrays")
         lengths = np.fromiter((len(item) for item in rows), np.int64, len(rows))
         flat = _concatenate(rows)
     if feature.dimension and (lengths != feature.dimension).any():
@@ -316,6 +316,10 @@ def encode_key(
         InvalidArgument: A value is missing or has another type than the others.
     """
     values = column.values
+    if values.ndim != 1:
+        raise InvalidArgument(
+            f"{argument} has {values.ndim} dimensions; give one value for each row", argument=name
+        )
     is_missing = find_nulls(column, key_type or FeatureType("int64"))
     for mask in (is_missing, column.absent):
         if mask is not None and mask.any():
@@ -344,8 +348,3 @@ def _infer_key_type(values: npt.NDArray[Any]) -> str:
         kinds: list[tuple[type, str]] = [(str, "string"), (bytes, "bytes"), (datetime, "timestamp")]
         return next((name for kind, name in kinds if isinstance(values[0], kind)), "int64")
     return "int64"
-
-
-def _describe(value: object) -> str:
-    text = repr(value)
-    return f"{text if len(text) <= 40 else text[:40] + '…'} ({type(value).__name__})"

@@ -31,6 +31,10 @@ _NUMERIC_FIELDS = {
 }
 
 
+# The types of the numbers in a matrix response, by `MatrixType`.
+_MATRIX_TYPES = {1: np.dtype("<f4"), 2: np.dtype("<f8")}
+
+
 class Status(IntEnum):
     """Whether there is a value, and if not, why."""
 
@@ -104,23 +108,27 @@ class LookupResult:
 
     Attributes:
         row_count: The number of rows; 1 if the lookup had only a shared entity.
-        columns: The name of each feature, as "view:feature".
         stale: Whether the values are staler than requested. Only possible with `on_stale="serve"`.
         token: Pass it to a later call that must see everything that this lookup saw.
         region: The region whose replicas returned the rows.
         revision: The registry revision of the lookup.
     """
 
-    def __init__(self, response: messages.LookupResponse, row_count: int) -> None:
+    def __init__(self, response: messages.LookupResponse, row_count: int, matrix_type: int = 0) -> None:
         self._response = response
+        self._matrix_type = matrix_type
         self._added: dict[str, FeatureColumn] = {}
         self._decoded: dict[int, FeatureColumn] = {}
         self.row_count = row_count
-        self.columns: list[str] = [column.feature for column in response.columns]
         self.stale: bool = response.stale
         self.token: bytes = response.token
         self.region: str = response.region
         self.revision: int = response.revision
+
+    @cached_property
+    def columns(self) -> list[str]:
+        """The name of each feature, as "view:feature"."""
+        return [column.feature for column in self._response.columns]
 
     @property
     def staleness(self) -> dict[str, float | None]:
@@ -208,7 +216,7 @@ class LookupResult:
 
         The new columns follow the others and can be used in all conversions.
         """
-        result = LookupResult(self._response, self.row_count)
+        result = LookupResult(self._response, self.row_count, self._matrix_type)
         result._added = dict(self._added)
         result.columns = list(self.columns)
         for name, function in functions.items():
@@ -254,11 +262,9 @@ class LookupResult:
                 " to_pandas() for exact integers",
                 argument="dtype",
             )
-        if self._response.matrix and columns is None and not self._added:
-            matrix = self._matrix.astype(target)
-            if missing == missing:
-                matrix[np.isnan(matrix)] = missing
-            return matrix
+        # Any other number for missing values must not replace a NaN that was written.
+        if self._matrix is not None and columns is None and not self._added and missing != missing:
+            return self._matrix.astype(target)
         layout = self._lay_out(self.columns if columns is None else columns)
         matrix = np.empty((self.row_count, layout.width), target)
         for (number, _), (positions, data) in layout.scalars.items():
@@ -287,7 +293,7 @@ class LookupResult:
         columns = list(self._response.columns)
         for name in names:
             index = self._positions.get(name)
-            column = None if index is None or self._response.matrix else columns[index]
+            column = None if index is None or self._matrix is not None else columns[index]
             packed = None if column is None or column.list else _NUMERIC_FIELDS.get(column.type)
             if column is None or packed is None or column.dimension:
                 other = self._column(name)
@@ -435,16 +441,14 @@ class LookupResult:
         return masks
 
     @cached_property
-    def _matrix(self) -> npt.NDArray[Any]:
-        """The matrix of the response. Its size tells whether it is float32 or float64."""
-        widths = sum(column.dimension or 1 for column in self._response.columns)
-        values = self.row_count * widths
-        size, rest = divmod(len(self._response.matrix), values)
-        if rest or size not in (4, 8):
-            raise Error(
-                f"the gateway returned a matrix of {len(self._response.matrix)} bytes for {values} values"
-            )
-        return np.frombuffer(self._response.matrix, f"<f{size}").reshape(self.row_count, widths)
+    def _matrix(self) -> npt.NDArray[Any] | None:
+        """The values of all columns, if the lookup asked for a matrix. The columns then have none."""
+        if not self._matrix_type:
+            return None
+        numbers = np.frombuffer(self._response.matrix, _MATRIX_TYPES[self._matrix_type])
+        if len(numbers):
+            return numbers.reshape(self.row_count, -1)
+        return numbers.reshape(0, sum(column.dimension or 1 for column in self._response.columns))
 
     def _column(self, name: str) -> FeatureColumn:
         if name in self._added:
@@ -468,13 +472,12 @@ class LookupResult:
         feature_type = FeatureType(element, column.list, column.dimension)
         missing = self._missing[column.statuses - 1] if column.statuses else None
         is_shared = column.shared
-        if self._response.matrix:
+        if self._matrix is not None:
             start = sum(other.dimension or 1 for other in self._response.columns[:index])
-            values = self._matrix[:, start : start + (column.dimension or 1)]
-            values = values if column.dimension else values[:, 0]
-            return FeatureColumn(
-                column.feature, feature_type, values[:1] if is_shared else values, missing, is_shared
-            )
+            rows = self._matrix[:1] if is_shared else self._matrix
+            values = rows[:, start : start + column.dimension] if column.dimension else rows[:, start]
+            feature_type = FeatureType(values.dtype.name, dimension=column.dimension)
+            return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
         if element in PACKED_FIELDS:
             field_name, dtype = PACKED_FIELDS[element]
             data = getattr(column, field_name)

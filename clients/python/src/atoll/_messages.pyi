@@ -30,6 +30,12 @@ class ValueStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     OUTSIDE_MAX_AGE: _ClassVar[ValueStatus]
     UNAVAILABLE: _ClassVar[ValueStatus]
 
+class MatrixType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    NO_MATRIX: _ClassVar[MatrixType]
+    FLOAT32: _ClassVar[MatrixType]
+    FLOAT64: _ClassVar[MatrixType]
+
 class OnStale(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     FAIL: _ClassVar[OnStale]
@@ -55,12 +61,6 @@ class VerifyResult(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     VERIFY_RESULT_EQUAL: _ClassVar[VerifyResult]
     VERIFY_RESULT_DIFFERENT: _ClassVar[VerifyResult]
     VERIFY_RESULT_INCOMPLETE: _ClassVar[VerifyResult]
-
-class MatrixType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
-    __slots__ = ()
-    NO_MATRIX: _ClassVar[MatrixType]
-    FLOAT32: _ClassVar[MatrixType]
-    FLOAT64: _ClassVar[MatrixType]
 TYPE_UNSPECIFIED: Type
 TYPE_BOOL: Type
 TYPE_INT32: Type
@@ -78,6 +78,9 @@ NULL_VALUE: ValueStatus
 NOT_FOUND: ValueStatus
 OUTSIDE_MAX_AGE: ValueStatus
 UNAVAILABLE: ValueStatus
+NO_MATRIX: MatrixType
+FLOAT32: MatrixType
+FLOAT64: MatrixType
 FAIL: OnStale
 SERVE: OnStale
 REGION: Ack
@@ -92,9 +95,6 @@ VERIFY_RESULT_UNSPECIFIED: VerifyResult
 VERIFY_RESULT_EQUAL: VerifyResult
 VERIFY_RESULT_DIFFERENT: VerifyResult
 VERIFY_RESULT_INCOMPLETE: VerifyResult
-NO_MATRIX: MatrixType
-FLOAT32: MatrixType
-FLOAT64: MatrixType
 
 class KeyColumn(_message.Message):
     __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends")
@@ -163,8 +163,7 @@ class Times(_message.Message):
     def __init__(self, micros: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LookupRequest(_message.Message):
-    __slots__ = ("matrix", "project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names")
-    MATRIX_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -176,7 +175,7 @@ class LookupRequest(_message.Message):
     EVENT_TIMES_FIELD_NUMBER: _ClassVar[int]
     NO_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     OMIT_NAMES_FIELD_NUMBER: _ClassVar[int]
-    matrix: MatrixType
+    MATRIX_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: Features
@@ -188,11 +187,11 @@ class LookupRequest(_message.Message):
     event_times: bool
     no_defaults: bool
     omit_names: bool
-    def __init__(self, matrix: _Optional[_Union[MatrixType, str]] = ..., project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ...) -> None: ...
+    matrix: MatrixType
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ...) -> None: ...
 
 class LookupResponse(_message.Message):
-    __slots__ = ("matrix", "columns", "statuses", "times", "row_count", "region", "revision", "stale", "staleness", "token", "fetched_from", "excluded_regions")
-    MATRIX_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("columns", "statuses", "times", "row_count", "region", "revision", "stale", "staleness", "token", "fetched_from", "excluded_regions", "matrix")
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     STATUSES_FIELD_NUMBER: _ClassVar[int]
     TIMES_FIELD_NUMBER: _ClassVar[int]
@@ -204,7 +203,7 @@ class LookupResponse(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     FETCHED_FROM_FIELD_NUMBER: _ClassVar[int]
     EXCLUDED_REGIONS_FIELD_NUMBER: _ClassVar[int]
-    matrix: bytes
+    MATRIX_FIELD_NUMBER: _ClassVar[int]
     columns: _containers.RepeatedCompositeFieldContainer[Column]
     statuses: _containers.RepeatedScalarFieldContainer[bytes]
     times: _containers.RepeatedCompositeFieldContainer[Times]
@@ -216,7 +215,8 @@ class LookupResponse(_message.Message):
     token: bytes
     fetched_from: _containers.RepeatedScalarFieldContainer[str]
     excluded_regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, matrix: _Optional[bytes] = ..., columns: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., statuses: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[_Union[Times, _Mapping]]] = ..., row_count: _Optional[int] = ..., region: _Optional[str] = ..., revision: _Optional[int] = ..., stale: _Optional[bool] = ..., staleness: _Optional[_Iterable[_Union[OriginStaleness, _Mapping]]] = ..., token: _Optional[bytes] = ..., fetched_from: _Optional[_Iterable[str]] = ..., excluded_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    matrix: bytes
+    def __init__(self, columns: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., statuses: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[_Union[Times, _Mapping]]] = ..., row_count: _Optional[int] = ..., region: _Optional[str] = ..., revision: _Optional[int] = ..., stale: _Optional[bool] = ..., staleness: _Optional[_Iterable[_Union[OriginStaleness, _Mapping]]] = ..., token: _Optional[bytes] = ..., fetched_from: _Optional[_Iterable[str]] = ..., excluded_regions: _Optional[_Iterable[str]] = ..., matrix: _Optional[bytes] = ...) -> None: ...
 
 class OriginStaleness(_message.Message):
     __slots__ = ("origin", "micros")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,8 @@ from . import _messages as messages
 from .errors import InvalidArgument
 
 SUFFIXES = {".yaml", ".yml", ".json"}
+# The path of a schema file in the definition of a source.
+SCHEMA_FILE = re.compile(r"""\bschema:\s*["']?([^\s"',}]+\.(?:avsc|proto))""")
 
 Paths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]] | Mapping[str, Any]
 
@@ -124,7 +127,12 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
             f"{', '.join(map(str, roots))} has no definition files (*.yaml, *.yml, *.json)",
             argument="paths",
         )
-    return [messages.DefinitionFile(name=str(path), text=path.read_text("utf-8")) for path in files]
+    texts = {path: path.read_text("utf-8") for path in files}
+    # Sources name the files of their schemas, which nodes cannot read.
+    for path, text in list(texts.items()):
+        for schema in SCHEMA_FILE.findall(text):
+            texts[path.parent / schema] = (path.parent / schema).read_text("utf-8")
+    return [messages.DefinitionFile(name=str(path), text=text) for path, text in texts.items()]
 
 
 def new_definitions(project: str, response: messages.ListResponse) -> Definitions:

@@ -141,7 +141,8 @@ def read_column(data: object, argument: str) -> TableColumn:
         return _read_arrow(data)
     if isinstance(data, np.ndarray) and data.ndim > 0:
         return _read_numpy(data)
-    if is_scalar(data) or isinstance(data, Mapping):
+    # The order of a set is arbitrary.
+    if is_scalar(data) or isinstance(data, (Mapping, set, frozenset)):
         raise InvalidArgument(
             f"{argument} is {data!r}; give a list or an array with one value for each row",
             argument=argument,
@@ -196,7 +197,7 @@ def _read_pandas(data: Any) -> TableColumn:
         nulls = series.isna().to_numpy()
         values = series.to_numpy(dtype=numpy_dtype, na_value=numpy_dtype.type(0))
         return TableColumn(values, nulls if nulls.any() else None)
-    return from_objects(series.astype(object).where(series.notna(), None).tolist())
+    return from_objects(series.to_numpy(dtype=object, na_value=None).tolist())
 
 
 def _read_polars(series: Any) -> TableColumn:

@@ -75,6 +75,22 @@ class DeadlineExceeded(Error):
     """There was no answer within `timeout`. A write may have been applied."""
 
 
+def describe(value: object) -> str:
+    """Returns a value and its type for a message."""
+    text = repr(value)
+    return f"{text if len(text) <= 40 else text[:40] + '…'} ({type(value).__name__})"
+
+
+def require_type(argument: str, value: object, kinds: type | tuple[type, ...], advice: str) -> None:
+    """Raises `InvalidArgument` if an argument has another type than `kinds`."""
+    if not isinstance(value, kinds):
+        raise InvalidArgument(
+            f"{argument} is {describe(value)}; {advice}",
+            reason="WRONG_TYPE",
+            argument=argument,
+        )
+
+
 # Numbers of gRPC status codes.
 INVALID_ARGUMENT = 3
 DEADLINE_EXCEEDED = 4

@@ -364,6 +364,7 @@ async fn look_up(
         ..Default::default()
     };
     let response = gateway.lookup(&call.caller, &request, None).await?;
+    let response = response.decode();
     let columns = response.columns.iter();
     columns
         .map(|column| convert_column(column, &response, call.compat))

@@ -1,5 +1,6 @@
 //! Converts JSON rows into the columns of a write.
 
+use super::column_buffer::ColumnBuffer;
 use crate::{
     catalog::{GatewayEntity, GatewayView},
     error::ApiError,
@@ -9,7 +10,6 @@ use crate::{
         scalar::parse_value,
         text::parse_time_micros,
     },
-    lookup::assemble::buffer::ColumnBuffer,
     suggestion,
     write::rows::NO_EVENT_TIME,
 };

@@ -1,7 +1,7 @@
 //! The statuses of values, and the arrays that several columns of a response share.
 
-use super::AssembledColumns;
 use bytes::Bytes;
+use proto::time::EventTime;
 use wire::packed;
 
 /// The status of a value. The number is the one in the protobuf schema.
@@ -57,7 +57,41 @@ impl ValueStatus {
     }
 }
 
-/// Deduplicates the arrays of statuses and event times that the columns of one view refer to.
+/// Returns whether the response contains a value for a status byte: the stored one or the default.
+#[must_use]
+pub const fn has_value(byte: u8) -> bool {
+    byte == ValueStatus::Present as u8 || byte & DEFAULTED != 0
+}
+
+/// The arrays of statuses and event times that the columns of a response refer to, by their index
+/// from 1.
+#[derive(Debug, Default)]
+pub struct ResponseArrays {
+    pub statuses: Vec<Bytes>,
+    pub times: Vec<packed::Times>,
+}
+
+impl ResponseArrays {
+    /// Adds a copy of the statuses with index `statuses`, in which some rows are unavailable.
+    /// Returns its index.
+    pub fn add_unavailable(&mut self, statuses: u32, row_count: usize, rows: &[usize]) -> u32 {
+        let mut copy = match (statuses as usize).checked_sub(1) {
+            Some(index) => self.statuses[index].to_vec(),
+            None => vec![ValueStatus::Present as u8; row_count],
+        };
+        for row in rows {
+            copy[*row] = ValueStatus::Unavailable as u8;
+        }
+        self.statuses.push(copy.into());
+        to_index(self.statuses.len())
+    }
+}
+
+fn to_index(length: usize) -> u32 {
+    u32::try_from(length).expect("there are no more arrays than columns")
+}
+
+/// Finds equal arrays of the columns of one view, so that the response has each of them once.
 #[derive(Debug, Default)]
 pub struct SharedArrayTable {
     arrays: Vec<(Bytes, u32)>,
@@ -66,34 +100,106 @@ pub struct SharedArrayTable {
 impl SharedArrayTable {
     /// Adds `statuses` to the response, unless a column of this view has the same ones. Returns
     /// their index in the response, from 1.
-    pub fn add_statuses(&mut self, statuses: Vec<u8>, columns: &mut AssembledColumns) -> u32 {
+    pub fn add_statuses(&mut self, statuses: &[u8], arrays: &mut ResponseArrays) -> u32 {
         self.add_array(statuses, |bytes| {
-            columns.statuses.push(bytes);
-            columns.statuses.len()
+            arrays.statuses.push(bytes);
+            arrays.statuses.len()
         })
     }
 
     /// Adds `times` to the response, unless a column of this view has the same ones. Returns their
     /// index in the response, from 1.
-    pub fn add_times(&mut self, times: Vec<u8>, columns: &mut AssembledColumns) -> u32 {
-        self.add_array(times, |bytes| {
+    pub fn add_times(&mut self, times: &[EventTime], arrays: &mut ResponseArrays) -> u32 {
+        let times: Vec<u8> = times
+            .iter()
+            .flat_map(|time| time.micros().to_le_bytes())
+            .collect();
+        self.add_array(&times, |bytes| {
             let micros = if bytes.is_empty() {
                 Vec::new()
             } else {
                 vec![bytes]
             };
-            columns.times.push(packed::Times { micros });
-            columns.times.len()
+            arrays.times.push(packed::Times { micros });
+            arrays.times.len()
         })
     }
 
-    fn add_array(&mut self, array: Vec<u8>, add: impl FnOnce(Bytes) -> usize) -> u32 {
+    fn add_array(&mut self, array: &[u8], add: impl FnOnce(Bytes) -> usize) -> u32 {
         if let Some((_, index)) = self.arrays.iter().find(|(known, _)| *known == array) {
             return *index;
         }
-        let array = Bytes::from(array);
-        let index = u32::try_from(add(array.clone())).expect("no more arrays than columns");
+        let array = Bytes::copy_from_slice(array);
+        let index = to_index(add(array.clone()));
         self.arrays.push((array, index));
         index
+    }
+}
+
+/// How many values have each status.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StatusCounts {
+    /// In the order of [`ValueStatus::ALL`].
+    pub by_status: [u64; ValueStatus::ALL.len()],
+    /// How many of them are defaults.
+    pub defaulted: u64,
+}
+
+impl StatusCounts {
+    fn from_statuses(statuses: &[u8]) -> Self {
+        let mut counts = Self::default();
+        for (status, is_defaulted) in statuses
+            .iter()
+            .filter_map(|byte| ValueStatus::from_byte(*byte))
+        {
+            counts.by_status[status as usize - 1] += 1;
+            counts.defaulted += u64::from(is_defaulted);
+        }
+        counts
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.by_status
+            .iter_mut()
+            .zip(other.by_status)
+            .for_each(|(all, more)| *all += more);
+        self.defaulted += other.defaulted;
+    }
+}
+
+/// The number of values in a response.
+#[derive(Debug, Default)]
+pub struct ValueCounts {
+    pub total: StatusCounts,
+    /// The number of defaults in each view of the selection.
+    pub defaults_by_view: Vec<u64>,
+}
+
+impl ValueCounts {
+    /// Counts the values of columns. Each column has its view, its number of rows, and the index of
+    /// its statuses in `arrays`, from 1; 0 if all its values are present.
+    pub(super) fn new(
+        view_count: usize,
+        columns: impl Iterator<Item = (usize, u64, u32)>,
+        arrays: &[Bytes],
+    ) -> Self {
+        let array_counts: Vec<StatusCounts> = arrays
+            .iter()
+            .map(|statuses| StatusCounts::from_statuses(statuses))
+            .collect();
+        let mut counts = Self {
+            total: StatusCounts::default(),
+            defaults_by_view: vec![0; view_count],
+        };
+        for (view, row_count, statuses) in columns {
+            match (statuses as usize).checked_sub(1) {
+                None => counts.total.by_status[0] += row_count,
+                Some(index) => {
+                    counts.total.add(&array_counts[index]);
+                    counts.defaults_by_view[view] += array_counts[index].defaulted;
+                }
+            }
+        }
+        counts
     }
 }

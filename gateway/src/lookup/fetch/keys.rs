@@ -9,7 +9,19 @@ pub struct KeyBatch {
     ends: Vec<u32>,
 }
 
+/// The space for a key. Most keys are shorter: numbers, ids or URLs.
+const USUAL_KEY_BYTES: usize = 64;
+
 impl KeyBatch {
+    /// Creates an empty batch with capacity for `count` keys of usual size.
+    #[must_use]
+    pub fn with_capacity(count: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(count * USUAL_KEY_BYTES),
+            ends: Vec::with_capacity(count),
+        }
+    }
+
     pub fn push(&mut self, key: &EntityKey) {
         self.push_canonical(key.as_bytes());
     }

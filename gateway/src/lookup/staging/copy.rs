@@ -1,6 +1,6 @@
 //! Copies rows from one [`StagedRows`] to another.
 
-use super::StagedRows;
+use super::{StagedRows, to_row_number};
 use std::sync::Arc;
 
 impl StagedRows {
@@ -26,8 +26,9 @@ impl StagedRows {
 
     fn push_copy(&mut self, other: &Self, source_index: usize) {
         let layout = Arc::clone(&self.layout);
-        let start = self.begin_row();
+        let new_index = self.push_empty_row();
         let bytes = layout.row_bytes();
+        let start = new_index * bytes;
         self.fixed_bytes[start..]
             .copy_from_slice(&other.fixed_bytes[source_index * bytes..(source_index + 1) * bytes]);
         for column in layout
@@ -46,9 +47,8 @@ impl StagedRows {
                 self.write_value(start, column, value);
             }
         }
-        let [source_row, new_row] = [source_index, self.times.len()]
-            .map(|row| u32::try_from(row).expect("rows are limited"));
-        self.times.push(other.times[source_index]);
+        let [source_row, new_row] = [source_index, new_index].map(to_row_number);
+        self.times[new_index] = other.times[source_index];
         let exceptions = &other.exceptional_rows;
         if let Ok(exception_index) = exceptions.binary_search_by_key(&source_row, |(row, _)| *row) {
             self.exceptional_rows

@@ -2,7 +2,7 @@
 
 use super::super::{
     shards::{self, ReplicaStatus, ShardStatusTable},
-    store_reader::{KeySelection, StoreReader, StoreRows},
+    store_reader::{KeySelection, ReadWatermark, StoreReader, StoreRows},
 };
 use gateway::lookup::fetch::{FetchRequest, NodeRows};
 use proto::{
@@ -104,6 +104,9 @@ fn filter_token(
     shard_indexes: &[u16],
 ) -> ConsistencyToken {
     let mut filtered = ConsistencyToken::default();
+    if token.is_empty() {
+        return filtered;
+    }
     let shards = shard_indexes
         .iter()
         .map(|index| fetch.shards[usize::from(*index)]);
@@ -277,7 +280,7 @@ impl LocalShardReader {
             .map(shard);
         NodeFetchResponse {
             shards: shards.collect(),
-            token: self.applied_token(request),
+            token: self.applied_token(&read.watermarks),
             rows: read.rows,
         }
     }
@@ -309,27 +312,29 @@ impl LocalShardReader {
         Some(shards::stream_head(&watermark, start.as_deref()))
     }
 
-    /// The applied positions of the shards. They are taken after the read, so that the token covers
-    /// all rows that were read.
-    fn applied_token(&self, request: &NodeFetchRequest) -> ConsistencyToken {
+    /// The token of a response whose rows reflect the streams up to these watermarks.
+    fn applied_token(&self, watermarks: &[ReadWatermark]) -> ConsistencyToken {
         let mut token = ConsistencyToken::default();
         // A log that is far ahead of the clock must not move the clocks of other nodes.
         let adoptable_millis =
             self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
-        for shard in request.shards() {
-            for ((origin, residency), watermark) in self.reader.store().applied_watermarks(shard) {
-                let stream = StreamId {
-                    origin,
-                    shard,
-                    residency,
-                };
-                let position = StreamPosition {
-                    incarnation: watermark.incarnation,
-                    sequence: watermark.sequence,
-                };
-                let hlc = watermark.hlc.min(Hlc::from_millis(adoptable_millis));
-                token.advance(stream, position, hlc);
-            }
+        for ReadWatermark {
+            shard,
+            stream: (origin, residency),
+            watermark,
+        } in watermarks
+        {
+            let stream = StreamId {
+                origin: *origin,
+                shard: *shard,
+                residency: *residency,
+            };
+            let position = StreamPosition {
+                incarnation: watermark.incarnation,
+                sequence: watermark.sequence,
+            };
+            let hlc = watermark.hlc.min(Hlc::from_millis(adoptable_millis));
+            token.advance(stream, position, hlc);
         }
         token
     }

@@ -19,7 +19,7 @@ const MIN_HEDGE_DELAY_MICROS: u64 = 1_000;
 /// The longest hedge delay; a later hedge would not improve the p99.
 const MAX_HEDGE_DELAY_MICROS: u64 = 50_000;
 /// The hedge delay while a node has too few latencies for a p95.
-const DEFAULT_HEDGE_DELAY_MICROS: u64 = 10_000;
+pub const DEFAULT_HEDGE_DELAY_MICROS: u64 = 10_000;
 /// The first and the longest period for which a node is avoided.
 const FIRST_AVOIDANCE_MICROS: u64 = 250_000;
 const MAX_AVOIDANCE_MICROS: u64 = 2_000_000;

@@ -2,17 +2,41 @@
 //! definition file that it is about.
 
 use gateway::error::ApiError;
-use proto::reason::RequestError;
+use proto::reason::{ErrorReason, RequestError};
 use raft::registry::{
-    DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml, plan::DefinitionAction,
+    DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml,
+    plan::DefinitionAction,
+    source::{is_schema_file, is_schema_path, schema_file_name},
 };
 use wire::v1;
 
-/// Parses definition files.
+/// Parses definition files. The text of a schema file replaces its path in the source that names it.
 pub fn parse_files(files: &[v1::DefinitionFile]) -> Result<Vec<DefinitionFile>, ApiError> {
+    let (schemas, definitions): (Vec<_>, Vec<_>) =
+        files.iter().partition(|file| is_schema_file(&file.name));
     let mut all = Vec::new();
-    for file in files {
-        all.extend(parse_yaml(&file.name, &file.text).map_err(RequestError::from)?);
+    for file in definitions {
+        let mut parsed = parse_yaml(&file.name, &file.text).map_err(RequestError::from)?;
+        for source in parsed.iter_mut().flat_map(|parsed| &mut parsed.sources) {
+            let Some(path) = source
+                .schema
+                .as_ref()
+                .filter(|schema| is_schema_path(schema))
+            else {
+                continue;
+            };
+            let name = schema_file_name(&file.name, path);
+            let schema = schemas.iter().find(|schema| schema.name == name);
+            let schema = schema.ok_or_else(|| {
+                let message = format!(
+                    "{}: source {} names the schema file {path}, and the request does not have it; send it as {name}",
+                    file.name, source.name
+                );
+                ApiError::for_field(ErrorReason::InvalidDefinition, "sources.schema", message)
+            })?;
+            source.schema = Some(schema.text.clone());
+        }
+        all.extend(parsed);
     }
     Ok(all)
 }
@@ -34,6 +58,7 @@ pub fn plan_response(plan: RegistryPlan, files: &[v1::DefinitionFile]) -> v1::Pl
         unlisted: plan.unlisted,
         errors: plan.refusals.into_iter().map(refused_change).collect(),
         breaks_readers,
+        mappings: Vec::new(),
     }
 }
 

@@ -17,66 +17,47 @@ use proto::{
 use replication::token::TokenCoverage;
 use std::{collections::BTreeSet, time::Duration};
 
-/// The response of one node, or of several nodes of another region. Its staleness is converted to
-/// times of this process's clock.
+/// The response of one node, or of several nodes of another region.
 pub struct AttemptResponse {
     request: NodeFetchRequest,
     parts: Vec<NodeRows>,
     /// The other region that answered; `None` for this region.
     region: Option<RegionId>,
-    shards: Vec<ShardResponse>,
+    /// When the request was sent. The nodes may have determined their staleness at once, so it
+    /// counts from then.
+    started_at_micros: u64,
+    shards: Vec<ShardReadStatus>,
     applied_token: ConsistencyToken,
     /// The shards with rows that could not be read, as indexes into the fetch in ascending order.
     damaged_shards: Vec<u16>,
 }
 
-struct ShardResponse {
-    is_read: bool,
-    coverage: TokenCoverage,
-    /// The time before which the rows have every write that the answering region acknowledged.
-    /// `None` means unknown.
-    complete_as_of: Option<MonotonicInstant>,
-    /// The same for the writes of each other region.
-    complete_as_of_by_origin: Vec<(RegionId, Option<MonotonicInstant>)>,
+/// Returns the time before which rows have every write of a region, if they had this staleness
+/// relative to it at `started_at_micros`. `None` means unknown.
+fn complete_as_of(staleness: Option<Duration>, started_at_micros: u64) -> Option<MonotonicInstant> {
+    // A time before the start of the clock becomes 0, the oldest time that the clock can express.
+    let micros =
+        |staleness: Duration| started_at_micros.saturating_sub(staleness.as_micros() as u64);
+    staleness.map(|staleness| MonotonicInstant(micros(staleness)))
 }
 
-impl ShardResponse {
-    /// The instants before which all acknowledged writes are in the response: for this region, if
-    /// it holds one of the views, and for each other origin region.
-    fn complete_times<'a>(
-        &'a self,
-        origins: &'a OriginRegions,
-    ) -> impl Iterator<Item = Option<MonotonicInstant>> + 'a {
-        let complete_as_of_region = |region: RegionId| {
-            let found = self
-                .complete_as_of_by_origin
-                .iter()
-                .find(|(origin, _)| *origin == region);
-            found.and_then(|(_, complete_as_of)| *complete_as_of)
-        };
-        let others = origins
-            .other_regions
-            .iter()
-            .map(move |(region, _)| complete_as_of_region(*region));
-        let own = origins.own_region.iter().map(|_| self.complete_as_of);
-        own.chain(others)
-    }
-
-    /// Converts the status for a response to another region.
-    fn to_read_status(&self, now_micros: u64) -> ShardReadStatus {
-        let staleness = |complete_as_of: Option<MonotonicInstant>| {
-            complete_as_of.map(|complete_as_of| complete_as_of.age(now_micros))
-        };
-        let complete_as_of_by_origin = self.complete_as_of_by_origin.iter();
-        ShardReadStatus {
-            is_read: true,
-            coverage: self.coverage,
-            staleness: staleness(self.complete_as_of),
-            staleness_by_origin: complete_as_of_by_origin
-                .map(|(origin, complete_as_of)| (*origin, staleness(*complete_as_of)))
-                .collect(),
-        }
-    }
+/// Returns the times before which all acknowledged writes are in a shard's rows: for this region, if
+/// it holds one of the views, and for each other origin region.
+fn complete_times<'a>(
+    shard: &'a ShardReadStatus,
+    started_at_micros: u64,
+    origins: &'a OriginRegions,
+) -> impl Iterator<Item = Option<MonotonicInstant>> + 'a {
+    let staleness_of = |region: RegionId| {
+        let mut origins = shard.staleness_by_origin.iter();
+        let found = origins.find(|(origin, _)| *origin == region);
+        found.and_then(|(_, staleness)| *staleness)
+    };
+    let others = origins.other_regions.iter();
+    let others = others.map(move |(region, _)| staleness_of(*region));
+    let own = origins.own_region.iter().map(move |_| shard.staleness);
+    own.chain(others)
+        .map(move |staleness| complete_as_of(staleness, started_at_micros))
 }
 
 /// The status of a shard that no node read.
@@ -107,37 +88,24 @@ impl AttemptResponse {
         request: NodeFetchRequest,
         started_at_micros: u64,
     ) -> Self {
-        let complete_as_of = |staleness: Duration| {
-            // A time before the start of the clock becomes 0, the oldest time that the clock can
-            // express.
-            MonotonicInstant(started_at_micros.saturating_sub(staleness.as_micros() as u64))
-        };
-        let convert_origin = |(origin, staleness): (RegionId, Option<Duration>)| {
-            (origin, staleness.map(complete_as_of))
-        };
-        let convert_shard = |shard: ShardReadStatus| ShardResponse {
-            is_read: shard.is_read,
-            coverage: shard.coverage,
-            complete_as_of: shard.staleness.map(complete_as_of),
-            complete_as_of_by_origin: shard
-                .staleness_by_origin
-                .into_iter()
-                .map(convert_origin)
-                .collect(),
-        };
         let mut attempt_response = Self {
             damaged_shards: Vec::new(),
             parts: Vec::new(),
             region,
+            started_at_micros,
             shards: Vec::new(),
             applied_token: ConsistencyToken::default(),
             request,
         };
-        let mut shards = vec![UNREAD; attempt_response.request.shard_indexes.len()];
+        let shards = &mut attempt_response.shards;
         for response in responses {
-            for (status, new) in shards.iter_mut().zip(response.shards) {
-                if !status.is_read {
-                    *status = new;
+            if shards.is_empty() {
+                *shards = response.shards;
+            } else {
+                for (status, new) in shards.iter_mut().zip(response.shards) {
+                    if !status.is_read {
+                        *status = new;
+                    }
                 }
             }
             attempt_response.damaged_shards.extend(
@@ -148,8 +116,8 @@ impl AttemptResponse {
             attempt_response.parts.push(response.rows);
             attempt_response.applied_token.merge(&response.token);
         }
+        shards.resize(attempt_response.request.shard_indexes.len(), UNREAD);
         attempt_response.damaged_shards.sort_unstable();
-        attempt_response.shards = shards.into_iter().map(convert_shard).collect();
         attempt_response
     }
 
@@ -163,14 +131,22 @@ impl AttemptResponse {
         let Self {
             request,
             parts,
+            started_at_micros,
             shards,
             applied_token,
             ..
         } = self;
+        let age = |staleness: &mut Option<Duration>| {
+            let complete_as_of = complete_as_of(*staleness, started_at_micros);
+            *staleness = complete_as_of.map(|complete_as_of| complete_as_of.age(now_micros));
+        };
         let mut statuses = vec![UNREAD; request.fetch.shards.len()];
-        for (index, shard) in request.shard_indexes.iter().zip(&shards) {
+        for (index, mut shard) in request.shard_indexes.iter().zip(shards) {
             if shard.is_read && is_selected(*index) {
-                statuses[usize::from(*index)] = shard.to_read_status(now_micros);
+                age(&mut shard.staleness);
+                let origins = shard.staleness_by_origin.iter_mut();
+                origins.for_each(|(_, staleness)| age(staleness));
+                statuses[usize::from(*index)] = shard;
             }
         }
         let mut rows = parts.into_iter().next()?;
@@ -189,9 +165,9 @@ impl AttemptResponse {
     /// within the limit.
     pub fn evaluate(&self, origins: &OriginRegions, now_micros: u64) -> Vec<ResponseQuality> {
         let limit = self.request.fetch.max_staleness;
-        let quality_of = |(index, shard): (&u16, &ShardResponse)| {
+        let quality_of = |(index, shard): (&u16, &ShardReadStatus)| {
             let exceeds_limit = |limit: Duration| {
-                let mut complete_times = shard.complete_times(origins);
+                let mut complete_times = complete_times(shard, self.started_at_micros, origins);
                 complete_times.any(|complete_as_of| {
                     complete_as_of
                         .is_none_or(|complete_as_of| complete_as_of.age(now_micros) > limit)
@@ -270,6 +246,7 @@ impl<'a> ResponseMerger<'a> {
             request,
             mut parts,
             region,
+            started_at_micros,
             shards,
             applied_token,
             ..
@@ -280,7 +257,7 @@ impl<'a> ResponseMerger<'a> {
             if shard.is_read && is_selected(*index) {
                 has_selected_shard = true;
                 self.is_read[shard_index] = true;
-                let complete_times = shard.complete_times(self.origins);
+                let complete_times = complete_times(&shard, started_at_micros, self.origins);
                 for (oldest, complete_as_of) in self.complete_as_of.iter_mut().zip(complete_times) {
                     *oldest = oldest
                         .zip(complete_as_of)

@@ -2,12 +2,12 @@
 //! passes the responses to it.
 
 use super::{
-    AttemptResponse, ReplicaFetcher, RoutingHistory, eligible_regions::EligibleRegions,
+    AttemptResponse, NodeRank, ReplicaFetcher, RoutingHistory, eligible_regions::EligibleRegions,
     is_preferred, origin_regions::OriginRegions,
 };
 use crate::server::fetch::{
-    FetchCommand, FetchError, HedgeOutcome, NodeFetchRequest, NodeFetchResponse, ReplicaCandidate,
-    ReplicaSelector, ResponseQuality, RoutingContext,
+    DEFAULT_HEDGE_DELAY_MICROS, FetchCommand, FetchError, HedgeOutcome, NodeFetchRequest,
+    NodeFetchResponse, ReplicaCandidate, ReplicaSelector, ResponseQuality, RoutingContext,
 };
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use gateway::lookup::{fetch::FetchRequest, profile::FetchAttemptProfile};
@@ -69,8 +69,7 @@ struct FetchRoutingContext<'a> {
     remote_nodes: BTreeMap<NodeId, RegionId>,
     /// Whether one of the remote nodes failed, so that another node of its region must be selected.
     has_failed_remote_node: bool,
-    /// The rank of each node by preference; 0 is the best.
-    ranks: BTreeMap<NodeId, usize>,
+    ranks: BTreeMap<NodeId, NodeRank>,
 }
 
 impl<'a> FetchDriver<'a> {
@@ -403,29 +402,37 @@ impl RoutingContext for FetchRoutingContext<'_> {
             .own_candidate(shard)
             .filter(|_| self.eligible_regions.includes_own_region);
         let remote_nodes = self.remote_nodes.keys().map(|node| (false, *node));
-        let lowest_rank = usize::MAX;
+        // A node that was just added to the region has no rank yet.
+        let lowest_rank = NodeRank {
+            order: usize::MAX,
+            hedge_after_micros: DEFAULT_HEDGE_DELAY_MICROS,
+        };
         // During a failover, other regions are asked first.
         let is_later = |node: &NodeId| {
             self.target == LookupTarget::OtherRegion && !self.remote_nodes.contains_key(node)
         };
-        let mut nodes: Vec<(bool, bool, usize, NodeId)> = others
+        let primary = config.map(|config| config.primary.node);
+        let mut candidates: Vec<(bool, bool, usize, ReplicaCandidate)> = others
             .chain(own)
             .chain(remote_nodes)
             .map(|(is_last_choice, node)| {
                 let rank = self.ranks.get(&node).copied().unwrap_or(lowest_rank);
-                (is_later(&node), is_last_choice, rank, node)
+                let candidate = ReplicaCandidate {
+                    node,
+                    is_primary: primary == Some(node),
+                    hedge_after_micros: rank.hedge_after_micros,
+                    is_other_region: self.remote_nodes.contains_key(&node),
+                };
+                (is_later(&node), is_last_choice, rank.order, candidate)
             })
             .collect();
-        nodes.sort_unstable();
-        let health = &self.replicas.routing_history.lock().health;
-        let primary = config.map(|config| config.primary.node);
-        let candidate = |(.., node): (bool, bool, usize, NodeId)| ReplicaCandidate {
-            node,
-            is_primary: primary == Some(node),
-            hedge_after_micros: health.hedge_after_micros(node),
-            is_other_region: self.remote_nodes.contains_key(&node),
-        };
-        nodes.into_iter().map(candidate).collect()
+        candidates.sort_unstable_by_key(|(is_later, is_last_choice, order, candidate)| {
+            (*is_later, *is_last_choice, *order, candidate.node)
+        });
+        candidates
+            .into_iter()
+            .map(|(.., candidate)| candidate)
+            .collect()
     }
 
     fn try_take_hedge(&mut self) -> bool {

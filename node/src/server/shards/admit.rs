@@ -10,7 +10,7 @@ use super::{
     prepare::{AdmissionTerms, PreparedPart, prepare},
     request_fingerprint::fingerprint,
 };
-use gateway::write::writer::{WritePart, WriteRow};
+use gateway::write::writer::{ReaderToken, WritePart, WriteRow};
 use proto::{
     hlc::{Hlc, HybridClock},
     id::ShardId,
@@ -19,10 +19,10 @@ use proto::{
     schema::SchemaProvider,
 };
 use replication::{
-    ReplicaEvent, ReplicaProtocol,
+    FencingToken, ReplicaEvent, ReplicaProtocol,
     write::{ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome},
 };
-use std::{ops::Range, time::Duration};
+use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
 
 /// How often a piece is prepared again because its write time exceeded the maximum for which it was
 /// prepared.
@@ -64,6 +64,9 @@ impl ShardDriver {
     /// disk is full, or if this node does not know the schemas yet.
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), PartWriteResponse> {
         self.check_not_drained()?;
+        if let Some(reader) = write.batch.reader {
+            check_reader(&self.fences, reader)?;
+        }
         let part = write.part();
         if !self.is_resident(part) {
             let message =
@@ -138,12 +141,17 @@ impl ShardDriver {
 
     /// Submits as many of the rows as fit one entry, and returns their number.
     fn submit_piece(&mut self, part_id: u64, piece_index: u16, rows: Range<usize>) -> usize {
+        let part = self.pending_parts.get_mut(&part_id);
+        // The caller has prepared only the rows of the first piece.
+        let prepared = part.and_then(|part| part.write.prepared.take());
         let write = &self.pending_parts[&part_id].write;
         let logged_rows = self.logged_row_count(write, piece_index);
         let prepared = match logged_rows {
             // The replica answers from its log and ignores the rows.
             Some(_) => PreparedPart::default(),
-            None => self.prepare(write, rows.clone()),
+            None => prepared
+                .and_then(|prepared| self.check_prepared(write, *prepared))
+                .unwrap_or_else(|| self.prepare(write, rows.clone())),
         };
         if logged_rows.is_none() && self.waits_for_repair(&prepared, write.part().shard) {
             let error = RequestError::new(
@@ -180,27 +188,26 @@ impl ShardDriver {
     }
 
     fn prepare(&self, write: &PartWriteRequest, rows: Range<usize>) -> PreparedPart {
+        let primary_rows = PrimaryRows::new(&self.writer, write.part().shard);
+        let terms = self.admission_terms(write);
+        prepare(&write.part().rows[rows], &terms, &primary_rows)
+    }
+
+    /// Returns the rules by which the rows of a part are admitted now.
+    pub(super) fn admission_terms(&self, write: &PartWriteRequest) -> AdmissionTerms<'_> {
         let shard = write.part().shard;
         let complete = self.writer.store().tombstone_watermarks(shard).complete;
         let min_write_time = min_write_time(&self.clock, self.now.wall_millis(), complete);
         let replica = self.replicas.get(&shard);
         // A row without an event time gets that of its write time, which follows the shard's log.
         let after_log = replica.map_or(Hlc::ZERO, |replica| Hlc(replica.largest_hlc().0 + 1));
-        let terms = AdmissionTerms {
+        AdmissionTerms {
             catalog: &self.catalog,
             region: self.host.region,
             value_region: write.batch.value_region,
             min_write_time,
             default_event_time: min_write_time.max(after_log).event_time(),
-            max_future: self.max_future,
-            max_offset: self.clock.max_offset(),
-        };
-        let primary_rows = PrimaryRows {
-            writer: &self.writer,
-            store: self.writer.store(),
-            shard,
-        };
-        prepare(&write.part().rows[rows], &terms, &primary_rows)
+        }
     }
 
     fn submit_to_replica(
@@ -311,6 +318,38 @@ impl ShardDriver {
             .and_then(ReplicaProtocol::configuration);
         configuration.map_or(0, |configuration| configuration.in_sync.len() as u32)
     }
+}
+
+/// Checks that the node that read rows from a Kafka topic still reads that partition.
+///
+/// `fences` must be those that this log thread has applied: a primary that was replaced then learns
+/// both at once, and accepts no rows of the new reader (decision 0120).
+pub fn check_reader(
+    fences: &BTreeMap<ShardId, FencingToken>,
+    reader: ReaderToken,
+) -> Result<(), PartWriteResponse> {
+    let fence = FencingToken {
+        incarnation: reader.incarnation,
+        epoch: reader.epoch,
+    };
+    let current = fences.get(&reader.shard).copied().unwrap_or_default();
+    let (reason, message, retry_after) = match fence.cmp(&current) {
+        Ordering::Equal => return Ok(()),
+        Ordering::Less => (
+            ErrorReason::RevisionChanged,
+            "another reader has taken over the partition of the topic",
+            None,
+        ),
+        Ordering::Greater => (
+            ErrorReason::NotReady,
+            "this node does not know the reader of the topic yet; try again",
+            Some(RETRY_AFTER),
+        ),
+    };
+    Err(PartWriteResponse::Refused {
+        error: RequestError::new(reason, message),
+        retry_after,
+    })
 }
 
 /// Returns the time by which event times are admitted.

@@ -9,11 +9,13 @@ use super::{
     disk_schedule::{DiskSchedule, SyncPolicy},
     disk_space::DiskSpaceCheck,
     event::{PartWriteRequest, ShardDriverEvent},
+    log_reads::LogReadQueue,
     log_retention::LogRetention,
     peer_messages::PeerMessageBuffer,
     pieces::PartPieces,
     recovery::RecoveredShards,
     region_links::{RegionLinkDependencies, RegionLinks},
+    reports::UnpublishedChanges,
     snapshots::{PendingSnapshots, SnapshotRequest},
     status_table::ShardStatusTable,
     tombstone_collectors::TombstoneCollectorMap,
@@ -26,15 +28,14 @@ use proto::{
 };
 use raft::registry::Catalog;
 use replication::{
-    ConfigProposal, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent, ReplicaMessage,
-    ReplicaProtocol, ReplicaSetConfig, StepContext, injected_bug::BugInjection,
+    ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
+    ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, StepContext, injected_bug::BugInjection,
     replica::ShardReplicaId, write::ReplyId,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
     sync::Arc,
-    time::Duration,
 };
 use store::{StoreWriteBatch, StoreWriter};
 use tokio::sync::{Notify, mpsc};
@@ -96,6 +97,8 @@ pub struct ShardDriver {
     pub(super) bound: HlcBound,
     pub(super) budget: InFlightBudget,
     pub(super) replicas: BTreeMap<ShardId, ReplicaProtocol>,
+    /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
+    pub(super) fences: BTreeMap<ShardId, FencingToken>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) peer_messages: PeerMessageBuffer,
     pub(super) proposals: mpsc::UnboundedSender<ShardProposal>,
@@ -109,8 +112,6 @@ pub struct ShardDriver {
     pub(super) next_part_id: u64,
     pub(super) pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     pub(super) next_reply_id: u64,
-    /// The cluster's setting `max_future`: how far an event time may lie ahead of the write time.
-    pub(super) max_future: Duration,
     pub(super) disk_space: DiskSpaceCheck,
     /// Log writes whose write group is not synced yet.
     pub(super) unsynced_log_writes: PendingLogWrites,
@@ -119,6 +120,7 @@ pub struct ShardDriver {
     pub(super) work_queue: VecDeque<(ShardId, WorkItem)>,
     pub(super) snapshots: PendingSnapshots,
     pub(super) log_retention: LogRetention,
+    pub(super) log_reads: LogReadQueue,
     /// Log writes whose write group is not written yet. Empty if batches are written and synced in
     /// one job.
     pub(super) unwritten_log_writes: PendingLogWrites,
@@ -132,6 +134,8 @@ pub struct ShardDriver {
     pub(super) bytes_at_last_clock_bound: u64,
     /// Notified when the driver needs the next tick soon.
     activity: Arc<Notify>,
+    /// What has changed since the state of the shards was published.
+    pub(super) changes: UnpublishedChanges,
     pub(super) links: RegionLinks,
     pub(super) tombstone_collectors: TombstoneCollectorMap,
     pub(super) fatal_error: Option<String>,
@@ -186,11 +190,6 @@ impl ShardDriver {
             sync_policy,
             injected_bug,
         } = dependencies;
-        let max_future = catalog
-            .cluster_settings()
-            .map_or(proto::limits::MAX_FUTURE, |record| {
-                Duration::from_millis(record.max_future_millis)
-            });
         clock.set_max_offset(catalog.max_offset());
         let mut driver = Self {
             host,
@@ -199,6 +198,7 @@ impl ShardDriver {
             bound,
             budget: InFlightBudget::default(),
             replicas: BTreeMap::new(),
+            fences: BTreeMap::new(),
             catalog: Arc::clone(&catalog),
             peer_messages,
             proposals,
@@ -210,12 +210,12 @@ impl ShardDriver {
             next_part_id: 0,
             pending_pieces: BTreeMap::new(),
             next_reply_id: 0,
-            max_future,
             disk_space: DiskSpaceCheck::default(),
             unsynced_log_writes: VecDeque::new(),
             work_queue: VecDeque::new(),
             snapshots: PendingSnapshots::new(snapshot_requests),
             log_retention: LogRetention::default(),
+            log_reads: LogReadQueue::default(),
             unwritten_log_writes: VecDeque::new(),
             disk_schedule: DiskSchedule::new(sync_policy),
             unsynced_batch: None,
@@ -223,6 +223,7 @@ impl ShardDriver {
             next_housekeeping_at: step_time(now).monotonic.plus(HOUSEKEEPING_INTERVAL),
             bytes_at_last_clock_bound: 0,
             activity: Arc::default(),
+            changes: UnpublishedChanges::default(),
             links: RegionLinks::new(links, host.region, host.node, host.process_run),
             tombstone_collectors: TombstoneCollectorMap::default(),
             fatal_error: None,
@@ -280,11 +281,14 @@ impl ShardDriver {
         self.now = now;
         self.align_clock();
         if event.is_activity() {
-            self.activity.notify_one();
+            self.request_tick();
         }
         match event {
             ShardDriverEvent::Write(write) => self.admit_write(write),
-            ShardDriverEvent::Messages { from, messages } => self.handle_messages(from, messages),
+            ShardDriverEvent::Messages { from, messages } => {
+                self.handle_messages(from, messages);
+                self.publish_changes();
+            }
             ShardDriverEvent::Configurations(configurations) => {
                 self.apply_configurations(configurations);
             }
@@ -298,6 +302,7 @@ impl ShardDriver {
             ShardDriverEvent::Written(Err(error)) | ShardDriverEvent::Synced(Err(error)) => {
                 self.fatal_error = Some(format!("writing to the disk failed: {error}"));
             }
+            ShardDriverEvent::LogRead(result) => self.handle_log_read(result),
             ShardDriverEvent::NearlyFull(nodes) => self.disk_space.nearly_full_nodes = nodes,
             ShardDriverEvent::Link(event) => self.handle_link_event(event),
             ShardDriverEvent::Snapshot(event) => self.handle_snapshot_event(event),
@@ -342,6 +347,9 @@ impl ShardDriver {
 
     fn apply_configurations(&mut self, configurations: Vec<(ShardId, ReplicaSetConfig)>) {
         let own_node = self.host.node;
+        let fences = configurations.iter();
+        self.fences
+            .extend(fences.map(|(shard, configuration)| (*shard, configuration.fence)));
         for (shard, configuration) in configurations {
             let is_member = configuration
                 .members()
@@ -398,8 +406,13 @@ impl ShardDriver {
             || !self.unsynced_log_writes.is_empty()
             || self.unsynced_batch.is_some();
         if has_pending_writes || !self.links.is_idle() {
-            self.activity.notify_one();
+            self.request_tick();
         }
+    }
+
+    /// Asks for the next tick soon.
+    pub(super) fn request_tick(&self) {
+        self.activity.notify_one();
     }
 
     /// Notified when the driver needs the next tick soon.
@@ -424,7 +437,7 @@ impl ShardDriver {
         }
         self.drop_removed_views(&catalog);
         self.tombstone_collectors
-            .update_catalog(&catalog, self.host.region, self.max_future);
+            .update_catalog(&catalog, self.host.region);
         self.catalog = catalog;
         self.update_streams();
         self.update_drain_state();
@@ -481,7 +494,11 @@ impl ShardDriver {
             clock: &mut self.clock,
             budget: &mut self.budget,
         };
+        let before = (replica.role(), replica.committed());
+        let complete_before = replica.complete_as_of();
         replica.step(&mut context, event, &mut effects);
+        self.changes.has_new_state |= (replica.role(), replica.committed()) != before;
+        self.changes.has_new_staleness |= replica.complete_as_of() != complete_before;
         self.update_links_for_role(shard);
         self.drop_stale_tombstone_collector(shard);
         // The effects of one step come before all other pending work.

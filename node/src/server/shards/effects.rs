@@ -1,7 +1,7 @@
 //! Carries out the effects that a replica protocol requests. Makes no decisions.
 
 use super::{
-    driver::{ShardDriver, ShardProposal, step_time},
+    driver::{ShardDriver, ShardProposal},
     row_merge::row_hash,
     snapshots::{SnapshotId, SnapshotRequest},
 };
@@ -14,11 +14,11 @@ use proto::{
 };
 use raft::registry::Catalog;
 use replication::{
-    LogEntry, LogWriteId, MemberId, ReadLogResponse, ReplicaEffect, ReplicaEvent, ReplicaMessage,
-    ReplicaProtocol, message::ReplicaMessageBody,
+    LogEntry, LogWriteId, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol,
+    message::ReplicaMessageBody,
 };
 use std::time::Duration;
-use store::{LogReadOutcome, NewEntry};
+use store::NewEntry;
 
 /// The headroom of the clock's bound at which an idle node raises it. It covers the time until the
 /// next tick, so that the first write after a pause need not wait.
@@ -65,15 +65,7 @@ impl ShardDriver {
                 .raise_clock_bound(above)
                 .map(|()| self.step(shard, ReplicaEvent::ClockBoundRaised)),
             ReplicaEffect::ReadLog { peer, from, bytes } => {
-                let response = self.read_log_for_peer(shard, peer, from, bytes);
-                self.step(
-                    shard,
-                    ReplicaEvent::LogRead {
-                        peer,
-                        from,
-                        response,
-                    },
-                );
+                self.read_log_for_replica(shard, peer, from, bytes);
                 Ok(())
             }
             ReplicaEffect::StartSnapshot {
@@ -152,43 +144,6 @@ impl ShardDriver {
     /// Records a log write that is durable once the last appended write group is.
     fn track_write_in_last_group(&mut self, shard: ShardId, write_id: LogWriteId) {
         self.track_log_write(self.writer.store().appended_through(), shard, write_id);
-    }
-
-    /// Reads the log for a peer, and retains the log from there on.
-    fn read_log_for_peer(
-        &mut self,
-        shard: ShardId,
-        peer: MemberId,
-        from: proto::id::Position,
-        bytes: usize,
-    ) -> ReadLogResponse {
-        let now = step_time(self.now).monotonic;
-        self.log_retention
-            .hold_for_reader(self.writer.store(), shard, peer, from, now);
-        let read = self.read_log(shard, from, bytes);
-        if let ReadLogResponse::Entries(entries) = &read {
-            let read_bytes = entries.iter().map(|entry| entry.bytes().len()).sum();
-            self.status_table.add_catch_up_bytes(read_bytes);
-        }
-        read
-    }
-
-    fn read_log(&self, shard: ShardId, from: proto::id::Position, bytes: usize) -> ReadLogResponse {
-        let entries = match self.writer.store().read_log(shard, from, bytes) {
-            Ok(LogReadOutcome::Entries(entries)) => entries,
-            Ok(LogReadOutcome::End | LogReadOutcome::Unavailable) => {
-                return ReadLogResponse::Compacted;
-            }
-            Err(error) => {
-                tracing::warn!(%shard, %error, "the log could not be read for a peer");
-                return ReadLogResponse::Compacted;
-            }
-        };
-        let entries: Result<Vec<LogEntry>, _> = entries.into_iter().map(LogEntry::decode).collect();
-        match entries {
-            Ok(entries) if !entries.is_empty() => ReadLogResponse::Entries(entries),
-            Ok(_) | Err(_) => ReadLogResponse::Compacted,
-        }
     }
 
     fn raise_clock_bound(&mut self, above: Hlc) -> Result<(), String> {

@@ -1,8 +1,10 @@
 //! The events that a node's shards receive from gateways, peers, the metadata and the disk.
 
 use super::{
+    log_reads::LogReadResult,
     region_links::{RegionLinkEvent, StreamProblem},
     snapshots::SnapshotEvent,
+    write_preparer::PreparedWrite,
 };
 use gateway::write::writer::{WriteBatch, WritePart};
 use proto::{
@@ -44,6 +46,8 @@ pub enum ShardDriverEvent {
     Written(Result<store::StoreWriteBatch, String>),
     /// The disk synced a batch, or failed permanently.
     Synced(Result<store::segment::SyncReceipt, String>),
+    /// Old entries of the log were read for another replica or region.
+    LogRead(LogReadResult),
     /// The nodes that report a nearly full disk.
     NearlyFull(BTreeSet<NodeId>),
     /// An event of the replication streams between regions.
@@ -74,22 +78,23 @@ impl ShardDriverEvent {
         }
     }
 
-    /// Whether the event can change the state of a shard. The driver then needs a tick soon, which
-    /// publishes the state.
+    /// Whether the driver needs a tick soon after the event, because the event can change the state
+    /// of a shard. The tick publishes the state. For messages, the driver checks what has changed.
     #[must_use]
     pub const fn is_activity(&self) -> bool {
         match self {
             Self::Write(_)
-            | Self::Messages { .. }
             | Self::Configurations(_)
             | Self::Catalog(_)
             | Self::PeerUp(_)
             | Self::PeerDown(_)
             | Self::Written(_)
             | Self::Synced(_)
+            | Self::LogRead(_)
             | Self::Link(_)
             | Self::Snapshot(_) => true,
-            Self::NearlyFull(_)
+            Self::Messages { .. }
+            | Self::NearlyFull(_)
             | Self::Tick
             | Self::Report(_)
             | Self::ReplicationStatus(_)
@@ -108,6 +113,8 @@ pub struct PartWriteRequest {
     pub fence: FencingToken,
     /// The write time of the part must be larger than this.
     pub after_hlc: Hlc,
+    /// The first rows of the part, if the caller could prepare them.
+    pub prepared: Option<Box<PreparedWrite>>,
     /// Receives the response. It is no error if the receiver no longer exists.
     pub reply: oneshot::Sender<PartWriteResponse>,
 }

@@ -71,7 +71,7 @@ impl<'a> IndexedRowKey<'a> {
         }
     }
 
-    fn from_write(row: &'a WriteRow) -> Self {
+    pub(super) fn from_write(row: &'a WriteRow) -> Self {
         Self {
             view: row.view,
             hash: row.hash.with_view(row.view),
@@ -105,10 +105,6 @@ pub struct AdmissionTerms<'a> {
     pub min_write_time: Hlc,
     /// The event time of rows without one.
     pub default_event_time: EventTime,
-    /// How far an event time may lie ahead of the write time.
-    pub max_future: Duration,
-    /// How far the clocks of two nodes may differ.
-    pub max_offset: Duration,
 }
 
 /// The rows of a part that fit one entry.
@@ -227,7 +223,7 @@ fn admit_row(
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.
         (OrderBy::EventTime, RowChange::Erase) => {
-            WriteOrder::AfterWriteTime(terms.max_future + terms.max_offset)
+            WriteOrder::AfterWriteTime(terms.catalog.max_future() + terms.catalog.max_offset())
         }
         (OrderBy::EventTime, RowChange::Set(_) | RowChange::Delete | RowChange::Restore(_)) => {
             WriteOrder::EventTime
@@ -299,14 +295,15 @@ fn check_event_time(
     let Some(event_time) = row.event_time else {
         return Ok(None);
     };
-    let max_event_time = terms.min_write_time.event_time().plus(terms.max_future);
+    let max_future = terms.catalog.max_future();
+    let max_event_time = terms.min_write_time.event_time().plus(max_future);
     if event_time > max_event_time {
         let ahead =
             Duration::from_micros(event_time.micros() - terms.min_write_time.event_time().micros());
         let message = format!(
             "the event is dated {} s ahead, and at most {} s are allowed; correct the writer's clock or unit",
             ahead.as_secs(),
-            terms.max_future.as_secs()
+            max_future.as_secs()
         );
         return Err(RequestError::for_field(
             ErrorReason::EventTimeInFuture,

@@ -10,10 +10,44 @@ use proto::id::ShardId;
 use replication::{MonotonicMicros, ReplicaProtocol};
 use std::time::Duration;
 
+/// The shortest time after which a change of staleness is published again. The state of all shards
+/// is published together.
+const PUBLISH_INTERVAL: MonotonicMicros = MonotonicMicros(5_000);
+
+/// What has changed since the state of the shards was published.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct UnpublishedChanges {
+    published_at: MonotonicMicros,
+    /// Whether a replica has another role or has committed entries.
+    pub(super) has_new_state: bool,
+    /// Whether a replica has another staleness.
+    pub(super) has_new_staleness: bool,
+}
+
 impl ShardDriver {
-    /// Publishes the state of all shards to readers.
-    pub(super) fn publish_status(&self) {
+    /// Publishes what the messages of peers have changed: at once if they are only heartbeats, so
+    /// that an idle node needs no further tick for them, and otherwise with the next tick.
+    pub(super) fn publish_changes(&mut self) {
         let now = MonotonicMicros(self.now.monotonic_micros());
+        let UnpublishedChanges {
+            published_at,
+            has_new_state,
+            has_new_staleness,
+        } = self.changes;
+        if has_new_state || has_new_staleness && now.since(published_at) < PUBLISH_INTERVAL {
+            self.request_tick();
+        } else if has_new_staleness {
+            self.publish_status();
+        }
+    }
+
+    /// Publishes the state of all shards to readers.
+    pub(super) fn publish_status(&mut self) {
+        let now = MonotonicMicros(self.now.monotonic_micros());
+        self.changes = UnpublishedChanges {
+            published_at: now,
+            ..UnpublishedChanges::default()
+        };
         let to_status = |shard: ShardId, replica: &ReplicaProtocol| ReplicaStatus {
             role: replica.role(),
             is_readable: replica.is_readable(now),
@@ -30,7 +64,7 @@ impl ShardDriver {
 
     /// Publishes at once that the last commit made a shard readable, so that a client whose write
     /// was acknowledged can read it.
-    pub(super) fn publish_newly_readable(&self, shard: ShardId) {
+    pub(super) fn publish_newly_readable(&mut self, shard: ShardId) {
         let now = MonotonicMicros(self.now.monotonic_micros());
         let is_readable = |replica: &ReplicaProtocol| replica.is_readable(now);
         if !self.status_table.is_readable(shard)

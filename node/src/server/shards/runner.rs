@@ -3,9 +3,9 @@
 //!
 //! While the disk writes and syncs one batch, the driver collects the next one. This is group
 //! commit without a timer. With `durability = "replicated"`, writes count as durable in memory, and
-//! a third thread syncs what the disk thread has written.
+//! a third thread syncs what the disk thread has written. Another thread reads old log entries.
 
-use super::{driver::ShardDriver, event::ShardDriverEvent};
+use super::{driver::ShardDriver, event::ShardDriverEvent, log_reads::LogRead};
 use raft::group::BlockingExecutor;
 use std::{
     sync::{
@@ -70,11 +70,12 @@ pub fn spawn_driver(
     }
 }
 
-/// A job for the disk thread or the sync thread.
+/// A job for one of the threads that wait for the disk.
 enum DiskJob {
     WriteAndSync(StoreWriteBatch),
     Write(StoreWriteBatch),
     Sync(StoreWriteBatch),
+    Read(LogRead),
 }
 
 impl DiskJob {
@@ -97,6 +98,7 @@ impl DiskJob {
                 ShardDriverEvent::Written(error_to_string(batch.write().map(|()| batch)))
             }
             Self::Sync(batch) => ShardDriverEvent::Synced(error_to_string(batch.sync())),
+            Self::Read(read) => ShardDriverEvent::LogRead(read.run()),
         }
     }
 }
@@ -113,7 +115,8 @@ fn run_on_threads(
     on_stop: impl FnOnce(Option<String>) + Send + 'static,
 ) {
     let (disk_jobs, disk_thread) = spawn_disk_thread("disk", event_sender.clone());
-    let (sync_jobs, sync_thread) = spawn_disk_thread("sync", event_sender);
+    let (sync_jobs, sync_thread) = spawn_disk_thread("sync", event_sender.clone());
+    let (read_jobs, read_thread) = spawn_disk_thread("log-read", event_sender);
     let run_log_thread = move || {
         while let Some(first) = events.blocking_recv() {
             let mut turn = DriverTurn::default();
@@ -137,12 +140,17 @@ fn run_on_threads(
                     .send(DiskJob::Sync(batch))
                     .expect("the sync thread outlives the log thread");
             }
+            if let Some(read) = driver.take_log_read() {
+                read_jobs
+                    .send(DiskJob::Read(read))
+                    .expect("the reading thread outlives the log thread");
+            }
         }
         // After a fatal error the disk may hang, so the driver reports the error without waiting
         // for the disk threads. After a normal stop it first syncs everything that it acknowledged.
         if driver.fatal_error().is_none() {
-            drop((disk_jobs, sync_jobs, events));
-            let _ = (disk_thread.join(), sync_thread.join());
+            drop((disk_jobs, sync_jobs, read_jobs, events));
+            let _ = (disk_thread.join(), sync_thread.join(), read_thread.join());
             sync_remaining_writes(&mut driver);
         }
         on_stop(driver.fatal_error().map(str::to_owned));
@@ -197,8 +205,8 @@ pub(super) async fn run_inline(
         {
             turn.handle_event(&mut driver, event, &*clock);
         }
-        while let Some(batch) = driver.take_batch() {
-            driver.handle_event(DiskJob::from_batch(batch, &driver).run(), clock.now());
+        while let Some(job) = next_inline_job(&mut driver) {
+            driver.handle_event(job.run(), clock.now());
         }
         if let Some(batch) = driver.take_batch_to_sync() {
             driver.handle_event(DiskJob::Sync(batch).run(), clock.now());
@@ -211,6 +219,16 @@ pub(super) async fn run_inline(
         }
     }
     on_stop(driver.fatal_error().map(str::to_owned));
+}
+
+fn next_inline_job(driver: &mut ShardDriver) -> Option<DiskJob> {
+    match driver.take_log_read() {
+        Some(read) => Some(DiskJob::Read(read)),
+        None => {
+            let batch = driver.take_batch()?;
+            Some(DiskJob::from_batch(batch, driver))
+        }
+    }
 }
 
 /// The events that the driver handles between two batches.

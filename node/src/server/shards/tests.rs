@@ -11,6 +11,10 @@ mod logs;
 mod network;
 pub mod node;
 mod pieces;
+mod readers;
 mod region;
 mod repairs;
 mod snapshots;
+mod writes;
+
+pub use super::prepare::tests::catalog_with;

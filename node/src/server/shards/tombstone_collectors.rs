@@ -45,12 +45,7 @@ struct LedShard {
 
 impl TombstoneCollectorMap {
     /// Updates the bounds on late events and the other regions that hold rows.
-    pub(super) fn update_catalog(
-        &mut self,
-        catalog: &Catalog,
-        own_region_id: RegionId,
-        max_future: Duration,
-    ) {
+    pub(super) fn update_catalog(&mut self, catalog: &Catalog, own_region_id: RegionId) {
         self.remote_regions = catalog.registry().residency_regions(ALL_REGIONS);
         self.remote_regions.remove(&own_region_id);
         let max_lates: Vec<Duration> = catalog
@@ -60,7 +55,7 @@ impl TombstoneCollectorMap {
         let shortest = max_lates.iter().filter(|late| !late.is_zero()).min();
         self.lateness = max_lates.iter().max().map(|longest| LatenessBounds {
             shortest: shortest.copied().unwrap_or(Duration::MAX),
-            longest: *longest + max_future,
+            longest: *longest + catalog.max_future(),
         });
     }
 

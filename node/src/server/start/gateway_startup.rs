@@ -8,6 +8,9 @@ use crate::{
         confirmations::ConfirmationWaiter,
         fetch::{FetchClient, HedgeMetrics},
         gateway_runtime::{GatewayEntropy, NodeGatewayClock},
+        ingest::{
+            IngestService, MAX_KIB_IN_PROGRESS, ReaderEnvironment, SourceMetrics, SourceOperator,
+        },
         metrics,
         peer_methods::PeerCall,
         region_directory::RegionDirectory,
@@ -30,8 +33,9 @@ use gateway::{
 };
 use proto::{id::ClusterId, limits::MESSAGE_BYTES};
 use raft::group::BlockingExecutor;
+use replication::PrimaryId;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use transport::components::Components;
 use wire::v1::admin_service_server::AdminServiceServer;
 
@@ -81,6 +85,8 @@ impl<'a> GatewayStartup<'a> {
         );
         hedges.register(&mut metrics);
         metrics::register_region_metrics(&mut metrics, Arc::clone(&admin));
+        let sources = SourceMetrics(Arc::clone(&admin.source_operator));
+        metrics.register_collector(Box::new(sources));
         let replicas = ReplicaFetcher::new(
             self.cluster,
             runtime.region.clone(),
@@ -110,6 +116,7 @@ impl<'a> GatewayStartup<'a> {
             registry: Arc::new(RegistryHandler::new(
                 Arc::clone(global),
                 Arc::clone(catalog_feed),
+                admin.source_operator.connector.clone(),
             )),
             cluster: admin,
             clock: Arc::new(NodeGatewayClock(Arc::clone(clock))),
@@ -163,6 +170,18 @@ impl<'a> GatewayStartup<'a> {
         )
     }
 
+    /// Creates a router that writes only in this region.
+    fn new_regional_write_router(&self, runtime: &ShardRuntime) -> WriteRouter {
+        WriteRouter::new(
+            self.cluster,
+            runtime.region.clone(),
+            runtime.shard_writer.clone(),
+            WriteClient(Arc::clone(&runtime.mesh)),
+            Arc::clone(&self.components.clock),
+            self.max_offset,
+        )
+    }
+
     /// Creates a router that writes in this region, and in other regions when this one cannot
     /// accept a write.
     fn new_write_router(
@@ -171,14 +190,7 @@ impl<'a> GatewayStartup<'a> {
         global: &Arc<RegistryClient>,
     ) -> Arc<WriteRouter> {
         let clock = &self.components.clock;
-        let write_router = WriteRouter::new(
-            self.cluster,
-            runtime.region.clone(),
-            runtime.shard_events.clone(),
-            WriteClient(Arc::clone(&runtime.mesh)),
-            Arc::clone(clock),
-            self.max_offset,
-        );
+        let write_router = self.new_regional_write_router(runtime);
         Arc::new(write_router.with_other_regions(CrossRegionWrites {
             catalogs: global.catalogs(),
             forwarder: WriteForwarder {
@@ -230,6 +242,40 @@ impl<'a> GatewayStartup<'a> {
         }
     }
 
+    /// Starts to read the sources of the region. Their rows are written like those of clients, but
+    /// never in another region, which could not tell a reader that was replaced.
+    fn start_ingestion(
+        &self,
+        gateway: &Gateway,
+        runtime: &ShardRuntime,
+        operator: &SourceOperator,
+        background: &mut BackgroundTasks,
+    ) {
+        let environment = ReaderEnvironment {
+            writer: Arc::new(self.new_regional_write_router(runtime)),
+            admission: Arc::clone(gateway.admission()),
+            catalogs: operator.global.catalogs(),
+            clock: Arc::clone(&self.components.clock),
+            entropy: Arc::clone(&self.components.entropy),
+            executor: self.components.blocking,
+            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+        };
+        let me = runtime.mesh.local_node();
+        let service = Arc::new(IngestService {
+            region: runtime.region.id(),
+            own_id: PrimaryId {
+                node: me.node,
+                process_run: me.process_run,
+            },
+            placements: operator.regional.watch(),
+            proposer: Arc::new(operator.regional.clone()),
+            connector: operator.connector.clone(),
+            environment: Arc::new(environment),
+            table: operator.table.clone(),
+        });
+        service.start(background);
+    }
+
     /// Starts the gateway, which serves clients until the node stops. Returns the addresses of its
     /// gRPC and HTTP listeners.
     pub(super) fn serve(
@@ -250,16 +296,17 @@ impl<'a> GatewayStartup<'a> {
         let gateway = &Arc::new(Gateway::new(dependencies));
         let addresses = (grpc.address(), http.address());
         admin.debug_bundle.set_gateway(gateway);
+        self.start_ingestion(gateway, runtime, &admin.source_operator, background);
         // A backup's definitions may be larger than the library's default limit.
         let admin = AdminServiceServer::from_arc(admin).max_decoding_message_size(MESSAGE_BYTES);
-        let routes = gateway::grpc::routes(gateway).add_service(admin);
+        let services = gateway::grpc::services(gateway).add_service(admin);
         let router = gateway::http::router(gateway);
         let access_and_admission = (self.guard.clone(), Arc::clone(gateway.admission()));
         let (stop_grpc, stop_http) = (background.wait_for_stop(), background.wait_for_stop());
         background.serve(async move {
             let connections = server_listeners::connections(Box::new(grpc));
             gateway::grpc::serve(
-                routes,
+                services,
                 access_and_admission,
                 connections,
                 max_connections,

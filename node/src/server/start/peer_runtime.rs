@@ -26,6 +26,7 @@ use crate::{
         shards::{self, ShardDriverEvent},
         snapshot_transfer::SnapshotProgressMap,
         voter_manager::VoterManager,
+        write_router::LocalShardWriter,
         write_rpc::WriteHandler,
     },
 };
@@ -80,11 +81,12 @@ impl PeerRuntime {
     /// Accepts writes from gateways on other nodes.
     pub(super) fn register_write_handler(
         &self,
+        shard_writer: LocalShardWriter,
         global: &RegistryClient,
         environment: NodeEnvironment<'_>,
     ) {
         let handler = WriteHandler::new(
-            self.shard_events.clone(),
+            shard_writer,
             global.catalogs(),
             environment.settings.log.slow_write(),
             &environment.components.clock,

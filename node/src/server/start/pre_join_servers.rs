@@ -37,12 +37,12 @@ impl PreJoinServers {
         let router = gateway::http::not_ready_router(readiness.subscribe());
         let http = gateway::http::serve(router, http, listeners.limits.connections, stopping());
         let grpc = server_listeners::connections(Box::new(listeners.grpc.clone()));
-        let routes = gateway::grpc::not_ready_routes(&readiness.subscribe());
+        let services = gateway::grpc::not_ready_services(&readiness.subscribe());
         let clock: Arc<dyn GatewayClock> =
             Arc::new(NodeGatewayClock(Arc::clone(&components.clock)));
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
         let grpc = gateway::grpc::serve(
-            routes,
+            services,
             (AccessGuard::new(clock), admission),
             grpc,
             listeners.limits.connections,

@@ -12,6 +12,7 @@ use crate::server::{
     corruption_repair::{CorruptionRepairer, RepairHandler},
     explain::RowExplainer,
     fetch::{FetchHandler, LocalShardReader},
+    ingest::{SourceConnector, SourceOperator, SourceProgressTable},
     metadata::MetadataGroups,
     other_regions::OtherRegions,
     peer_dispatcher::{PeerCallHandler, PeerDispatcher},
@@ -27,11 +28,12 @@ use crate::server::{
     shards::{
         self, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
         ShardDriverDependencies, ShardDriverEvent, ShardProposal, ShardStatusTable,
-        SnapshotRequest, SyncPolicy,
+        SnapshotRequest, SyncPolicy, WritePreparer,
     },
     snapshot_transfer::{self, SnapshotProgressMap},
     store_reader::StoreReader,
     stream_status::StreamStatusCache,
+    write_router::LocalShardWriter,
 };
 use gateway::Readiness;
 use proto::id::{RegionId, StoreId};
@@ -47,6 +49,7 @@ use transport::{
 /// The running shards, and the parts of the node that depend on them.
 pub(super) struct ShardRuntime {
     pub(super) shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub(super) shard_writer: LocalShardWriter,
     pub(super) mesh: Arc<Mesh>,
     pub(super) peers: Arc<PeerDispatcher>,
     pub(super) store: Arc<Store>,
@@ -77,7 +80,8 @@ pub(super) async fn start_shards(
     background: &mut BackgroundTasks,
 ) -> Result<ShardRuntime, StartError> {
     let (settings, components) = (environment.settings, environment.components);
-    peering.register_write_handler(global, environment);
+    let shard_writer = new_shard_writer(components, &files, &peering, groups.region, global);
+    peering.register_write_handler(shard_writer.clone(), global, environment);
     let positions = peering.register_position_handler();
     let PeerRuntime {
         me,
@@ -153,6 +157,7 @@ pub(super) async fn start_shards(
     let others = measure_regions(components, &mesh, region_directory, background);
     let runtime = ShardRuntime {
         shard_events,
+        shard_writer,
         mesh,
         peers,
         store,
@@ -170,6 +175,24 @@ pub(super) async fn start_shards(
     };
     transport.serve(&runtime, global, components, background);
     Ok(runtime)
+}
+
+/// Creates the writer that gateways use for this node's shards.
+fn new_shard_writer(
+    components: &Components,
+    files: &NodeFiles,
+    peering: &PeerRuntime,
+    region: RegionId,
+    global: &RegistryClient,
+) -> LocalShardWriter {
+    let preparer = WritePreparer::new(
+        Arc::clone(&files.store.0),
+        region,
+        global.catalogs(),
+        Arc::clone(&components.clock),
+        components.blocking,
+    );
+    LocalShardWriter::new(peering.shard_events.clone(), preparer)
 }
 
 /// The identity of the replicas on this node.
@@ -332,6 +355,38 @@ impl ShardRuntime {
             &self.shard_events,
             background,
         )
+    }
+
+    /// Registers the handler with which other nodes learn how far this node has read its sources.
+    /// Returns the operator of the region's sources.
+    pub(super) fn register_source_handler(
+        &self,
+        environment: NodeEnvironment<'_>,
+        global: &Arc<RegistryClient>,
+        groups: &MetadataGroups,
+    ) -> Arc<SourceOperator> {
+        let NodeEnvironment {
+            settings,
+            components,
+            ..
+        } = environment;
+        let operator = Arc::new(SourceOperator {
+            global: Arc::clone(global),
+            regional: groups.regional.clone(),
+            region: self.region.clone(),
+            connector: SourceConnector {
+                region: self.region.id(),
+                settings: Arc::new(settings.clone()),
+                topics: Arc::clone(&components.topics),
+                catalogs: global.catalogs(),
+            },
+            table: SourceProgressTable::default(),
+            mesh: Arc::clone(&self.mesh),
+            clock: Arc::clone(&components.clock),
+        });
+        let handler = Arc::clone(&operator);
+        self.peers.register(PeerCall::Sources, handler);
+        operator
     }
 
     /// Registers the handler with which other nodes read the staleness of this node's shards.

@@ -9,7 +9,7 @@ use gateway::{
     trace::TraceContext,
     write::{
         cell_list::CellList,
-        writer::{AckLevel, RowChange, WriteBatch, WritePart, WriteRow},
+        writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
     },
 };
 use proto::{
@@ -61,6 +61,8 @@ pub struct PartWriteMessage {
     pub value_region: RegionId,
     /// The trace that the write belongs to.
     pub trace: Option<TraceContext>,
+    /// Set if the rows come from a Kafka topic that the sender reads.
+    pub reader: Option<ReaderToken>,
     /// The rows, their shard and their residency.
     pub part: WritePart,
 }
@@ -93,6 +95,7 @@ pub fn encode_part(
     });
     out.extend(batch.value_region.0.to_le_bytes());
     encode_trace(batch.trace, &mut out);
+    encode_reader(batch.reader, &mut out);
     out.extend(part.shard.0.to_le_bytes());
     out.extend(part.residency.0.to_le_bytes());
     out.extend(part.number.0.to_le_bytes());
@@ -105,6 +108,27 @@ pub fn encode_part(
         }
     }
     Ok(finish_message(out))
+}
+
+fn encode_reader(reader: Option<ReaderToken>, out: &mut Vec<u8>) {
+    out.push(u8::from(reader.is_some()));
+    if let Some(reader) = reader {
+        out.extend(reader.shard.0.to_le_bytes());
+        out.extend(reader.incarnation.0.to_le_bytes());
+        out.extend(reader.epoch.0.to_le_bytes());
+    }
+}
+
+fn decode_reader(reader: &mut ByteReader<'_>) -> Result<Option<ReaderToken>, DecodeError> {
+    match reader.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(ReaderToken {
+            shard: ShardId(reader.u16()?),
+            incarnation: Incarnation(reader.u32()?),
+            epoch: Epoch(reader.u32()?),
+        })),
+        _ => Err(reader.malformed("it neither has nor lacks a reader")),
+    }
 }
 
 fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
@@ -154,6 +178,7 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
         ack: decode_ack(&mut reader)?,
         value_region: RegionId(reader.u16()?),
         trace: decode_trace(&mut reader)?,
+        reader: decode_reader(&mut reader)?,
         part: decode_write_part(reader, bytes)?,
     })
 }

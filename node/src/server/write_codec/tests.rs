@@ -14,7 +14,7 @@ use gateway::{
     trace::TraceContext,
     write::{
         cell_list::CellList,
-        writer::{AckLevel, RowChange, WriteBatch, WritePart, WriteRow},
+        writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
     },
 };
 use proptest::{collection::vec, option, prelude::*};
@@ -49,6 +49,11 @@ fn batch(rows: Vec<WriteRow>) -> WriteBatch {
         value_region: RegionId(2),
         deadline: Deadline(0),
         trace: Some(TraceContext::from_bytes([7; TraceContext::BYTES])),
+        reader: Some(ReaderToken {
+            shard: ShardId(9),
+            incarnation: Incarnation(1),
+            epoch: Epoch(5),
+        }),
         parts: vec![WritePart {
             shard: ShardId(17),
             residency: ResidencyId(1),
@@ -113,6 +118,7 @@ fn part_round_trips() {
         ack: batch.ack,
         value_region: batch.value_region,
         trace: batch.trace,
+        reader: batch.reader,
         part: batch.parts[0].clone(),
     };
     assert_eq!(message, expected);

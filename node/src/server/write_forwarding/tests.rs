@@ -12,7 +12,7 @@ use crate::server::{
         WriteClient,
         tests::{
             CLUSTER, DEFINITIONS, FakeNode, LONG, SHORT, batch_with, catalog_with_regions,
-            describe_outcomes, local_node, placement, written,
+            describe_outcomes, local_node, placement, shard_writer, written,
         },
     },
 };
@@ -57,7 +57,7 @@ impl ForwardingTestRegion {
         let write_router = WriteRouter::new(
             CLUSTER,
             view.clone(),
-            inputs,
+            shard_writer(inputs),
             WriteClient(Arc::clone(&mesh)),
             Arc::new(SystemClock),
             MAX_OFFSET,

@@ -3,10 +3,7 @@
 
 use super::{
     WriteRouter,
-    part_attempt::{
-        PartAttempt, deadline_response, no_primary_response, refused_response,
-        submit_to_local_shards,
-    },
+    part_attempt::{PartAttempt, deadline_response, no_primary_response, refused_response},
     region_response::RegionWriteResponse,
 };
 use crate::server::{
@@ -99,7 +96,7 @@ impl WriteRouter {
         }
         let attempt = async {
             if primary.node == self.region.node_id() {
-                submit_to_local_shards(&self.shards, part, remaining).await
+                self.shards.write(part, remaining).await
             } else {
                 self.write_client.send(primary.node, part, remaining).await
             }

@@ -2,7 +2,7 @@
 //! attempts.
 
 use crate::server::{
-    shards::{PartWriteRequest, PartWriteResponse, ShardDriverEvent},
+    shards::{PartWriteRequest, PartWriteResponse, ShardDriverEvent, WritePreparer},
     write_attempts::MAX_BACKOFF,
 };
 use gateway::write::writer::{RowChange, WriteBatch};
@@ -13,10 +13,7 @@ use proto::{
 };
 use replication::FencingToken;
 use std::{sync::Arc, time::Duration};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::timeout,
-};
+use tokio::sync::{mpsc, oneshot};
 
 /// The approximate memory that a row uses besides its key and values.
 const ROW_OVERHEAD_BYTES: usize = 128;
@@ -40,29 +37,47 @@ impl PartAttempt<'_> {
     }
 }
 
-/// Passes a part to the shards of this process and waits for the outcome.
-pub async fn submit_to_local_shards(
-    shards: &mpsc::Sender<ShardDriverEvent>,
-    part: PartAttempt<'_>,
-    response_timeout: Duration,
-) -> PartWriteResponse {
-    let (reply, response) = oneshot::channel();
-    let write = PartWriteRequest {
-        batch: Arc::clone(part.batch),
-        part_index: part.index,
-        fence: part.fence,
-        after_hlc: part.after_hlc,
-        reply,
-    };
-    if shards.try_send(ShardDriverEvent::Write(write)).is_err() {
-        return overloaded_response(
-            "the shard's primary has too many writes in progress; try again later",
-        );
+/// Writes parts to the shards of this process. Clones share their limits.
+#[derive(Clone)]
+pub struct LocalShardWriter {
+    shards: mpsc::Sender<ShardDriverEvent>,
+    preparer: Arc<WritePreparer>,
+}
+
+impl LocalShardWriter {
+    #[must_use]
+    pub fn new(shards: mpsc::Sender<ShardDriverEvent>, preparer: WritePreparer) -> Self {
+        Self {
+            shards,
+            preparer: Arc::new(preparer),
+        }
     }
-    // If there is no response in time, or none because the node stops, the outcome is unknown.
-    match timeout(response_timeout, response).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(_)) | Err(_) => PartWriteResponse::Unknown,
+
+    /// Passes a part to its shard and waits for the outcome.
+    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> PartWriteResponse {
+        // If there is no response in time, or none because the node stops, the outcome is unknown.
+        let response = tokio::time::timeout(timeout, self.submit(part)).await;
+        response.unwrap_or(PartWriteResponse::Unknown)
+    }
+
+    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse {
+        let prepared = self.preparer.prepare(part.batch, part.index).await;
+        let (reply, response) = oneshot::channel();
+        let write = PartWriteRequest {
+            batch: Arc::clone(part.batch),
+            part_index: part.index,
+            fence: part.fence,
+            after_hlc: part.after_hlc,
+            prepared: prepared.map(Box::new),
+            reply,
+        };
+        let write = ShardDriverEvent::Write(write);
+        if self.shards.try_send(write).is_err() {
+            return overloaded_response(
+                "the shard's primary has too many writes in progress; try again later",
+            );
+        }
+        response.await.unwrap_or(PartWriteResponse::Unknown)
     }
 }
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::server::{
     peer_dispatcher::{LocalRaftGroups, PeerDispatcher},
     region_view::RegionView,
-    shards::PartWriteRequest,
+    shards::{PartWriteRequest, ShardDriverEvent, WritePreparer},
     write_router::WriteRouter,
 };
 use gateway::write::writer::{
@@ -25,11 +25,14 @@ use proto::{
     token::{ConsistencyToken, StreamPosition},
 };
 use raft::{
+    group::BlockingExecutor,
     placement::{Placement, ShardConfig, state::ReplicaId},
     registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region},
 };
 use replication::{FencingToken, deduplication::WriteReceipt};
 use std::collections::{BTreeMap, BTreeSet};
+use store::{Store, StoreConfig, disk::FaultDisk};
+use tokio::sync::mpsc;
 use transport::{
     components::{Network, SystemClock, TcpNetwork},
     peer::{ClusterMembership, LocalNode, serve},
@@ -115,6 +118,19 @@ fn system_clock() -> Arc<dyn Clock> {
     Arc::new(SystemClock)
 }
 
+/// Creates a writer for shards that the test answers for.
+pub(in crate::server) fn shard_writer(shards: mpsc::Sender<ShardDriverEvent>) -> LocalShardWriter {
+    let settings = StoreConfig {
+        segment_bytes: 1 << 20,
+        ..StoreConfig::default()
+    };
+    let (store, ..) = Store::open(Arc::new(FaultDisk::new(1)), settings).unwrap();
+    let catalogs = watch::channel(eu_catalog(DEFINITIONS)).1;
+    let executor = BlockingExecutor::Inline;
+    let preparer = WritePreparer::new(store, RegionId(1), catalogs, system_clock(), executor);
+    LocalShardWriter::new(shards, preparer)
+}
+
 /// A node whose parts are answered by the test.
 pub(in crate::server) struct FakeNode {
     pub(in crate::server) address: String,
@@ -130,7 +146,12 @@ impl FakeNode {
         let (inputs, shards) = mpsc::channel(16);
         let (catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
         let peers = PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone());
-        let handler = WriteHandler::new(inputs, catalog_receiver, None, &system_clock());
+        let handler = WriteHandler::new(
+            shard_writer(inputs),
+            catalog_receiver,
+            None,
+            &system_clock(),
+        );
         peers.register(PeerCall::Write, Arc::new(handler));
         tokio::spawn(serve(listener, local_node(node), Arc::new(peers), 16));
         Self {
@@ -172,7 +193,7 @@ impl TestGatewayNode {
         let write_router = WriteRouter::new(
             CLUSTER,
             region,
-            inputs,
+            shard_writer(inputs),
             WriteClient(mesh),
             Arc::new(SystemClock),
             Duration::from_millis(500),
@@ -262,6 +283,7 @@ pub(in crate::server) fn batch_with(
         value_region: RegionId(1),
         deadline: Deadline(SystemClock.now().monotonic_micros() + timeout_micros),
         trace: None,
+        reader: None,
         parts: (0..parts).map(part).collect(),
     }
 }
@@ -452,6 +474,7 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
         request: batch.id,
         ack: batch.ack,
         trace: None,
+        reader: None,
         value_region: batch.value_region,
         part: batch.parts[0].clone(),
     };
@@ -484,7 +507,12 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
 async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let (inputs, _shards) = mpsc::channel(1);
     let (_catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
-    let handler = WriteHandler::new(inputs, catalog_receiver, None, &system_clock());
+    let handler = WriteHandler::new(
+        shard_writer(inputs),
+        catalog_receiver,
+        None,
+        &system_clock(),
+    );
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), payload.unwrap()).await.unwrap();

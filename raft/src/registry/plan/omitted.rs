@@ -2,7 +2,8 @@
 //! deprecated.
 //!
 //! A rollback removes no rows. Entities and views that were created after the target revision stay,
-//! with their features deprecated. Services hold no rows, so those created after it are removed.
+//! with their features deprecated. Services and sources hold no rows, so those created after it are
+//! removed.
 
 use super::super::state::View;
 use super::{DefinitionAction, OmittedObjects, draft::PlanDraft};
@@ -19,6 +20,7 @@ impl PlanDraft {
         for project in self.projects.clone() {
             self.handle_omitted_services(project);
             let needed_views = self.handle_omitted_views(project);
+            self.handle_omitted_sources(project);
             self.handle_omitted_entities(project, &needed_views);
         }
     }
@@ -83,6 +85,24 @@ impl PlanDraft {
             self.registry
                 .views
                 .insert(view.id, Arc::new(deprecated_view));
+        }
+    }
+
+    /// A source holds no rows, so it is also removed by a rollback, unless a view still needs it.
+    fn handle_omitted_sources(&mut self, project: ProjectId) {
+        let sources = self.registry.sources.values();
+        let sources = sources.filter(|source| source.project == project);
+        let sources: Vec<_> = sources.cloned().collect();
+        for source in sources {
+            let object = format!("source {}", source.name);
+            let view = self.registry.views_of_source(source.id).next();
+            let view = view.map(|view| view.label());
+            if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
+                self.note_needed(&object, &format!("feeds view {view}"));
+            } else if self.must_remove(project, &object) {
+                self.registry.sources.remove(&source.id);
+                self.add_change(project, DefinitionAction::Remove, object);
+            }
         }
     }
 

@@ -9,7 +9,10 @@ use super::super::{
     duration::DurationLimit,
     state::{ALL_REGIONS, Entity, View, ViewOptions},
 };
-use super::{DefinitionAction, OmittedObjects, draft::PlanDraft, feature::new_feature};
+use super::{
+    DefinitionAction, OmittedObjects, draft::PlanDraft, feature::new_feature,
+    source::describe_view_source,
+};
 use proto::{
     id::{ProjectId, RegionId, ResidencyId, SchemaVersion, ViewId},
     name::Name,
@@ -93,6 +96,8 @@ impl PlanDraft {
         self.registry.next_ids.view = ViewId(id.0 + 1);
         let schema = SchemaVersion(1);
         let max_late = definition.max_late.unwrap_or(DurationLimit::Unlimited);
+        let mut settings = self.resolve_settings(definition, &ViewOptions::default());
+        settings.source = self.resolve_view_source(entity.project, definition, None, &object);
         let view = View {
             id,
             project: entity.project,
@@ -110,7 +115,7 @@ impl PlanDraft {
             max_late,
             longest_max_late: max_late,
             expiry_watermark: EventTime::default(),
-            settings: self.resolve_settings(definition, &ViewOptions::default()),
+            settings,
             revisions: Default::default(),
         };
         // A view that is restored gets a new id: its rows were removed with the old one.
@@ -139,7 +144,10 @@ impl PlanDraft {
     ) {
         let mut view = View::clone(present);
         self.check_fixed_settings(present, definition, entity, residency, object);
-        let settings = self.resolve_settings(definition, &present.settings);
+        let mut settings = self.resolve_settings(definition, &present.settings);
+        let present_source = present.settings.source.as_ref();
+        settings.source =
+            self.resolve_view_source(present.project, definition, present_source, object);
         self.alter_settings(present.project, object, &present.settings, &settings);
         view.settings = settings;
         let max_late = self.resolve_fixed_setting(
@@ -233,6 +241,7 @@ impl PlanDraft {
         self.refuse(ErrorReason::IncompatibleChange, object, message);
     }
 
+    /// Resolves all settings except the source.
     fn resolve_settings(&self, definition: &ViewDefinition, present: &ViewOptions) -> ViewOptions {
         let defaults = ViewOptions::default();
         ViewOptions {
@@ -259,6 +268,7 @@ impl PlanDraft {
                 &present.freshness,
                 defaults.freshness,
             ),
+            source: None,
         }
     }
 
@@ -290,6 +300,11 @@ impl PlanDraft {
                 "freshness",
                 from.freshness.to_string(),
                 to.freshness.to_string(),
+            ),
+            (
+                "from",
+                describe_view_source(from.source.as_ref()),
+                describe_view_source(to.source.as_ref()),
             ),
         ];
         for (field, from, to) in fields {

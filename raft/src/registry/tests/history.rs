@@ -53,7 +53,7 @@ fn apply_request(yaml: &str, prune: bool, breaking: BreakingChanges) -> Registry
 /// Checks that applying an export changes nothing in this registry, and that an empty registry
 /// exports the same after it.
 #[track_caller]
-fn check_round_trip(registry: &Registry) {
+pub fn check_round_trip(registry: &Registry) {
     let project = registry.project("shop").unwrap();
     let exported = registry.export(project).unwrap();
     let text = serde_saphyr::to_string(&exported).unwrap();

@@ -53,6 +53,11 @@ fn service(text: &str) -> String {
     format!("{}services: [{text}]\n", view("version: 1"))
 }
 
+/// Returns a definition file with one source.
+fn source(text: &str) -> String {
+    format!("project: p\nsources: [{text}]\n")
+}
+
 #[test]
 fn published_schema_is_current() {
     let published = include_str!("../../../../docs/reference/definitions.schema.json");
@@ -78,7 +83,7 @@ fn reference_explains_every_key_of_a_definition_file() {
     }
 }
 
-const EXAMPLES: [(&str, &str); 4] = [
+const EXAMPLES: [(&str, &str); 5] = [
     (
         "articles",
         include_str!("../../../../examples/shop/articles.yaml"),
@@ -94,6 +99,10 @@ const EXAMPLES: [(&str, &str); 4] = [
     (
         "services",
         include_str!("../../../../examples/shop/services.yaml"),
+    ),
+    (
+        "purchases",
+        include_str!("../../../../examples/stream/purchases.yaml"),
     ),
 ];
 
@@ -126,8 +135,17 @@ fn accepted_files_match_the_schema() {
         "tags: [a, b]",
         "freshness: 10m",
         "version: 65535",
+        "from: { source: s }",
+        "from: { source: s, event_time: { field: a.ts, unit: ms }, keys: { k: id }, features: { f: \"a b\" } }",
+        "from: { source: s, nulls: absent, tombstones: ignore }",
     ] {
         check_accepted(&validator, &view(line));
+    }
+    for text in [
+        "{ name: s, topic: Shop.activity-v1 }",
+        "{ name: s, topic: t, region: eu, brokers: Main, format: avro, registry: r, schema: \"{}\", start: 2026-11-20T10:00:00Z }",
+    ] {
+        check_accepted(&validator, &source(text));
     }
     for text in [
         "{ name: f, type: \"list<string>\", default: [a, b] }",
@@ -168,8 +186,19 @@ fn refused_files_do_not_match_the_schema() {
         "tags: core",
         "tags: [\"\"]",
         "tags: [a, a]",
+        "from: s",
+        "from: { source: s, nulls: zero }",
+        "from: { source: s, event_time: { field: ts, unit: min } }",
     ] {
         check_refused(&validator, &view(line));
+    }
+    for text in [
+        "{ name: s }",
+        "{ name: s, topic: \"a b\" }",
+        "{ name: s, topic: t, format: xml }",
+        "{ name: s, topic: t, start: yesterday }",
+    ] {
+        check_refused(&validator, &source(text));
     }
     for text in [
         "{ name: F, type: int64 }",

@@ -29,7 +29,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Records the description of the last error. The error itself has only a code.
 #[derive(Default)]
-struct LastError(Mutex<String>);
+pub(crate) struct LastError(Mutex<String>);
+
+impl LastError {
+    pub(crate) fn message(&self) -> String {
+        self.0.lock().clone()
+    }
+}
 
 impl ClientContext for LastError {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
@@ -237,7 +243,7 @@ impl KafkaReader {
             // The library reports the reason before this error.
             Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AllBrokersDown)) => None,
             Err(_) => {
-                let reason = self.consumer().context().0.lock().clone();
+                let reason = self.consumer().context().message();
                 let warning = format!("topic {}: {reason}", self.topic);
                 Some(vec![LogReadEvent::Warning(warning)])
             }

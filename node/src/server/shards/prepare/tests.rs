@@ -31,6 +31,11 @@ pub fn catalog() -> Catalog {
 
 /// The same with several regions.
 pub fn catalog_of(regions: &[&str]) -> Catalog {
+    catalog_with(regions, DEFINITIONS)
+}
+
+/// Creates a catalog with four shards and the definitions of a YAML file.
+pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
     let mut registry = Registry::default();
     let region = |name: &&str| region::RegionConfig {
         name: name.parse().unwrap(),
@@ -52,7 +57,7 @@ pub fn catalog_of(regions: &[&str]) -> Catalog {
         max_offset_millis: 500,
         max_future_millis: 300_000,
     };
-    let definitions = parse_yaml("test.yaml", DEFINITIONS).unwrap();
+    let definitions = parse_yaml("test.yaml", definitions).unwrap();
     // A cluster's only region is active from the start.
     let activate = (1..=regions.len() as u16).map(|region| RegistryRequest::SetRegionState {
         region: RegionId(region),
@@ -177,8 +182,6 @@ fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> Pre
         value_region: RegionId(1),
         min_write_time: Hlc::from_millis(NOW_MILLIS),
         default_event_time: Hlc::from_millis(NOW_MILLIS + 7).event_time(),
-        max_future: Duration::from_mins(5),
-        max_offset: Duration::from_millis(500),
     };
     prepare(&[row], &terms, rows)
 }

@@ -173,11 +173,7 @@ impl ShardDriver {
                 self.append_all(source, mem::take(&mut merged_rows))?;
             }
             let overlay = PendingRowOverlay {
-                rows: PrimaryRows {
-                    writer: &self.writer,
-                    store: self.writer.store(),
-                    shard,
-                },
+                rows: PrimaryRows::new(&self.writer, shard),
                 newest: merged_rows.newest(&key),
             };
             let options = MergeOptions {

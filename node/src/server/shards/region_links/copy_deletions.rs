@@ -101,11 +101,7 @@ impl ShardDriver {
         copy: &RegionCopy,
     ) -> Result<Vec<UnsealedRecord>, String> {
         let catalog = Arc::clone(&self.catalog);
-        let primary_rows = PrimaryRows {
-            writer: &self.writer,
-            store: self.writer.store(),
-            shard,
-        };
+        let primary_rows = PrimaryRows::new(&self.writer, shard);
         let mut updated_rows = Vec::new();
         for row in rows {
             let record = RecordView::parse(row).map_err(|error| error.to_string())?;

@@ -325,19 +325,23 @@ impl ShardDriver {
     }
 
     /// Steps one outbox and carries out its effects.
-    fn step_outbox(&mut self, shard: ShardId, residency: ResidencyId, event: OutboxEvent) {
-        let mut events = vec![event];
-        while let Some(event) = events.pop() {
+    pub(super) fn step_outbox(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        event: OutboxEvent,
+    ) {
+        let mut next_event = Some(event);
+        while let Some(event) = next_event.take() {
             let Some(stream) = self.links.outgoing_stream(shard, residency) else {
                 return;
             };
             let mut effects = Vec::new();
             stream.outbox.step(event, &mut effects);
-            let mut full_event = None;
             for effect in effects {
                 match effect {
-                    OutboxEffect::Send { entry, session } if full_event.is_none() => {
-                        full_event = self.send_entry(shard, residency, session, &entry);
+                    OutboxEffect::Send { entry, session } if next_event.is_none() => {
+                        next_event = self.send_entry(shard, residency, session, &entry);
                     }
                     // `end_session` has already requested a new session, and the progress is logged
                     // periodically.
@@ -346,13 +350,11 @@ impl ShardDriver {
                     | OutboxEffect::ShareDeliveredPosition(_)
                     | OutboxEffect::ReportCompacted { .. } => {}
                     OutboxEffect::ReadLog { after, .. } => {
-                        let entries = self.read_next_entries(shard, residency);
-                        events.push(OutboxEvent::LogRead { after, entries });
+                        self.request_next_entries(shard, residency, after);
                     }
                     OutboxEffect::AppendSkipEntry => self.append_skip_entry(shard, residency),
                 }
             }
-            events.extend(full_event);
         }
     }
 
@@ -448,6 +450,13 @@ impl RegionLinks {
 }
 
 impl OutgoingStream {
+    /// The position in the shard's log from which the next entries are read.
+    pub(super) fn next_log_position(&self) -> Position {
+        let last = self.outbox.last_log_position();
+        last.map_or(self.read_through, |last| last.max(self.read_through))
+            .next()
+    }
+
     /// Returns the newest closed timestamp that may be reported, see
     /// [`Outbox::newest_closed_timestamp`]. While other regions may return entries of a lost
     /// incarnation, the stream has no closed timestamp.

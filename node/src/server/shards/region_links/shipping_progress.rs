@@ -3,19 +3,22 @@
 //! primary continues from there, and the log is retained from there on.
 
 use super::{ShardDriver, outgoing_stream::OutgoingStream, step_time};
-use crate::failpoint;
+use crate::{
+    failpoint,
+    server::shards::log_reads::{CommittedRange, OwnStream, read_stream},
+};
 use proto::{
     entry::EntryView,
     id::{Position, ResidencyId, Sequence, ShardId},
     token::StreamPosition,
 };
 use replication::{
-    LogEntry, MonotonicMicros, RemoteEntry, ReplicaEvent,
+    LogEntry, MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol,
     limits::TRANSPORT_POSITION_INTERVAL,
-    link::{Audience, Outbox},
+    link::{Audience, Outbox, OutboxEvent},
     streams::decode_incarnations,
 };
-use store::LogReadOutcome;
+use std::ops::Range;
 
 /// If a stream has no new entries, its progress is logged after this many entries of the shard's
 /// log.
@@ -78,87 +81,58 @@ impl ShardDriver {
         through: Position,
         end: StreamPosition,
     ) -> StreamPosition {
-        let mut from = through.next();
-        loop {
-            match self.read_own_entries(shard, residency, from) {
-                // The log no longer has these entries. The outbox requests them again and then
-                // reports the gap.
-                None => return StreamPosition::default(),
-                Some((entries, read_through)) => match entries.first() {
-                    Some(first) => return previous_entry(first),
-                    None if read_through < from => return end,
-                    None => from = read_through.next(),
-                },
-            }
+        let committed = self.replicas.get(&shard).map(ReplicaProtocol::committed);
+        let mut range = CommittedRange {
+            shard,
+            from: through.next(),
+            through: committed.unwrap_or_default().position,
+        };
+        let stream = OwnStream {
+            region: self.host.region,
+            residency,
+        };
+        match read_stream(self.writer.store(), &mut range, stream) {
+            // The log no longer has these entries. The outbox requests them again and then reports
+            // the gap.
+            None => StreamPosition::default(),
+            Some(entries) => entries.first().map_or(end, previous_entry),
         }
     }
 
-    /// Returns a stream's entries in the part of the log that starts at `from`, and the last
-    /// position of that part. The last position is below `from` if the log has no more entries.
-    /// Returns `None` if the log starts after `from`.
-    fn read_own_entries(
-        &self,
-        shard: ShardId,
-        residency: ResidencyId,
-        from: Position,
-    ) -> Option<(Vec<LogEntry>, Position)> {
-        let bytes = replication::limits::MAX_MESSAGE_BYTES;
-        let committed = self
-            .replicas
-            .get(&shard)
-            .map(|replica| replica.committed().position);
-        let committed = committed.unwrap_or_default();
-        if from > committed {
-            return Some((Vec::new(), Position(from.0 - 1)));
-        }
-        let entries = match self.writer.store().read_log(shard, from, bytes) {
-            Ok(LogReadOutcome::Entries(entries)) if !entries.is_empty() => entries,
-            Ok(LogReadOutcome::Entries(_) | LogReadOutcome::End) => {
-                return Some((Vec::new(), Position(from.0 - 1)));
-            }
-            Ok(LogReadOutcome::Unavailable) => return None,
-            Err(error) => {
-                tracing::warn!(%shard, %error, "the log could not be read for other regions");
-                return None;
-            }
-        };
-        let last = Position(from.0 + entries.len() as u64 - 1);
-        let region = self.host.region;
-        let entries = entries
-            .into_iter()
-            .filter_map(|bytes| LogEntry::decode(bytes).ok());
-        let is_own = |entry: &LogEntry| {
-            let header = entry.header();
-            header.origin == region
-                && header.residency == residency
-                && header.sequence > Sequence(0)
-                && header.position <= committed
-        };
-        Some((entries.filter(is_own).collect(), last))
-    }
-
-    /// Returns the stream's next entries that were not read yet. `None` if the log no longer has
-    /// them.
-    pub(super) fn read_next_entries(
+    /// Requests the stream's next entries that were not read yet.
+    pub(super) fn request_next_entries(
         &mut self,
         shard: ShardId,
         residency: ResidencyId,
-    ) -> Option<Vec<LogEntry>> {
-        loop {
-            let stream = self.links.outgoing_stream(shard, residency)?;
-            let last_in_window = stream.outbox.last_log_position();
-            let from = last_in_window
-                .map_or(stream.read_through, |last| last.max(stream.read_through))
-                .next();
-            let (entries, read_through) = self.read_own_entries(shard, residency, from)?;
-            let stream = self.links.outgoing_stream(shard, residency)?;
-            // The outbox may accept only some of the entries, so only its window knows where to
-            // continue.
-            if !entries.is_empty() || read_through < from {
-                return Some(entries);
-            }
-            stream.read_through = read_through;
+        after: StreamPosition,
+    ) {
+        if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+            let from = stream.next_log_position();
+            self.read_log_for_other_regions(shard, residency, after, from);
         }
+    }
+
+    /// Handles the response to [`Self::request_next_entries`]. There is no entry of the stream at
+    /// `positions`, which precede the returned ones.
+    pub(in crate::server::shards) fn handle_stream_entries(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        after: StreamPosition,
+        positions: Range<Position>,
+        entries: Option<Vec<LogEntry>>,
+    ) {
+        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+            return;
+        };
+        // The stream was opened again in the meantime, and has made its own request.
+        if stream.next_log_position() != positions.start {
+            return;
+        }
+        // The outbox may accept only some of the entries, so only its window knows where to
+        // continue after them.
+        stream.read_through = Position(positions.end.0 - 1);
+        self.step_outbox(shard, residency, OutboxEvent::LogRead { after, entries });
     }
 
     /// Logs how far streams are shipped. A new primary, or this node after a restart, continues

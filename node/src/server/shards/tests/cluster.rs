@@ -10,6 +10,7 @@ use crate::server::shards::{
     PartWriteRequest, PartWriteResponse, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
     RegionLinkEvent, ShardDriverEvent,
     prepare::tests::{row, set},
+    write_preparer::PreparedWrite,
 };
 use bytes::Bytes;
 use gateway::{
@@ -166,6 +167,7 @@ impl TestCluster {
             value_region: self.origin,
             deadline: Deadline(u64::MAX),
             trace: None,
+            reader: None,
             parts: vec![part],
         })
     }
@@ -183,12 +185,24 @@ impl TestCluster {
 
     /// Sends a request to the primary once.
     pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<PartWriteResponse> {
+        let primary = self.nodes[self.primary()].running.as_ref()?;
+        let prepared = primary.preparer.prepare(batch, 0).await;
+        self.send_prepared(batch, prepared).await
+    }
+
+    /// Sends a request whose rows were prepared before.
+    pub async fn send_prepared(
+        &self,
+        batch: &Arc<WriteBatch>,
+        prepared: Option<PreparedWrite>,
+    ) -> Option<PartWriteResponse> {
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
             batch: Arc::clone(batch),
             part_index: 0,
             fence: self.region.configuration().fence,
             after_hlc: Hlc::ZERO,
+            prepared: prepared.map(Box::new),
             reply,
         };
         let primary = self.nodes[self.primary()].running.as_ref()?;

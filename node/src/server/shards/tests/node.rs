@@ -15,7 +15,7 @@ use crate::server::{
     shards::{
         CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
         RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
-        ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy,
+        ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
         prepare::tests::{catalog, row, set},
         recover_shards, runner,
     },
@@ -32,11 +32,11 @@ use raft::{group::BlockingExecutor, registry::Catalog};
 use replication::{MemberId, MonotonicMicros, injected_bug::BugInjection, link::AppliedWatermark};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use store::{
-    CopyMode, ReadPlan, ReadRequest, RowState, SnapshotChunk, StagingBuffer, Store, StoreConfig,
+    ReadRequest, RowState, SnapshotChunk, StagingBuffer, Store, StoreConfig,
     disk::{Disk, FaultDisk},
 };
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::JoinSet,
     time::Instant,
 };
@@ -90,6 +90,7 @@ pub struct RunningTestNode {
     pub event_sender: mpsc::Sender<ShardDriverEvent>,
     pub store: Arc<Store>,
     pub table: ShardStatusTable,
+    pub preparer: WritePreparer,
     _tasks: JoinSet<()>,
 }
 
@@ -225,6 +226,13 @@ impl TestNode {
         });
         let listener = network.listen(address(self.id)).await.unwrap();
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
+        let preparer = WritePreparer::new(
+            Arc::clone(&store),
+            region_id,
+            watch::channel(Arc::clone(&self.environment.catalog)).1,
+            Arc::clone(&clock),
+            BlockingExecutor::Inline,
+        );
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { peer::serve(listener, local_node, peers, 16).await });
         tasks.spawn(send_snapshots);
@@ -237,6 +245,7 @@ impl TestNode {
             event_sender,
             store,
             table,
+            preparer,
             _tasks: tasks,
         });
     }
@@ -383,20 +392,16 @@ impl TestNode {
     /// Returns the state in which a lookup finds a customer's row.
     pub fn read(&self, customer: i64) -> RowState {
         let row = self.customer_row(customer);
-        let plans = [ReadPlan {
-            view: row.view,
-            copy: CopyMode::Record,
-        }];
         let requests = [ReadRequest {
             shard: SHARD,
-            plan: 0,
+            view_index: 0,
             hash: row.hash.with_view(row.view),
             key: row.key.as_bytes(),
         }];
         let mut staging = StagingBuffer::new();
         self.running()
             .store
-            .read_batch(&requests, &plans, &mut staging);
+            .read_batch(&requests, &[row.view], &mut staging);
         staging.rows()[0].state
     }
 

@@ -1,0 +1,274 @@
+//! `atoll ingest`: shows the Kafka topics that feed views, and operates them.
+
+use super::{
+    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
+    output::format_table,
+};
+use clap::{Args, Subcommand};
+use client::{
+    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
+    duration, value_text,
+};
+use serde_json::{Value as Json, json};
+use std::time::Duration;
+use wire::v1::{
+    ListSourcesRequest, OperateSourceRequest, PeekSourceRequest, PeekedRecord, SourceProblem,
+    SourceStatus,
+};
+
+/// The arguments of `atoll ingest`.
+#[derive(Debug, Args)]
+pub struct IngestArguments {
+    #[command(subcommand)]
+    pub command: IngestCommand,
+
+    /// Project; needed if several projects have a source of this name
+    #[arg(long, global = true)]
+    pub project: Option<String>,
+
+    #[command(flatten)]
+    pub access: SubcommandAccessArguments,
+}
+
+/// Operations on sources.
+#[derive(Debug, Subcommand)]
+pub enum IngestCommand {
+    /// Show how far the topics are read, and what cannot be read
+    Status {
+        /// Name of a source; all by default
+        source: Option<String>,
+    },
+    /// Stop reading a source until it is resumed
+    Pause {
+        /// Name of the source
+        source: String,
+    },
+    /// Read a paused or stopped source again, from where it was left
+    Resume {
+        /// Name of the source
+        source: String,
+        /// Do not stop again because of the present records: send those that cannot be used to
+        /// atoll.dead.SOURCE, however many they are
+        #[arg(long)]
+        accept_refused: bool,
+    },
+    /// Read the records since a point in time again
+    Replay {
+        /// Name of the source
+        source: String,
+        /// Timestamp of the first record, in RFC 3339
+        #[arg(long, value_name = "TIME")]
+        from: String,
+        /// Also replay into views that are ordered by write time: they return old values until the
+        /// replay is complete
+        #[arg(long)]
+        accept_old_values: bool,
+    },
+    /// Show the next records as they are decoded and mapped; writes nothing
+    Peek {
+        /// Name of the source
+        source: String,
+        /// The maximum number of records
+        #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
+        limit: u32,
+    },
+}
+
+/// Runs the sub-command.
+pub async fn run(context: &CommandContext, arguments: IngestArguments) -> anyhow::Result<()> {
+    let project = arguments.project.unwrap_or_default();
+    let operate = |source: String, operation: &str| OperateSourceRequest {
+        project: project.clone(),
+        source,
+        operation: operation.to_owned(),
+        ..Default::default()
+    };
+    let request = match arguments.command {
+        IngestCommand::Status { source } => return show_status(context, project, source).await,
+        IngestCommand::Peek { source, limit } => {
+            let request = PeekSourceRequest {
+                project,
+                source,
+                limit,
+            };
+            return peek(context, request).await;
+        }
+        IngestCommand::Pause { source } => operate(source, "pause"),
+        IngestCommand::Resume {
+            source,
+            accept_refused,
+        } => OperateSourceRequest {
+            accept_refused,
+            ..operate(source, "resume")
+        },
+        IngestCommand::Replay {
+            source,
+            from,
+            accept_old_values,
+        } => OperateSourceRequest {
+            from_us: value_text::parse_micros(&from)
+                .map_err(|error| UsageError(format!("--from: {error}; write RFC 3339")))?,
+            accept_old_values,
+            ..operate(source, "replay")
+        },
+    };
+    let operation = request.operation.clone();
+    let call = context.gateways.operate_source(request, CHANGE_DEADLINE);
+    let status = call.await?;
+    let text = || match operation.as_str() {
+        "replay" => format!("source {} is read again from that time", status.name),
+        _ => format!("source {}: {}", status.name, status.state),
+    };
+    Ok(context.output.print_result(text, || to_json(&status))?)
+}
+
+async fn show_status(
+    context: &CommandContext,
+    project: String,
+    source: Option<String>,
+) -> anyhow::Result<()> {
+    let request = ListSourcesRequest { project };
+    let listed = context.gateways.list_sources(request, COMMAND_DEADLINE);
+    let mut sources = listed.await?.sources;
+    if let Some(name) = source {
+        sources.retain(|source| source.name == name);
+        anyhow::ensure!(!sources.is_empty(), "there is no source {name:?}");
+    }
+    let table = || format_sources(&sources);
+    Ok(context
+        .output
+        .print_records(table, sources.iter().map(to_json))?)
+}
+
+fn format_sources(sources: &[SourceStatus]) -> String {
+    if sources.is_empty() {
+        return "no topic feeds a view".to_owned();
+    }
+    let header = [
+        "source",
+        "topic",
+        "region",
+        "state",
+        "lag",
+        "records",
+        "records/s",
+        "written",
+        "refused",
+    ];
+    let mut text = format_table(header, sources.iter().map(format_row));
+    for source in sources {
+        if !source.reason.is_empty() {
+            text.push_str(&format!(
+                "\n! {} is stopped: {}. Correct the definitions, then run `atoll ingest resume {}`; with --accept-refused, such records go to atoll.dead.{}",
+                source.name, source.reason, source.name, source.name
+            ));
+        }
+        for problem in &source.problems {
+            text.push_str(&format!("\n! {}", format_problem(source, problem)));
+        }
+    }
+    text
+}
+
+fn format_row(source: &SourceStatus) -> [String; 9] {
+    let (lag, records) = match source.state.as_str() {
+        "elsewhere" => ("-".to_owned(), "-".to_owned()),
+        _ => (
+            duration::format(Duration::from_secs_f64(source.lag_seconds.max(0.0))),
+            source
+                .lag_records
+                .map_or_else(|| "unknown".to_owned(), |records| records.to_string()),
+        ),
+    };
+    [
+        source.name.clone(),
+        source.topic.clone(),
+        source.region.clone(),
+        source.state.clone(),
+        lag,
+        records,
+        format!("{:.0}", source.records_per_second),
+        (source.written + source.deleted).to_string(),
+        source.refused.to_string(),
+    ]
+}
+
+fn format_problem(source: &SourceStatus, problem: &SourceProblem) -> String {
+    let place = match (problem.partition, problem.offset) {
+        (Some(partition), Some(offset)) => format!(", partition {partition}, offset {offset}"),
+        (_, _) => String::new(),
+    };
+    format!(
+        "{}{place} on {}: {}",
+        source.name, problem.node, problem.message
+    )
+}
+
+fn to_json(source: &SourceStatus) -> Json {
+    let problems = source.problems.iter().map(|problem| {
+        json!({
+            "node": problem.node,
+            "partition": problem.partition,
+            "offset": problem.offset,
+            "message": problem.message,
+        })
+    });
+    json!({
+        "project": source.project,
+        "source": source.name,
+        "topic": source.topic,
+        "region": source.region,
+        "state": source.state,
+        "reason": source.reason,
+        "views": source.views,
+        "partitions": source.partitions,
+        "lag_records": source.lag_records,
+        "lag_seconds": source.lag_seconds,
+        "records_per_second": source.records_per_second,
+        "written": source.written,
+        "deleted": source.deleted,
+        "skipped": source.skipped,
+        "refused": source.refused,
+        "problems": problems.collect::<Vec<_>>(),
+    })
+}
+
+async fn peek(context: &CommandContext, request: PeekSourceRequest) -> anyhow::Result<()> {
+    let peeked = context.gateways.peek_source(request, COMMAND_DEADLINE);
+    let records = peeked.await?.records;
+    let text = || match records.is_empty() {
+        true => "the topic has no records".to_owned(),
+        false => {
+            let lines: Vec<String> = records.iter().map(format_record).collect();
+            lines.join("\n")
+        }
+    };
+    Ok(context
+        .output
+        .print_records(text, records.iter().map(record_to_json))?)
+}
+
+fn format_record(record: &PeekedRecord) -> String {
+    let mut text = format!(
+        "partition {}, offset {}: {}\n  {}",
+        record.partition, record.offset, record.format, record.value
+    );
+    for row in &record.rows {
+        text.push_str(&format!("\n  {}: {}", row.view, row.result));
+    }
+    text
+}
+
+fn record_to_json(record: &PeekedRecord) -> Json {
+    let parse = |text: &str| serde_json::from_str(text).unwrap_or(Json::Null);
+    let rows = record.rows.iter();
+    let rows = rows.map(|row| json!({ "view": row.view, "result": parse(&row.result) }));
+    json!({
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp_us": record.timestamp_us,
+        "format": record.format,
+        "value": parse(&record.value),
+        "rows": rows.collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,91 @@
+//! Follows the page about Kafka topics, so that it stays right.
+
+use super::{
+    broker::KafkaBroker,
+    process::{NodeProcess, wait_for},
+    topic::UserTopic,
+};
+use serde_json::{Value as Json, json};
+use std::{fs, path::Path, process::Command};
+
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../docs/how-to/read-kafka-topics.md"
+);
+
+/// The blocks of the page in one language, in their order.
+fn blocks(language: &str) -> Vec<String> {
+    let page = fs::read_to_string(PAGE).unwrap();
+    let begin = format!("```{language}\n");
+    let blocks = page.split(&begin).skip(1);
+    blocks
+        .map(|block| block.split("```").next().unwrap().to_owned())
+        .collect()
+}
+
+/// Runs a block as a person does who has the `atoll` command in the `PATH`.
+fn run(node: &NodeProcess, commands: &str) -> String {
+    let binary = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
+    let path = std::env::var("PATH").unwrap();
+    let output = Command::new("bash")
+        .args(["-e", "-c", commands])
+        .current_dir(node.file("activity.yaml").parent().unwrap())
+        .env("PATH", format!("{}:{path}", binary.display()))
+        .env("ATOLL_GATEWAY", format!("127.0.0.1:{}", node.grpc_port()))
+        .env_remove("ATOLL_TOKEN")
+        .output()
+        .unwrap();
+    super::process::CommandOutput::from(output).expect_success()
+}
+
+#[test]
+fn page_about_kafka_topics_is_right() {
+    let Some(broker) = KafkaBroker::start("how-to") else {
+        return;
+    };
+    let topic = UserTopic::create(&broker, "shop.activity", 2);
+    let node = NodeProcess::start_with(|mut command| {
+        let brokers = format!("[\"{}\"]", broker.address());
+        command.env("ATOLL_KAFKA__SHOP__BROKERS", brokers);
+        command
+    });
+    node.write_file("activity.yaml", &blocks("yaml")[0]);
+    let record: Json = serde_json::from_str(&blocks("json")[0]).unwrap();
+    let commands = blocks("sh");
+    let [apply, check, resume, operate] = commands.as_slice() else {
+        panic!("the page has other blocks: {commands:?}");
+    };
+
+    let applied = run(&node, apply);
+    assert!(applied.contains("create source activity"), "{applied}");
+    topic.send([(1, record.clone())]);
+    let output = wait_for("the row of the record", || {
+        let output = run(&node, check);
+        output.contains(" 5").then_some(output)
+    });
+    assert!(output.contains("shop.activity"), "{output}");
+    assert!(output.contains("partition 1, offset 0"), "{output}");
+
+    topic.send([(0, json!({ "ts": 1 }))]);
+    let diverted = &topic.diverted_records("activity", 1)[0];
+    assert_eq!(diverted.value, "{\"ts\":1}");
+    let expected = [("atoll-offset", "0"), ("atoll-partition", "0")];
+    for (name, value) in expected {
+        assert_eq!(diverted.headers[name], value, "{diverted:?}");
+    }
+    assert_eq!(diverted.headers["atoll-view"], "shop/customer_activity@1");
+
+    topic.send((0..100).map(|_| (0, json!({ "ts": 1 }))));
+    wait_for("the source to stop", || {
+        let status = run(&node, "atoll ingest status --output json");
+        status.contains("\"state\":\"stopped\"").then_some(())
+    });
+    let resumed = run(
+        &node,
+        &resume.replace("activity", "activity --accept-refused"),
+    );
+    assert!(resumed.contains("activity"), "{resumed}");
+    assert_eq!(topic.diverted_records("activity", 101).len(), 101);
+    let operated = run(&node, operate);
+    assert!(operated.contains("paused"), "{operated}");
+}

@@ -1,0 +1,126 @@
+//! One node reads a topic while it is killed, and while the topic changes.
+
+use super::{
+    broker::KafkaBroker,
+    client,
+    process::{NodeProcess, wait_for},
+    prometheus::{Scrape, Situation, firing_alerts, has_promtool},
+    topic::UserTopic,
+};
+use serde_json::{Value as Json, json};
+use std::process::Command;
+
+const PARTITIONS: i32 = 3;
+const KEYS: i64 = 9;
+const RECORDS: i64 = 3_000;
+const LAG: &str = "atoll_ingest_lag_seconds{source=\"counts\"}";
+
+/// All records have one event time. The features `last` and `total` have the same value, unless a
+/// record is added twice.
+const DEFINITIONS: &str = "
+project: lab
+entities:
+  - { name: thing, keys: [{ name: id, type: int64 }] }
+sources:
+  - { name: counts, topic: counts, brokers: lab }
+views:
+  - name: counts
+    entity: thing
+    from: { source: counts, event_time: { field: at, unit: s }, features: { last: n, total: n } }
+    features: [{ name: last, type: int64 }, { name: total, type: int64, combine: sum }]
+";
+
+/// Record `number` of a topic. Its key is in one partition.
+fn record(number: i64) -> (i32, Json) {
+    let id = number % KEYS;
+    let record = json!({ "id": id, "at": 1_795_000_000, "n": number });
+    ((id % i64::from(PARTITIONS)) as i32, record)
+}
+
+/// Waits until each key has the value of its last record before `end`.
+fn wait_for_last_records(node: &NodeProcess, end: i64) {
+    let ids: Vec<u64> = (0..KEYS as u64).collect();
+    let expected: Vec<i64> = (0..KEYS)
+        .map(|id| end - 1 - (end - 1 - id).rem_euclid(KEYS))
+        .collect();
+    wait_for("the values of the last records", || {
+        let rows = node.rows("counts", &ids);
+        let column = |feature: &str| -> Vec<i64> {
+            let values = rows.iter().map(|row| row[feature][0].as_i64());
+            values.map(Option::unwrap_or_default).collect()
+        };
+        (column("last") == expected && column("total") == expected).then_some(())
+    });
+}
+
+fn status(node: &NodeProcess) -> Json {
+    let output = node.atoll(&["ingest", "status", "--output", "json"]);
+    serde_json::from_str(&output.expect_success()).unwrap()
+}
+
+fn scrape(node: &NodeProcess) -> Scrape {
+    let page = client::get(node.http_port(), "/metrics");
+    Scrape::new([page.map(|(_, text)| text)])
+}
+
+/// Checks the alerts of a source that lags and has a record that cannot be used.
+fn check_alerts(node: &NodeProcess, topic: &UserTopic) {
+    let before = scrape(node).with(LAG, 400.0);
+    topic.send([(0, json!({ "id": "text" }))]);
+    let diverted = &topic.diverted_records("counts", 1)[0];
+    assert_eq!(diverted.headers["atoll-view"], "lab/counts@1");
+    let after = wait_for("the metric of refused records", || {
+        let after = scrape(node).with(LAG, 400.0);
+        let refused = "atoll_ingest_records_total{source=\"counts\",result=\"refused\"}";
+        (after.value(0, refused) > 0.0).then_some(after)
+    });
+    let firing = firing_alerts(&[Situation {
+        before: &before,
+        after: &after,
+        minutes: 20,
+    }]);
+    for alert in ["AtollIngestLag", "AtollIngestRefused"] {
+        assert!(firing.contains(alert), "{alert} does not fire: {firing:?}");
+    }
+}
+
+#[test]
+fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
+    let Some(broker) = KafkaBroker::start("one-node") else {
+        return;
+    };
+    let with_brokers = |mut command: Command| {
+        command.env(
+            "ATOLL_KAFKA__LAB__BROKERS",
+            format!("[\"{}\"]", broker.address()),
+        );
+        command
+    };
+    let topic = UserTopic::create(&broker, "counts", PARTITIONS);
+    let mut node = NodeProcess::start_with(with_brokers);
+    node.apply(DEFINITIONS);
+    for part in 0..3 {
+        topic.send((part * RECORDS / 3..(part + 1) * RECORDS / 3).map(record));
+        node.kill();
+        node.restart_with(with_brokers);
+    }
+    wait_for_last_records(&node, RECORDS);
+    let offsets = vec![Some(RECORDS / i64::from(PARTITIONS)); PARTITIONS as usize];
+    wait_for("the committed offsets", || {
+        (topic.committed_offsets("counts", PARTITIONS) == offsets).then_some(())
+    });
+
+    // The new topic has more records than the checkpoint of the old one.
+    topic.delete();
+    topic.create_again(PARTITIONS);
+    topic.send((RECORDS..2 * RECORDS + KEYS).map(record));
+    wait_for_last_records(&node, 2 * RECORDS + KEYS);
+    let status = wait_for("a source without lag", || {
+        let status = status(&node);
+        (status["lag_records"] == 0).then_some(status)
+    });
+    assert_eq!(status["problems"], json!([]), "{status}");
+    if has_promtool() {
+        check_alerts(&node, &topic);
+    }
+}

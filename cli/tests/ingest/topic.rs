@@ -1,0 +1,128 @@
+//! A topic of the users, and the records that Atoll diverts from it.
+
+use super::{broker::KafkaBroker, process::wait_for};
+use rdkafka::{
+    ClientConfig, Message as _, Offset, TopicPartitionList,
+    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
+    client::DefaultClientContext,
+    consumer::{BaseConsumer, Consumer as _},
+    message::Headers as _,
+    producer::{BaseProducer, BaseRecord, Producer as _},
+};
+use serde_json::Value as Json;
+use std::{collections::BTreeMap, time::Duration};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct UserTopic {
+    config: ClientConfig,
+    name: String,
+    producer: BaseProducer,
+}
+
+/// A record that Atoll could not use.
+#[derive(Debug)]
+pub struct DivertedRecord {
+    pub value: String,
+    pub headers: BTreeMap<String, String>,
+}
+
+impl UserTopic {
+    pub fn create(broker: &KafkaBroker, name: &str, partitions: i32) -> Self {
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", broker.address())
+            .set("group.id", "tests")
+            .set("auto.offset.reset", "earliest");
+        let topic = Self {
+            producer: config.create().unwrap(),
+            config,
+            name: name.to_owned(),
+        };
+        topic.create_again(partitions);
+        topic
+    }
+
+    /// Creates the topic, after [`Self::delete`] as another one of the same name.
+    pub fn create_again(&self, partitions: i32) {
+        wait_for("the topic to be created", || {
+            let topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1));
+            self.with_admin(async |admin, options| {
+                let results = admin.create_topics(&[topic], options).await;
+                results.unwrap().remove(0).is_ok().then_some(())
+            })
+        });
+    }
+
+    pub fn delete(&self) {
+        self.with_admin(async |admin, options| {
+            let results = admin.delete_topics(&[&self.name], options).await;
+            results.unwrap().remove(0).unwrap();
+        });
+    }
+
+    fn with_admin<T>(
+        &self,
+        request: impl AsyncFnOnce(&AdminClient<DefaultClientContext>, &AdminOptions) -> T,
+    ) -> T {
+        let admin = self.config.create().unwrap();
+        let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(request(&admin, &options))
+    }
+
+    /// Sends records, and waits until Kafka has them.
+    pub fn send(&self, records: impl IntoIterator<Item = (i32, Json)>) {
+        for (partition, value) in records {
+            let value = value.to_string();
+            let record = BaseRecord::<(), str>::to(&self.name);
+            let record = record.partition(partition).payload(&value);
+            self.producer.send(record).unwrap();
+        }
+        self.producer.flush(TIMEOUT).unwrap();
+    }
+
+    /// Reads the first `count` records that Atoll has diverted from source `source`.
+    pub fn diverted_records(&self, source: &str, count: usize) -> Vec<DivertedRecord> {
+        let consumer: BaseConsumer = self.config.create().unwrap();
+        let mut partitions = TopicPartitionList::new();
+        let topic = format!("atoll.dead.{source}");
+        partitions
+            .add_partition_offset(&topic, 0, Offset::Beginning)
+            .unwrap();
+        consumer.assign(&partitions).unwrap();
+        let mut records = Vec::new();
+        while records.len() < count {
+            let record = wait_for("a diverted record", || {
+                // The topic does not exist before the first record.
+                let message = consumer.poll(Duration::from_millis(100))?.ok()?;
+                let headers = message.headers().unwrap().iter();
+                let text = |bytes: Option<&[u8]>| {
+                    String::from_utf8(bytes.unwrap_or_default().to_vec()).unwrap()
+                };
+                Some(DivertedRecord {
+                    value: text(message.payload()),
+                    headers: headers
+                        .map(|header| (header.key.to_owned(), text(header.value)))
+                        .collect(),
+                })
+            });
+            records.push(record);
+        }
+        records
+    }
+
+    /// The offsets that Atoll has committed for tools, by partition.
+    pub fn committed_offsets(&self, source: &str, partitions: i32) -> Vec<Option<i64>> {
+        let mut config = self.config.clone();
+        config.set("group.id", format!("atoll.{source}"));
+        let consumer: BaseConsumer = config.create().unwrap();
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range(&self.name, 0, partitions - 1);
+        let committed = consumer.committed_offsets(list, TIMEOUT).unwrap();
+        let offsets = committed.elements().into_iter();
+        offsets
+            .map(|partition| partition.offset().to_raw())
+            .collect()
+    }
+}

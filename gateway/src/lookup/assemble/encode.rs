@@ -1,0 +1,439 @@
+//! Encodes the columns of a response. Their values are written once, at their place in the
+//! message: the lengths of all columns are known before their values are copied.
+
+use super::{
+    LookupOptions,
+    column_encoding::{ValueEncoding, value_field},
+    matrix::MatrixLayout,
+    resolve::ArrayIndexes,
+    statuses::{ResponseArrays, ValueCounts},
+};
+use crate::{
+    error::ApiError,
+    lookup::{
+        layout::StagedColumn,
+        plan::response_too_large_error,
+        respond::FRAME_HEADER_BYTES,
+        select::{FeatureSelection, SelectedColumn, SelectedView},
+        staging::StagedRows,
+    },
+};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32};
+use proto::{limits::MESSAGE_BYTES, types::ScalarType, value};
+
+/// Fields of `LookupResponse` and `Column`.
+const COLUMNS_FIELD: u32 = 1;
+const MATRIX_FIELD: u32 = 12;
+const STATUSES_FIELD: u32 = 5;
+const TIMES_FIELD: u32 = 6;
+const ENDS_FIELD: u32 = 15;
+/// The encoded field `shared` with the value `true`.
+const SHARED: [u8; 3] = [0x88, 0x01, 0x01];
+/// The size of a column's fields besides its head and its values, at most.
+const SMALL_FIELDS_BYTES: usize = 24;
+/// The space for the fields after the columns.
+const OTHER_FIELDS_BYTES: usize = 1 << 10;
+/// The size of the rows that are copied together, so that they stay in the L1 cache while the
+/// columns are filled.
+const TILE_BYTES: usize = 16 << 10;
+
+/// The rows of one view with their final values.
+pub struct ResolvedView<'a> {
+    /// Whether one row applies to all rows of the response.
+    pub is_shared: bool,
+    pub row_count: usize,
+    /// The rows of each node, with their indexes in the response.
+    pub rows_by_node: Vec<(&'a [u32], &'a StagedRows)>,
+    /// The arrays of each column of the layout; empty if no column has any.
+    pub array_indexes: Vec<ArrayIndexes>,
+}
+
+/// The columns of a response, and the arrays that they refer to.
+#[derive(Debug)]
+pub struct EncodedColumns {
+    /// Space for the header of a gRPC message, and the encoded columns.
+    pub bytes: Vec<u8>,
+    pub arrays: ResponseArrays,
+    pub value_counts: ValueCounts,
+}
+
+/// Encodes the columns of `selection` from the rows of its views.
+pub fn encode_columns(
+    selection: &FeatureSelection,
+    views: &[ResolvedView<'_>],
+    mut arrays: ResponseArrays,
+    options: LookupOptions,
+) -> Result<EncodedColumns, ApiError> {
+    let mut bytes = Vec::with_capacity(estimate_bytes(selection, views));
+    bytes.resize(FRAME_HEADER_BYTES, 0);
+    // Where the values of each column begin that are copied from rows at the end.
+    let mut offsets = vec![0; selection.columns.len()];
+    let mut status_indexes = Vec::with_capacity(selection.columns.len());
+    for (column, offset) in selection.columns.iter().zip(&mut offsets) {
+        let encoder = ColumnEncoder::new(selection, column, views, options);
+        status_indexes.push(encoder.encode(&mut bytes, offset, &mut arrays)?);
+        if bytes.len() > MESSAGE_BYTES {
+            return Err(response_too_large_error());
+        }
+    }
+    for (view, selected) in views.iter().zip(&selection.views) {
+        for (rows, staging) in &view.rows_by_node {
+            copy_rows(selected, rows, staging, &offsets, &mut bytes);
+        }
+    }
+    Ok(EncodedColumns::new(
+        selection,
+        views,
+        bytes,
+        &status_indexes,
+        arrays,
+    ))
+}
+
+/// Encodes the columns of `selection` without values, and the values as a matrix.
+pub fn encode_matrix(
+    selection: &FeatureSelection,
+    views: &[ResolvedView<'_>],
+    layout: &MatrixLayout,
+    mut arrays: ResponseArrays,
+    options: LookupOptions,
+) -> Result<EncodedColumns, ApiError> {
+    let columns = selection.columns.iter();
+    let column_bytes = columns.map(|column| column.encoding.head(true).len() + SMALL_FIELDS_BYTES);
+    let capacity = column_bytes.sum::<usize>() + layout.byte_count() + OTHER_FIELDS_BYTES;
+    let mut bytes = Vec::with_capacity(capacity);
+    bytes.resize(FRAME_HEADER_BYTES, 0);
+    let mut status_indexes = Vec::with_capacity(selection.columns.len());
+    for column in &selection.columns {
+        let encoder = ColumnEncoder::new(selection, column, views, options);
+        status_indexes.push(encoder.encode_without_values(&mut bytes, &mut arrays)?);
+    }
+    put_packed(MATRIX_FIELD, layout.byte_count(), &mut bytes);
+    let start = bytes.len();
+    bytes.resize(start + layout.byte_count(), 0);
+    layout.fill(
+        &mut bytes[start..],
+        views,
+        &status_indexes,
+        &arrays.statuses,
+    );
+    Ok(EncodedColumns::new(
+        selection,
+        views,
+        bytes,
+        &status_indexes,
+        arrays,
+    ))
+}
+
+impl EncodedColumns {
+    /// `status_indexes` has the index of each column's statuses in `arrays`.
+    fn new(
+        selection: &FeatureSelection,
+        views: &[ResolvedView<'_>],
+        bytes: Vec<u8>,
+        status_indexes: &[u32],
+        arrays: ResponseArrays,
+    ) -> Self {
+        let columns = selection.columns.iter().zip(status_indexes);
+        let columns = columns.map(|(column, statuses)| {
+            (column.view, views[column.view].row_count as u64, *statuses)
+        });
+        Self {
+            bytes,
+            value_counts: ValueCounts::new(views.len(), columns, &arrays.statuses),
+            arrays,
+        }
+    }
+}
+
+fn estimate_bytes(selection: &FeatureSelection, views: &[ResolvedView<'_>]) -> usize {
+    let columns = selection.columns.iter().map(|column| {
+        let width = selection.views[column.view].layout.columns()[column.column].width;
+        let head = column.encoding.head(true).len();
+        head + SMALL_FIELDS_BYTES + views[column.view].row_count * width
+    });
+    let staging = views.iter().flat_map(|view| &view.rows_by_node);
+    let variable_bytes: usize = staging.map(|(_, rows)| rows.variable_bytes().len()).sum();
+    (columns.sum::<usize>() + variable_bytes + OTHER_FIELDS_BYTES).min(MESSAGE_BYTES)
+}
+
+/// Encodes one column.
+struct ColumnEncoder<'a> {
+    column: &'a SelectedColumn,
+    staged: &'a StagedColumn,
+    view: &'a ResolvedView<'a>,
+    include_name: bool,
+}
+
+impl<'a> ColumnEncoder<'a> {
+    fn new(
+        selection: &'a FeatureSelection,
+        column: &'a SelectedColumn,
+        views: &'a [ResolvedView<'a>],
+        options: LookupOptions,
+    ) -> Self {
+        Self {
+            column,
+            staged: &selection.views[column.view].layout.columns()[column.column],
+            view: &views[column.view],
+            include_name: options.include_names,
+        }
+    }
+
+    fn array_indexes(&self) -> ArrayIndexes {
+        let indexes = self.view.array_indexes.get(self.column.column);
+        indexes.copied().unwrap_or_default()
+    }
+
+    /// Appends the column without its values. Returns the index of the column's statuses.
+    fn encode_without_values(
+        &self,
+        out: &mut Vec<u8>,
+        arrays: &mut ResponseArrays,
+    ) -> Result<u32, ApiError> {
+        let mut indexes = self.array_indexes();
+        if matches!(self.column.encoding.values, ValueEncoding::Narrowed(_)) {
+            self.narrow_values(&mut indexes, arrays)?;
+        }
+        self.put_column(out, indexes, 0, |_| ());
+        Ok(indexes.statuses)
+    }
+
+    /// Appends the column. If its values are copied from rows later, `offset` becomes their place
+    /// in `out`. Returns the index of the column's statuses.
+    fn encode(
+        &self,
+        out: &mut Vec<u8>,
+        offset: &mut usize,
+        arrays: &mut ResponseArrays,
+    ) -> Result<u32, ApiError> {
+        let mut indexes = self.array_indexes();
+        match self.column.encoding.values {
+            ValueEncoding::Copied(field) => {
+                let length = self.view.row_count * self.staged.width;
+                self.put_column(out, indexes, length, |out| {
+                    put_packed(field, length, out);
+                    out.resize(out.len() + length, 0);
+                });
+                let end = if self.view.is_shared { SHARED.len() } else { 0 };
+                *offset = out.len() - end - length;
+            }
+            ValueEncoding::Narrowed(field) => {
+                let values = self.narrow_values(&mut indexes, arrays)?;
+                self.put_column(out, indexes, values.len(), |out| {
+                    put_packed(field, values.len(), out);
+                    out.extend_from_slice(&values);
+                });
+            }
+            ValueEncoding::Separate(field) => {
+                let cells = self.collect_cells()?;
+                let length = cells.iter().map(|cell| cell.len() + 2).sum();
+                self.put_column(out, indexes, length, |out| {
+                    cells.iter().for_each(|cell| put_bytes(field, cell, out));
+                });
+            }
+            ValueEncoding::Lists(scalar) => {
+                let cells = self.collect_cells()?;
+                let mut values = Vec::new();
+                let ends = encode_list_items(scalar, &cells, &mut values)?;
+                self.put_column(out, indexes, values.len() + ends.len(), |out| {
+                    out.extend_from_slice(&values);
+                    uint32::encode_packed(ENDS_FIELD, &ends, out);
+                });
+            }
+        }
+        Ok(indexes.statuses)
+    }
+
+    /// Appends the column, whose values have about `value_bytes`.
+    fn put_column(
+        &self,
+        out: &mut Vec<u8>,
+        indexes: ArrayIndexes,
+        value_bytes: usize,
+        put_values: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let head = self.column.encoding.head(self.include_name);
+        let expected_length = head.len() + value_bytes;
+        put_message(COLUMNS_FIELD, expected_length, out, |out| {
+            out.extend_from_slice(head);
+            for (field, index) in [
+                (STATUSES_FIELD, indexes.statuses),
+                (TIMES_FIELD, indexes.times),
+            ] {
+                if index > 0 {
+                    uint32::encode(field, &index, out);
+                }
+            }
+            put_values(out);
+            if self.view.is_shared {
+                out.extend_from_slice(&SHARED);
+            }
+        });
+    }
+
+    /// Returns the value of each row; empty for rows without one.
+    fn collect_cells(&self) -> Result<Vec<&[u8]>, ApiError> {
+        let mut cells: Vec<&[u8]> = vec![&[]; self.view.row_count];
+        for (rows, staging) in &self.view.rows_by_node {
+            for (staged_row, row) in rows.iter().enumerate() {
+                let value = staging.value(staged_row, self.staged);
+                cells[*row as usize] = value
+                    .ok_or_else(|| ApiError::internal("the range of a staged value is invalid"))?;
+            }
+        }
+        Ok(cells)
+    }
+
+    /// Converts the values to the type that the service had when it was created. A feature can be
+    /// widened later, and a model that reads the service still gets the type that it was trained
+    /// with. A value that does not fit becomes unavailable.
+    fn narrow_values(
+        &self,
+        indexes: &mut ArrayIndexes,
+        arrays: &mut ResponseArrays,
+    ) -> Result<Vec<u8>, ApiError> {
+        let mut values = Vec::with_capacity(self.view.row_count * 4);
+        let mut misfits = Vec::new();
+        for (row, cell) in self.collect_cells()?.into_iter().enumerate() {
+            let wide = cell.first_chunk().copied().unwrap_or_default();
+            let narrow = value::narrow(self.column.ty, wide);
+            if narrow.is_none() {
+                misfits.push(row);
+            }
+            values.extend(narrow.unwrap_or_default());
+        }
+        if !misfits.is_empty() {
+            indexes.statuses =
+                arrays.add_unavailable(indexes.statuses, self.view.row_count, &misfits);
+        }
+        Ok(values)
+    }
+}
+
+/// Appends the items of all lists, and returns the end of each list.
+fn encode_list_items(
+    scalar: ScalarType,
+    cells: &[&[u8]],
+    out: &mut Vec<u8>,
+) -> Result<Vec<u32>, ApiError> {
+    let field = value_field(scalar);
+    if let Some(width) = scalar.width() {
+        put_packed(field, cells.iter().map(|cell| cell.len()).sum(), out);
+        cells.iter().for_each(|cell| out.extend_from_slice(cell));
+        return Ok(count_items(cells.iter().map(|cell| cell.len() / width)));
+    }
+    let mut item_counts = Vec::with_capacity(cells.len());
+    for cell in cells {
+        let items = match cell {
+            [] => Vec::new(),
+            _ => value::list_items(scalar, cell)
+                .map_err(|error| ApiError::internal(error.to_string()))?,
+        };
+        items.iter().for_each(|item| put_bytes(field, item, out));
+        item_counts.push(items.len());
+    }
+    Ok(count_items(item_counts.into_iter()))
+}
+
+/// Returns the number of items up to the end of each list.
+fn count_items(list_lengths: impl Iterator<Item = usize>) -> Vec<u32> {
+    let add_length = |item_count: &mut usize, length| {
+        *item_count += length;
+        Some(u32::try_from(*item_count).expect("a cell is limited to 256 KiB"))
+    };
+    list_lengths.scan(0, add_length).collect()
+}
+
+/// Appends a nested message. `expected_length` determines the space for its length; if that does
+/// not fit, the message moves.
+fn put_message(
+    field: u32,
+    expected_length: usize,
+    out: &mut Vec<u8>,
+    put_fields: impl FnOnce(&mut Vec<u8>),
+) {
+    encode_key(field, WireType::LengthDelimited, out);
+    let start = out.len();
+    let reserved = encoded_len_varint(expected_length as u64);
+    out.resize(start + reserved, 0);
+    put_fields(out);
+    let length = (out.len() - start - reserved) as u64;
+    let needed = encoded_len_varint(length);
+    if needed != reserved {
+        out.splice(start..start + reserved, std::iter::repeat_n(0, needed));
+    }
+    encode_varint(length, &mut &mut out[start..start + needed]);
+}
+
+/// Appends the start of a packed field, whose values follow. A field without values is omitted.
+fn put_packed(field: u32, length: usize, out: &mut Vec<u8>) {
+    if length > 0 {
+        encode_key(field, WireType::LengthDelimited, out);
+        encode_varint(length as u64, out);
+    }
+}
+
+fn put_bytes(field: u32, bytes: &[u8], out: &mut Vec<u8>) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(bytes.len() as u64, out);
+    out.extend_from_slice(bytes);
+}
+
+/// Copies values of fixed width from the rows of one node to their columns, which begin at
+/// `offsets` in `out`.
+fn copy_rows(
+    view: &SelectedView,
+    rows: &[u32],
+    staging: &StagedRows,
+    offsets: &[usize],
+    out: &mut [u8],
+) {
+    let row_bytes = view.layout.row_bytes();
+    if row_bytes == 0 {
+        return;
+    }
+    let tile_rows = (TILE_BYTES / row_bytes).max(1);
+    let tiles = staging.fixed_bytes().chunks(tile_rows * row_bytes);
+    for (tile, rows) in tiles.zip(rows.chunks(tile_rows)) {
+        for column in &view.copied_columns {
+            let values = &mut out[offsets[column.index]..];
+            match column.width {
+                8 => copy_tile::<8>(tile, row_bytes, column.row_offset, rows, values),
+                4 => copy_tile::<4>(tile, row_bytes, column.row_offset, rows, values),
+                1 => copy_tile::<1>(tile, row_bytes, column.row_offset, rows, values),
+                width => copy_wide_tile(tile, row_bytes, column.row_offset, width, rows, values),
+            }
+        }
+    }
+}
+
+fn copy_tile<const WIDTH: usize>(
+    tile: &[u8],
+    row_bytes: usize,
+    offset: usize,
+    rows: &[u32],
+    values: &mut [u8],
+) {
+    let (cells, _) = values.as_chunks_mut::<WIDTH>();
+    for (bytes, row) in tile.chunks_exact(row_bytes).zip(rows) {
+        cells[*row as usize] = *bytes[offset..]
+            .first_chunk()
+            .expect("a column lies within its row");
+    }
+}
+
+fn copy_wide_tile(
+    tile: &[u8],
+    row_bytes: usize,
+    offset: usize,
+    width: usize,
+    rows: &[u32],
+    values: &mut [u8],
+) {
+    for (bytes, row) in tile.chunks_exact(row_bytes).zip(rows) {
+        let start = *row as usize * width;
+        values[start..start + width].copy_from_slice(&bytes[offset..offset + width]);
+    }
+}

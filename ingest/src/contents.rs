@@ -1,0 +1,207 @@
+//! Finds the format and schema of a record's value or key, and reads it.
+
+use crate::{
+    SchemaReference, SkipReason, SourceRecord,
+    avro::AvroEncoding,
+    connect,
+    field_value::FieldValue,
+    framing::{self, NamedSchema, RecordPart},
+    hopsworks,
+    record_schema::RecordSchema,
+};
+use proto::{
+    reason::{ErrorReason, RequestError},
+    source::RecordFormat,
+};
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+/// The format of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContentsFormat {
+    Json,
+    /// JSON of Kafka Connect with its schema beside it.
+    JsonWithSchema,
+    Avro,
+    Protobuf,
+}
+
+/// The value or the key of a record.
+#[derive(Debug)]
+pub struct DecodedContents<'a> {
+    pub format: ContentsFormat,
+    pub value: FieldValue<'a>,
+}
+
+/// Why a record gives no row.
+#[derive(Debug)]
+pub enum RecordError {
+    Refused(RequestError),
+    SchemaNeeded(SchemaReference),
+    Skipped(SkipReason),
+}
+
+/// Reads records with the schemas that are known so far.
+#[derive(Debug, Clone)]
+pub struct ContentsReader {
+    pub format: RecordFormat,
+    /// The schema of values that name none.
+    pub fixed_schema: Option<Arc<RecordSchema>>,
+    pub schemas: BTreeMap<SchemaReference, Arc<RecordSchema>>,
+}
+
+impl From<RequestError> for RecordError {
+    fn from(error: RequestError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<SkipReason> for RecordError {
+    fn from(reason: SkipReason) -> Self {
+        Self::Skipped(reason)
+    }
+}
+
+impl fmt::Display for ContentsFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Json => "JSON",
+            Self::JsonWithSchema => "JSON with its schema",
+            Self::Avro => "Avro",
+            Self::Protobuf => "Protobuf",
+        })
+    }
+}
+
+impl ContentsReader {
+    /// Finds the schema that a value names, in its headers or its first bytes. Values in text and
+    /// values with the source's own schema name none.
+    pub fn find_schema<'a>(
+        &self,
+        record: &SourceRecord<'a>,
+        value: &'a [u8],
+    ) -> Result<Option<NamedSchema<'a>>, RequestError> {
+        let in_headers = framing::find_schema_in_headers(record, RecordPart::Value, value);
+        if self.fixed_schema.is_some() {
+            return Ok(in_headers.unwrap_or_default());
+        }
+        let in_headers = in_headers?;
+        if in_headers.is_some() {
+            return Ok(in_headers);
+        }
+        if self.avro_encoding(record) == AvroEncoding::Hopsworks {
+            return hopsworks::find_schema(record, value).map(Some);
+        }
+        Ok(framing::find_schema_in_prefix(value))
+    }
+
+    fn avro_encoding(&self, record: &SourceRecord<'_>) -> AvroEncoding {
+        if self.format == RecordFormat::Hopsworks || hopsworks::is_from_hopsworks(record) {
+            AvroEncoding::Hopsworks
+        } else {
+            AvroEncoding::Standard
+        }
+    }
+
+    /// Reads the value of a record.
+    pub fn read_value<'a>(
+        &'a self,
+        record: &SourceRecord<'a>,
+        value: &'a [u8],
+    ) -> Result<DecodedContents<'a>, RecordError> {
+        let encoding = self.avro_encoding(record);
+        if let Some(named) = self.find_schema(record, value)? {
+            return self.read_named(named, encoding);
+        }
+        if let Some(schema) = &self.fixed_schema {
+            let contents = schema.read(value, Some(&[]), encoding);
+            return contents.map_err(|error| {
+                invalid(format!(
+                    "the value does not match the source's schema: {error}"
+                ))
+                .into()
+            });
+        }
+        if matches!(self.format, RecordFormat::Avro | RecordFormat::Protobuf) {
+            let message = "the record names no schema; give the source a schema";
+            return Err(invalid(message).into());
+        }
+        read_json(value).map_err(|error| {
+            let message = format!(
+                "the value is not a JSON object and names no schema: {error}; if it has another format, give the source a schema"
+            );
+            invalid(message).into()
+        })
+    }
+
+    fn read_named<'a>(
+        &'a self,
+        named: NamedSchema<'a>,
+        encoding: AvroEncoding,
+    ) -> Result<DecodedContents<'a>, RecordError> {
+        let NamedSchema {
+            reference,
+            header_rest,
+            contents,
+        } = named;
+        // JSON is read without its schema. No value of another format is a JSON object too.
+        if contents.first() == Some(&b'{')
+            && let Ok(contents) = read_json(contents)
+        {
+            return Ok(contents);
+        }
+        let schema = self.schemas.get(&reference);
+        let schema = schema.ok_or(RecordError::SchemaNeeded(reference))?;
+        let contents = schema.read(contents, header_rest, encoding);
+        contents.map_err(|error| {
+            invalid(format!("the value does not match {reference}: {error}")).into()
+        })
+    }
+
+    /// Reads the key of a record, which is text or names its schema.
+    pub fn read_key<'a>(
+        &'a self,
+        record: &SourceRecord<'a>,
+    ) -> Result<FieldValue<'a>, RecordError> {
+        let key = record.key.ok_or_else(|| invalid("the record has no key"))?;
+        let named = framing::find_schema_in_headers(record, RecordPart::Key, key)?;
+        if let Some(named) = named.or_else(|| framing::find_schema_in_prefix(key)) {
+            let contents = self.read_named(named, AvroEncoding::Standard)?;
+            return Ok(contents.value);
+        }
+        let text = std::str::from_utf8(key)
+            .map_err(|_| invalid("the record's key is not text and names no schema"))?;
+        let json = text.starts_with(['{', '"']).then(|| parse_json(key));
+        Ok(match json {
+            Some(Ok(contents)) => contents.value,
+            _ => FieldValue::Text(text.into()),
+        })
+    }
+}
+
+/// Reads a JSON object.
+pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
+    let contents = parse_json(bytes).map_err(|error| error.to_string())?;
+    match contents.value {
+        FieldValue::Record(_) => Ok(contents),
+        value => Err(format!("{value} is not an object")),
+    }
+}
+
+fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error> {
+    let value: FieldValue<'_> = serde_json::from_slice(bytes)?;
+    Ok(if connect::has_schema(&value) {
+        DecodedContents {
+            format: ContentsFormat::JsonWithSchema,
+            value: connect::apply_schema(value),
+        }
+    } else {
+        DecodedContents {
+            format: ContentsFormat::Json,
+            value,
+        }
+    })
+}
+
+pub fn invalid(message: impl Into<String>) -> RequestError {
+    RequestError::new(ErrorReason::InvalidRequest, message)
+}

@@ -1,0 +1,97 @@
+//! Shows a record as it was read, and what it does to a view. For people.
+
+use crate::{
+    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, debezium, hopsworks, value_json,
+    value_text::format_micros,
+};
+use proto::{key::EntityKey, name::EVENT_TIME, row::CellValue, time::EventTime, value::TypedValue};
+use serde_json::{Map, Value as Json, json};
+
+/// A record, decoded and mapped.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RecordExplanation {
+    /// What the record was found to be, such as `Debezium's change event in JSON`.
+    pub format: String,
+    /// The complete value; null if the record has none or cannot be read.
+    pub value: Json,
+    pub outcome: IngestOutcome,
+    /// The outcome: `write` or `delete` with the fields of the row by their names, `skip` with the
+    /// reason, `refuse` with `reason`, `field` and `message`, or `schema_needed`.
+    pub result: Json,
+}
+
+impl RecordDecoder {
+    /// Decodes a record, and shows how. The outcome is that of [`Self::decode`].
+    #[must_use]
+    pub fn explain(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
+        let outcome = self.decode(record, now);
+        let (format, value) = self.describe_value(record);
+        RecordExplanation {
+            format,
+            value,
+            result: self.describe_outcome(&outcome),
+            outcome,
+        }
+    }
+
+    fn describe_value(&self, record: &SourceRecord<'_>) -> (String, Json) {
+        let Some(value) = record.value else {
+            return ("no value".to_owned(), Json::Null);
+        };
+        let schema = self.reader.find_schema(record, value).ok().flatten();
+        let schema = schema.map_or_else(String::new, |schema| format!(", {}", schema.reference));
+        let Ok(contents) = self.reader.read_value(record, value) else {
+            return (format!("not readable{schema}"), Json::Null);
+        };
+        let producer = if debezium::is_change_event(&contents.value) {
+            "Debezium's change event in "
+        } else if hopsworks::is_from_hopsworks(record) {
+            "Hopsworks' record in "
+        } else {
+            ""
+        };
+        let format = format!("{producer}{}{schema}", contents.format);
+        (format, contents.value.to_json())
+    }
+
+    fn describe_outcome(&self, outcome: &IngestOutcome) -> Json {
+        match outcome {
+            IngestOutcome::Write(row) => json!({ "write": self.describe_row(row) }),
+            IngestOutcome::Delete { key, event_time } => {
+                json!({ "delete": self.describe_key(key, *event_time) })
+            }
+            IngestOutcome::Skip(reason) => json!({ "skip": reason.to_string() }),
+            IngestOutcome::Refuse(error) => json!({ "refuse": error }),
+            IngestOutcome::SchemaNeeded(reference) => {
+                json!({ "schema_needed": reference.to_string() })
+            }
+        }
+    }
+
+    fn describe_key(&self, key: &EntityKey, event_time: Option<EventTime>) -> Map<String, Json> {
+        let keys = &self.mapping.keys;
+        let types: Vec<_> = keys.iter().map(|key| key.ty).collect();
+        let values = key
+            .values(&types)
+            .expect("the key was built with these types");
+        let names = keys.iter().map(|key| key.name.clone());
+        let mut fields: Map<_, _> = names.zip(values.iter().map(value_json::render)).collect();
+        let event_time = event_time.and_then(|time| i64::try_from(time.micros()).ok());
+        fields.insert(EVENT_TIME.to_owned(), event_time.map(format_micros).into());
+        fields
+    }
+
+    fn describe_row(&self, row: &RecordRow) -> Map<String, Json> {
+        let mut fields = self.describe_key(&row.key, row.event_time);
+        for (id, cell) in &row.cells {
+            let feature = &self.mapping.features[usize::from(id.0)];
+            let value = match cell {
+                CellValue::Null => Json::Null,
+                CellValue::Value(bytes) => TypedValue::decode(feature.ty, bytes)
+                    .map_or(Json::Null, |value| value_json::render(&value)),
+            };
+            fields.insert(feature.name.clone(), value);
+        }
+        fields
+    }
+}

@@ -1,0 +1,444 @@
+//! Takes join keys, features and the event time of a row from the fields that a view's mapping names.
+
+use crate::{
+    ViewFields, ViewMapping,
+    convert::{ConversionRules, convert},
+    field_value::FieldValue,
+    value_text::format_micros,
+};
+use bytes::Bytes;
+use proto::{
+    id::FeatureId,
+    key::EntityKey,
+    limits::CELL_BYTES,
+    reason::{ErrorReason, RequestError},
+    row::CellValue,
+    source::NullHandling,
+    suggestion::suggest_names,
+    time::{EventTime, TimeUnit},
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
+};
+use std::{collections::BTreeMap, time::Duration};
+
+/// A field that stands for the record's key.
+const RECORD_KEY: &str = "$key";
+
+/// The start of 2000. No feature of a living system is older, but times in the wrong unit are.
+const FIRST_EVENT_TIME: EventTime = EventTime::saturating(946_684_800_000_000);
+/// Later times are in the wrong unit too. The cluster checks the exact limit.
+const MAX_AHEAD: Duration = Duration::from_hours(2 * 366 * 24);
+
+const TIMESTAMP: FeatureType = FeatureType::Scalar(ScalarType::Timestamp);
+
+/// The path of a field, such as `user.id`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordPath {
+    pub text: String,
+    pub names: Vec<String>,
+    /// Whether the path starts at the record's key instead of its value.
+    pub is_in_key: bool,
+}
+
+/// A join key and its field.
+#[derive(Debug)]
+pub struct MappedKey {
+    pub name: String,
+    pub ty: ScalarType,
+    pub path: RecordPath,
+    pub rules: ConversionRules,
+}
+
+/// A feature and its field.
+#[derive(Debug)]
+pub struct MappedFeature {
+    pub id: FeatureId,
+    pub name: String,
+    pub ty: FeatureType,
+    pub path: RecordPath,
+    /// Whether the mapping names the field.
+    pub is_named: bool,
+    pub rules: ConversionRules,
+}
+
+/// The event time and its field.
+#[derive(Debug)]
+pub struct MappedEventTime {
+    pub path: RecordPath,
+    pub rules: ConversionRules,
+}
+
+/// The mapping of a view, checked against the view.
+#[derive(Debug)]
+pub struct CompiledMapping {
+    pub keys: Vec<MappedKey>,
+    pub features: Vec<MappedFeature>,
+    pub event_time: Option<MappedEventTime>,
+    nulls: NullHandling,
+}
+
+/// The value and the key of a record.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordFields<'v, 'a> {
+    pub value: &'v FieldValue<'a>,
+    /// `None` if no field of the mapping is in the key.
+    pub key: Option<&'v FieldValue<'a>>,
+}
+
+impl RecordPath {
+    fn new(text: &str) -> Self {
+        let in_key = match text.strip_prefix(RECORD_KEY) {
+            Some("") => Some(Vec::new()),
+            Some(rest) => rest.strip_prefix('.').map(|path| path.split('.').collect()),
+            None => None,
+        };
+        let is_in_key = in_key.is_some();
+        let names: Vec<&str> = in_key.unwrap_or_else(|| text.split('.').collect());
+        Self {
+            text: text.to_owned(),
+            names: names.into_iter().map(str::to_owned).collect(),
+            is_in_key,
+        }
+    }
+
+    /// Finds the field in a value. A field inside of null is null. JSON can also have a field whose
+    /// name contains the dots.
+    #[must_use]
+    pub fn find_in<'v, 'a>(&self, value: &'v FieldValue<'a>) -> Option<&'v FieldValue<'a>> {
+        let mut found = value;
+        for name in &self.names {
+            if *found == FieldValue::Null {
+                return Some(found);
+            }
+            match found.field(name) {
+                Some(field) => found = field,
+                None => return value.field(&self.text).filter(|_| self.names.len() > 1),
+            }
+        }
+        Some(found)
+    }
+}
+
+impl<'v, 'a> RecordFields<'v, 'a> {
+    fn find(&self, path: &RecordPath) -> Option<&'v FieldValue<'a>> {
+        path.find_in(if path.is_in_key {
+            self.key?
+        } else {
+            self.value
+        })
+    }
+}
+
+impl CompiledMapping {
+    /// Checks that the mapping names existing join keys and features. An error names the setting.
+    pub fn new(view: &ViewFields, mapping: &ViewMapping) -> Result<Self, RequestError> {
+        let key_names = view.keys.iter().map(|(name, _)| name.as_str());
+        check_names(&view.view, "keys", "join key", &mapping.keys, key_names)?;
+        let features = view.features.iter().map(|(name, _)| name.as_str());
+        check_names(
+            &view.view,
+            "features",
+            "feature",
+            &mapping.features,
+            features,
+        )?;
+        let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| {
+            split_unit(fields.get(name).map_or(name, String::as_str), ty)
+        };
+        let keys = view.keys.iter().map(|(name, ty)| {
+            let (path, rules) = path_of(&mapping.keys, name, FeatureType::Scalar(*ty));
+            MappedKey {
+                name: name.clone(),
+                ty: *ty,
+                path,
+                rules,
+            }
+        });
+        let features = (0..).zip(&view.features).map(|(id, (name, ty))| {
+            let (path, rules) = path_of(&mapping.features, name, *ty);
+            MappedFeature {
+                id: FeatureId(id),
+                name: name.clone(),
+                ty: *ty,
+                path,
+                is_named: mapping.features.contains_key(name),
+                rules,
+            }
+        });
+        Ok(Self {
+            keys: keys.collect(),
+            features: features.collect(),
+            event_time: mapping.event_time.as_ref().map(|time| MappedEventTime {
+                path: RecordPath::new(&time.field),
+                rules: ConversionRules {
+                    unit: time.unit,
+                    ..Default::default()
+                },
+            }),
+            nulls: mapping.nulls,
+        })
+    }
+
+    /// Whether a field is taken from the record's key.
+    #[must_use]
+    pub fn needs_record_key(&self) -> bool {
+        let keys = self.keys.iter().map(|key| &key.path);
+        let features = self.features.iter().map(|feature| &feature.path);
+        let event_time = self.event_time.iter().map(|time| &time.path);
+        let mut paths = keys.chain(features).chain(event_time);
+        paths.any(|path| path.is_in_key)
+    }
+
+    /// Reads the join keys of a record.
+    pub fn read_key(&self, fields: RecordFields<'_, '_>) -> Result<EntityKey, RequestError> {
+        self.build_key(|key| fields.find(&key.path))
+    }
+
+    /// Reads the join keys of a record that has only a key. A key without fields is the join key
+    /// itself, if the entity has one.
+    pub fn read_key_of_tombstone(&self, key: &FieldValue<'_>) -> Result<EntityKey, RequestError> {
+        self.build_key(|mapped| match key {
+            FieldValue::Record(_) => {
+                let path = &mapped.path;
+                let last_name = path.names.last().and_then(|name| key.field(name));
+                path.find_in(key)
+                    .or_else(|| key.field(&mapped.name))
+                    .or(last_name)
+            }
+            key => Some(key).filter(|_| self.keys.len() == 1),
+        })
+    }
+
+    fn build_key<'v, 'a: 'v>(
+        &self,
+        find: impl Fn(&MappedKey) -> Option<&'v FieldValue<'a>>,
+    ) -> Result<EntityKey, RequestError> {
+        let mut entity_key = EntityKey::new();
+        for key in &self.keys {
+            let (name, field) = (&key.name, key.path.text.as_str());
+            let value = find(key).filter(|value| **value != FieldValue::Null);
+            let value = value.ok_or_else(|| {
+                let message = format!("the record has no {field}, which is join key {name}");
+                RequestError::for_field(ErrorReason::MissingKey, field, message)
+            })?;
+            let wrong_type = |error: String| {
+                let message = format!("join key {name}: {error}");
+                RequestError::for_field(ErrorReason::WrongType, field, message)
+            };
+            let typed = convert(value, FeatureType::Scalar(key.ty), key.rules);
+            let typed = typed.map_err(|error| wrong_type(error.0))?;
+            entity_key
+                .push(key.ty, &typed)
+                .map_err(|error| wrong_type(error.to_string()))?;
+        }
+        Ok(entity_key)
+    }
+
+    /// Reads the features of a record, in the order of their ids. `is_absent` says whether a value
+    /// stands for one that the record leaves out.
+    pub fn read_cells(
+        &self,
+        fields: RecordFields<'_, '_>,
+        has_encoded_numbers: bool,
+        is_absent: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
+    ) -> Result<Vec<(FeatureId, CellValue)>, RequestError> {
+        // All values are in one buffer, because most of them have only a few bytes.
+        let mut buffer = Vec::with_capacity(self.features.len() * 8);
+        let mut ends = Vec::with_capacity(self.features.len());
+        let mut has_field = false;
+        for feature in &self.features {
+            let Some(value) = fields.find(&feature.path) else {
+                continue;
+            };
+            has_field = true;
+            let is_null = *value == FieldValue::Null;
+            if is_absent(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
+                continue;
+            }
+            if !is_null {
+                let rules = ConversionRules {
+                    has_encoded_numbers,
+                    ..feature.rules
+                };
+                append_cell(feature, value, rules, &mut buffer)?;
+            }
+            ends.push((feature.id, (!is_null).then_some(buffer.len())));
+        }
+        if !has_field {
+            let names = self
+                .features
+                .iter()
+                .map(|feature| feature.path.text.as_str());
+            let names: Vec<&str> = names.take(5).collect();
+            let message = format!(
+                "the record has no field of the view's features ({}); name the fields in from.features",
+                names.join(", ")
+            );
+            return Err(RequestError::new(ErrorReason::InvalidRequest, message));
+        }
+        let buffer = Bytes::from(buffer);
+        let mut start = 0;
+        let cells = ends.into_iter().map(|(id, end)| match end {
+            None => (id, CellValue::Null),
+            Some(end) => {
+                let value = buffer.slice(start..end);
+                start = end;
+                (id, CellValue::Value(value))
+            }
+        });
+        Ok(cells.collect())
+    }
+
+    /// Reads the event time. `outer` is the value around the row, for change events. The timestamp of
+    /// the Kafka record is the default.
+    pub fn read_event_time(
+        &self,
+        fields: RecordFields<'_, '_>,
+        outer: Option<&FieldValue<'_>>,
+        timestamp_ms: Option<i64>,
+        now: EventTime,
+    ) -> Result<Option<EventTime>, RequestError> {
+        let Some(event_time) = &self.event_time else {
+            return read_timestamp(timestamp_ms, now);
+        };
+        let (field, unit) = (event_time.path.text.as_str(), event_time.rules.unit);
+        let wrong_type = |message| RequestError::for_field(ErrorReason::WrongType, field, message);
+        let value = fields.find(&event_time.path);
+        let value = value.or_else(|| event_time.path.find_in(outer?));
+        let value = value.ok_or_else(|| {
+            wrong_type(format!(
+                "the record has no {field}, which is the event time"
+            ))
+        })?;
+        match convert(value, TIMESTAMP, event_time.rules) {
+            Ok(TypedValue::Timestamp(micros)) => {
+                let event_time = check_event_time(micros, field, now);
+                event_time
+                    .map(Some)
+                    .map_err(|error| add_unit(error, value, unit))
+            }
+            Ok(_) => Err(wrong_type("the event time is null".to_owned())),
+            Err(error) => Err(wrong_type(format!("the event time: {error}"))),
+        }
+    }
+}
+
+fn check_names<'a>(
+    view: &str,
+    section: &str,
+    kind: &str,
+    fields: &BTreeMap<String, String>,
+    names: impl Iterator<Item = &'a str> + Clone,
+) -> Result<(), RequestError> {
+    let Some(unknown) = fields
+        .keys()
+        .find(|field| !names.clone().any(|name| name == *field))
+    else {
+        return Ok(());
+    };
+    let hint = suggest_names(unknown, names, &format!("{kind}s of the view"));
+    let message = format!("view {view} has no {kind} {unknown:?}; {hint}");
+    let field = format!("from.{section}.{unknown}");
+    Err(RequestError::for_field(
+        ErrorReason::InvalidDefinition,
+        field,
+        message,
+    ))
+}
+
+/// Splits a field such as `seen_at:ms`, whose numbers are times in this unit. Other types than
+/// timestamps have no unit, and their fields can have a colon in their name.
+fn split_unit(field: &str, ty: FeatureType) -> (RecordPath, ConversionRules) {
+    let is_time = matches!(
+        ty,
+        FeatureType::Scalar(ScalarType::Timestamp) | FeatureType::List(ScalarType::Timestamp)
+    );
+    let with_unit = field.rsplit_once(':').and_then(|(path, symbol)| {
+        let unit = TimeUnit::ALL
+            .into_iter()
+            .find(|unit| unit.symbol() == symbol);
+        Some((path, unit.filter(|_| is_time)?))
+    });
+    let (path, unit) = match with_unit {
+        Some((path, unit)) => (path, Some(unit)),
+        None => (field, None),
+    };
+    let rules = ConversionRules {
+        unit,
+        ..Default::default()
+    };
+    (RecordPath::new(path), rules)
+}
+
+fn append_cell(
+    feature: &MappedFeature,
+    value: &FieldValue<'_>,
+    rules: ConversionRules,
+    buffer: &mut Vec<u8>,
+) -> Result<(), RequestError> {
+    let MappedFeature { name, ty, path, .. } = feature;
+    let wrong_type = |error: String| {
+        let message = format!("feature {name}: {error}");
+        RequestError::for_field(ErrorReason::WrongType, path.text.as_str(), message)
+    };
+    let start = buffer.len();
+    let typed = convert(value, *ty, rules).map_err(|error| wrong_type(error.0))?;
+    typed
+        .encode_into(*ty, buffer)
+        .map_err(|error| wrong_type(error.to_string()))?;
+    let size = buffer.len() - start;
+    if size > CELL_BYTES {
+        let message =
+            format!("feature {name} takes {size} bytes, and a value may take {CELL_BYTES}");
+        return Err(RequestError::for_field(
+            ErrorReason::TooLarge,
+            path.text.as_str(),
+            message,
+        ));
+    }
+    Ok(())
+}
+
+/// Reads the timestamp of a Kafka record.
+pub fn read_timestamp(
+    timestamp_ms: Option<i64>,
+    now: EventTime,
+) -> Result<Option<EventTime>, RequestError> {
+    let Some(millis) = timestamp_ms else {
+        return Ok(None);
+    };
+    let micros = millis.saturating_mul(1_000);
+    check_event_time(micros, "timestamp", now).map(Some)
+}
+
+/// Refuses times that are almost certainly in the wrong unit.
+fn check_event_time(micros: i64, field: &str, now: EventTime) -> Result<EventTime, RequestError> {
+    let (reason, problem) = match EventTime::from_micros(micros) {
+        Some(time) if (FIRST_EVENT_TIME..=now.plus(MAX_AHEAD)).contains(&time) => return Ok(time),
+        Some(time) if time >= FIRST_EVENT_TIME => {
+            (ErrorReason::EventTimeInFuture, "after next year")
+        }
+        None if micros > 0 => (ErrorReason::EventTimeInFuture, "after next year"),
+        _ => (ErrorReason::EventTimeTooOld, "before 2000"),
+    };
+    let time = format_micros(micros);
+    let message = format!("the event time {time} from {field} is {problem}");
+    Err(RequestError::for_field(reason, field, message))
+}
+
+/// Adds the unit that the number probably has.
+fn add_unit(
+    mut error: RequestError,
+    value: &FieldValue<'_>,
+    unit: Option<TimeUnit>,
+) -> RequestError {
+    if let &FieldValue::Integer(number) = value
+        && let Some((guess, _)) = TimeUnit::guess(number).filter(|(guess, _)| Some(*guess) != unit)
+    {
+        let (name, symbol) = (guess.as_str(), guess.symbol());
+        let hint =
+            format!("; {number} looks like {name}, so set unit: {symbol} in from.event_time");
+        error.message.push_str(&hint);
+    }
+    error
+}

@@ -1,0 +1,178 @@
+//! Compares the mapping of a view with the newest schema of its topic, before the first record is
+//! read.
+
+use crate::{
+    RecordDecoder,
+    convert::ConversionRules,
+    field_shape::{FieldProblem, FieldShape},
+    mapping::{MappedFeature, RecordPath},
+    record_schema::RecordSchema,
+    registry::RegisteredSchema,
+};
+use proto::{
+    name::EVENT_TIME,
+    source::RecordFormat,
+    types::{FeatureType, ScalarType},
+};
+
+/// How a view takes its rows from the records of a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MappingReport {
+    /// The format and schema, such as `Avro, schema 7, version 3 of clicks-value`.
+    pub format: String,
+    /// Join keys, event time and features, in the order of the view.
+    pub fields: Vec<FieldReport>,
+    /// What else the user should know.
+    pub warnings: Vec<String>,
+}
+
+/// Where a join key, the event time or a feature comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FieldReport {
+    /// The join key or feature, or `event_time`.
+    pub name: String,
+    /// Its type in the view.
+    pub ty: String,
+    /// The field of the record.
+    pub field: String,
+    /// The field's type, if the schema says it.
+    pub field_type: Option<String>,
+    /// Why values will be refused.
+    pub problem: Option<FieldProblem>,
+}
+
+/// The schema with which the mapping is compared.
+struct CheckedSchema<'a> {
+    schema: &'a RecordSchema,
+    /// Whether the row is inside of a change event.
+    has_events: bool,
+}
+
+impl RecordDecoder {
+    /// Compares the mapping with the newest registered schema of the topic, if there is one.
+    #[must_use]
+    pub fn check(&self, registered: Option<&RegisteredSchema>) -> MappingReport {
+        let parsed = registered.map(RecordSchema::from_registered);
+        let schema = parsed.as_ref().or(self.reader.fixed_schema.as_deref());
+        let schema = schema.map(CheckedSchema::new);
+        let mut warnings = Vec::new();
+        if let Some(RecordSchema::Invalid(error)) = &parsed {
+            warnings.push(format!(
+                "the newest schema of the topic is invalid: {error}"
+            ));
+        }
+        let has_events = schema.as_ref().is_some_and(|schema| schema.has_events);
+        if has_events || self.reader.format == RecordFormat::Debezium {
+            warnings.extend(self.warn_about_long_values());
+        }
+        let format = match (registered, &schema) {
+            (Some(registered), _) => registered.to_string(),
+            (None, Some(_)) => "the schema of the source".to_owned(),
+            (None, None) => {
+                "without a registered schema, so fields are checked in each record".to_owned()
+            }
+        };
+        MappingReport {
+            format,
+            fields: self.check_fields(schema.as_ref()),
+            warnings,
+        }
+    }
+
+    fn check_fields(&self, schema: Option<&CheckedSchema<'_>>) -> Vec<FieldReport> {
+        let timestamp = FeatureType::Scalar(ScalarType::Timestamp);
+        let keys = self.mapping.keys.iter().map(|key| {
+            let ty = FeatureType::Scalar(key.ty);
+            check_field(&key.name, ty, &key.path, key.rules, schema)
+        });
+        let event_time = match &self.mapping.event_time {
+            Some(time) => check_field(EVENT_TIME, timestamp, &time.path, time.rules, schema),
+            None => FieldReport {
+                name: EVENT_TIME.to_owned(),
+                ty: timestamp.to_string(),
+                field: "timestamp of the Kafka record".to_owned(),
+                field_type: None,
+                problem: None,
+            },
+        };
+        let features = self.mapping.features.iter().map(|feature| {
+            let MappedFeature { name, ty, path, .. } = feature;
+            let mut report = check_field(name, *ty, path, feature.rules, schema);
+            if report.field_type.is_none() && !feature.is_named {
+                // Other writers can set the feature.
+                report.problem = report.problem.map(|_| {
+                    FieldProblem::Partial(
+                        "no such field, so the feature keeps its value".to_owned(),
+                    )
+                });
+            }
+            report
+        });
+        keys.chain([event_time]).chain(features).collect()
+    }
+
+    /// PostgreSQL stores long values apart from their row.
+    fn warn_about_long_values(&self) -> Option<String> {
+        let is_long = |feature: &&MappedFeature| feature.ty.width().is_none_or(|width| width > 8);
+        let features = self.mapping.features.iter().filter(is_long);
+        let names: Vec<&str> = features.map(|feature| feature.name.as_str()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "PostgreSQL leaves long values out of updates that do not touch them, so {} can miss an update to null; set REPLICA IDENTITY FULL on the table",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+impl<'a> CheckedSchema<'a> {
+    fn new(schema: &'a RecordSchema) -> Self {
+        let has_field = |name| schema.field_shape(&[name]).is_some();
+        Self {
+            schema,
+            has_events: ["op", "after", "source"].into_iter().all(has_field),
+        }
+    }
+
+    fn find(&self, path: &RecordPath) -> Option<FieldShape> {
+        let names: Vec<&str> = path.names.iter().map(String::as_str).collect();
+        if self.has_events {
+            let in_row = [&["after"][..], &names].concat();
+            if let Some(shape) = self.schema.field_shape(&in_row) {
+                return Some(shape);
+            }
+        }
+        self.schema.field_shape(&names)
+    }
+}
+
+fn check_field(
+    name: &str,
+    ty: FeatureType,
+    path: &RecordPath,
+    rules: ConversionRules,
+    schema: Option<&CheckedSchema<'_>>,
+) -> FieldReport {
+    let schema = schema.filter(|_| !path.is_in_key);
+    let shape = schema.and_then(|schema| schema.find(path));
+    // Only these schemas list all fields.
+    let is_complete = schema.is_some_and(|schema| {
+        matches!(
+            schema.schema,
+            RecordSchema::Avro(_) | RecordSchema::Protobuf(_)
+        )
+    });
+    let problem = match &shape {
+        Some(shape) => shape.find_problem(ty, rules),
+        None => {
+            is_complete.then(|| FieldProblem::Refused("the schema has no such field".to_owned()))
+        }
+    };
+    FieldReport {
+        name: name.to_owned(),
+        ty: ty.to_string(),
+        field: path.text.clone(),
+        field_type: shape.map(|shape| shape.ty),
+        problem,
+    }
+}

@@ -1,0 +1,131 @@
+//! A schema of any kind, parsed.
+
+use crate::{
+    avro::{AvroEncoding, AvroSchema},
+    contents::{ContentsFormat, DecodedContents, read_json},
+    field_shape::FieldShape,
+    field_value::FieldValue,
+    framing::read_message_indexes,
+    protobuf::ProtobufSchema,
+    registry::{RegisteredSchema, SchemaKind},
+};
+use serde_json::Value as Json;
+
+/// A parsed schema.
+#[derive(Debug)]
+pub enum RecordSchema {
+    Avro(AvroSchema),
+    Protobuf(ProtobufSchema),
+    /// JSON is read without it. It only tells the types of fields.
+    Json(Json),
+    /// The schema cannot be used, for this reason.
+    Invalid(String),
+}
+
+impl RecordSchema {
+    /// Parses a schema that is not from a registry. Protobuf is the only kind that is not JSON.
+    pub fn parse_fixed(text: &str) -> Result<Self, String> {
+        if text.trim_start().starts_with(['{', '[', '"']) {
+            AvroSchema::parse(text, []).map(Self::Avro)
+        } else {
+            ProtobufSchema::parse(text, []).map(Self::Protobuf)
+        }
+    }
+
+    /// Parses a registered schema.
+    #[must_use]
+    pub fn from_registered(schema: &RegisteredSchema) -> Self {
+        let imports = || {
+            let imports = schema.imports.iter();
+            imports.map(|import| (import.name.as_str(), import.text.as_str()))
+        };
+        let parsed = match schema.kind {
+            SchemaKind::Avro => {
+                let texts = imports().map(|(_, text)| text);
+                AvroSchema::parse(&schema.text, texts).map(Self::Avro)
+            }
+            SchemaKind::Protobuf => {
+                ProtobufSchema::parse(&schema.text, imports()).map(Self::Protobuf)
+            }
+            SchemaKind::Json => serde_json::from_str(&schema.text)
+                .map(Self::Json)
+                .map_err(|error| error.to_string()),
+        };
+        parsed.unwrap_or_else(Self::Invalid)
+    }
+
+    /// Reads the contents of a record. `header_rest` contains the bytes that follow the schema's name
+    /// in its header, if it is in one.
+    pub fn read<'a>(
+        &'a self,
+        contents: &'a [u8],
+        header_rest: Option<&'a [u8]>,
+        encoding: AvroEncoding,
+    ) -> Result<DecodedContents<'a>, String> {
+        let (format, value) = match self {
+            Self::Avro(schema) => (ContentsFormat::Avro, schema.read(contents, encoding)?),
+            Self::Protobuf(schema) => {
+                let indexes = header_rest.unwrap_or(contents);
+                let (indexes, rest) =
+                    read_message_indexes(indexes).ok_or("it does not say which message it is")?;
+                let message = schema.message(&indexes);
+                let message = message.ok_or("it is a message that is not in the schema")?;
+                let contents = header_rest.map_or(rest, |_| contents);
+                (ContentsFormat::Protobuf, schema.read(contents, message)?)
+            }
+            Self::Json(_) => return read_json(contents),
+            Self::Invalid(error) => return Err(format!("the schema is invalid: {error}")),
+        };
+        Ok(DecodedContents { format, value })
+    }
+
+    /// The type of the field at `path`, if the schema has it.
+    #[must_use]
+    pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
+        match self {
+            Self::Avro(schema) => schema.field_shape(path),
+            Self::Protobuf(schema) => schema.field_shape(path),
+            Self::Json(schema) => {
+                let mut field = schema;
+                for name in path {
+                    field = without_null(schema, field)?.get("properties")?.get(name)?;
+                }
+                describe_json(schema, without_null(schema, field)?)
+            }
+            Self::Invalid(_) => None,
+        }
+    }
+}
+
+/// Follows a reference, and takes the only alternative that is not null.
+fn without_null<'a>(schema: &'a Json, field: &'a Json) -> Option<&'a Json> {
+    if let Some(path) = field.get("$ref").and_then(Json::as_str) {
+        return schema.pointer(path.strip_prefix('#')?);
+    }
+    let alternatives = field.get("oneOf").or_else(|| field.get("anyOf"));
+    let Some(alternatives) = alternatives.and_then(Json::as_array) else {
+        return Some(field);
+    };
+    let mut values = alternatives.iter().filter(|one| one["type"] != "null");
+    values.next().filter(|_| values.next().is_none())
+}
+
+fn describe_json(schema: &Json, field: &Json) -> Option<FieldShape> {
+    let ty = match &field["type"] {
+        Json::Array(types) => types.iter().find(|ty| *ty != "null")?.as_str()?,
+        ty => ty.as_str()?,
+    };
+    let samples = match ty {
+        "boolean" => vec![FieldValue::Bool(true)],
+        "integer" => vec![FieldValue::Integer(0), FieldValue::Integer(i64::MAX)],
+        "number" => vec![FieldValue::Float64(1.0), FieldValue::Float64(0.5)],
+        "string" => FieldShape::text_samples(),
+        "array" => match describe_json(schema, without_null(schema, field.get("items")?)?) {
+            Some(item) if !item.ty.starts_with("array") => FieldShape::list_samples(item.samples),
+            _ => return None,
+        },
+        _ => vec![FieldValue::Record(Vec::new())],
+    };
+    let ty = ty.to_owned();
+    Some(FieldShape { ty, samples })
+}

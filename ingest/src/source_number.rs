@@ -1,0 +1,128 @@
+//! Converts a number to the number types of features, whichever type of a file or record contained
+//! it. An integer is exact or refused. A number for a float feature is rounded to the feature's
+//! width, as in JSON.
+
+use crate::{invalid_value::InvalidValueError, value_text};
+use half::f16;
+use proto::value::widen_float_bits;
+use std::{fmt, str::FromStr};
+
+/// A number of any type.
+#[derive(Debug, Clone, PartialEq)]
+pub enum SourceNumber {
+    Integer(i128),
+    Float {
+        value: f64,
+        /// The bits of the source type's mantissa. Above that power of two, neighbouring whole
+        /// numbers are the same float, so it may be another number than its writer had.
+        mantissa_bits: i32,
+    },
+    /// The digits of a decimal number.
+    Decimal(String),
+}
+
+impl SourceNumber {
+    /// A number that the source has as a float of 16 bits.
+    #[must_use]
+    pub fn from_float16(value: f16) -> Self {
+        Self::Float {
+            value: value.to_f64(),
+            mantissa_bits: 11,
+        }
+    }
+
+    /// A number that the source has as a float of 32 bits.
+    #[must_use]
+    pub fn from_float32(value: f32) -> Self {
+        Self::Float {
+            value: f64::from_bits(widen_float_bits(value.to_bits())),
+            mantissa_bits: 24,
+        }
+    }
+
+    /// A number that the source has as a float of 64 bits.
+    #[must_use]
+    pub const fn from_float64(value: f64) -> Self {
+        Self::Float {
+            value,
+            mantissa_bits: 53,
+        }
+    }
+
+    /// Converts a whole number. `name` is that of the integer type, for messages.
+    pub fn to_integer<T: TryFrom<i128>>(&self, name: &str) -> Result<T, InvalidValueError> {
+        let whole = match self {
+            Self::Integer(value) => Some(*value),
+            Self::Float {
+                value,
+                mantissa_bits,
+            } => {
+                if value.is_finite() && value.abs() >= 2_f64.powi(*mantissa_bits) {
+                    return Err(InvalidValueError(format!(
+                        "{value} may have lost digits, because its type of float is exact only below 2^{mantissa_bits}; write it as an integer"
+                    )));
+                }
+                (value.fract() == 0.0).then_some(*value as i128)
+            }
+            Self::Decimal(text) => value_text::strip_zero_fraction(text).parse().ok(),
+        };
+        let whole = whole
+            .ok_or_else(|| InvalidValueError(format!("{self} is not {name}, a whole number")))?;
+        T::try_from(whole).map_err(|_| InvalidValueError(format!("{whole} does not fit {name}")))
+    }
+
+    /// Rounds to a float of 32 bits.
+    pub fn to_float32(&self) -> Result<f32, InvalidValueError> {
+        let (value, is_finite) = match self {
+            Self::Integer(value) => (*value as f32, true),
+            Self::Float { value, .. } => (*value as f32, value.is_finite()),
+            Self::Decimal(text) => (parse_decimal(text), true),
+        };
+        check_range(value.is_infinite() && is_finite, self, "float32")?;
+        Ok(value)
+    }
+
+    /// Rounds to a float of 16 bits, by way of one of 32 bits, as for vectors in JSON.
+    pub fn to_float16(&self) -> Result<f16, InvalidValueError> {
+        let wide = self.to_float32()?;
+        let value = f16::from_f32(wide);
+        check_range(value.is_infinite() && wide.is_finite(), &wide, "float16")?;
+        Ok(value)
+    }
+
+    /// Rounds to a float of 64 bits.
+    #[must_use]
+    pub fn to_float64(&self) -> f64 {
+        match self {
+            Self::Integer(value) => *value as f64,
+            Self::Float { value, .. } => *value,
+            Self::Decimal(text) => parse_decimal(text),
+        }
+    }
+}
+
+impl fmt::Display for SourceNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Integer(value) => write!(f, "{value}"),
+            Self::Float { value, .. } => write!(f, "{value}"),
+            Self::Decimal(text) => f.write_str(text),
+        }
+    }
+}
+
+fn parse_decimal<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
+    text.parse().expect("a decimal consists of digits")
+}
+
+fn check_range(
+    is_outside: bool,
+    number: &impl fmt::Display,
+    name: &str,
+) -> Result<(), InvalidValueError> {
+    if is_outside {
+        let message = format!("{number} is outside the range of {name}");
+        return Err(InvalidValueError(message));
+    }
+    Ok(())
+}

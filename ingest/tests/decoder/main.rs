@@ -1,0 +1,7 @@
+//! Decodes records of Kafka topics, and maps them to rows.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod mapping;
+mod recording;
+mod records;

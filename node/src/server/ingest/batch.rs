@@ -1,0 +1,381 @@
+//! The rows of one batch of records: which of them must be written, what remains after an attempt,
+//! and which records cannot be used. Pure.
+//!
+//! A busy key has many records in one batch, and each row of a key needs a log entry of its own. So a
+//! row that another one hides completely is not written. If a row of such a key is refused, all rows
+//! of the key are written in their order.
+
+use gateway::write::{
+    group::group,
+    rows::RoutedRow,
+    writer::{RowChange, WritePart, WritePartOutcome},
+};
+use proto::{
+    id::ViewId,
+    reason::{ErrorReason, RequestError},
+};
+use raft::registry::definition::OrderBy;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
+
+/// A source stops after this many successive records that cannot be used. A wrong schema would
+/// otherwise divert the whole topic.
+pub const MAX_SUCCESSIVE_REFUSALS: usize = 100;
+
+/// The change that one record makes in one view.
+#[derive(Debug)]
+pub struct RecordChange {
+    /// The index of the record in its batch.
+    pub record: usize,
+    /// How the view decides which write wins.
+    pub order: OrderBy,
+    pub row: RoutedRow,
+}
+
+impl RecordChange {
+    /// The hash of the key and the view.
+    fn hash(&self) -> u64 {
+        self.row.row.hash.with_view(self.row.row.view)
+    }
+}
+
+/// A record that a view refuses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordRefusal {
+    pub view: ViewId,
+    pub error: RequestError,
+}
+
+/// The refused records of a batch, by their index. If several views refuse a record, the first
+/// refusal counts.
+pub type RefusalMap = BTreeMap<usize, RecordRefusal>;
+
+/// The origin of a row that is written.
+struct RowOrigin {
+    /// The index of the record in its batch.
+    record: usize,
+    view: ViewId,
+    /// The hash of the key and the view.
+    hash: u64,
+}
+
+/// Rows that are written under one request id.
+pub struct PendingWrite {
+    /// The origin of each row, by the row's number.
+    origins: Vec<RowOrigin>,
+    /// The parts to send next. A repeated part keeps its number.
+    parts: Vec<WritePart>,
+    /// Whether an attempt with an unknown outcome may still write rows.
+    may_be_written: bool,
+    /// The hashes of keys with a row that is not written, because another one hides it.
+    with_hidden_rows: HashSet<u64>,
+    /// Those of them with a row that was refused.
+    uncovered: HashSet<u64>,
+}
+
+/// What to do after an attempt to write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AfterAttempt {
+    /// Every row was written or refused.
+    Complete,
+    /// Repeat the remaining parts under the same request id.
+    Repeat {
+        after: Duration,
+        error: RequestError,
+    },
+    /// Repeat the remaining parts under a new request id, since the present one has expired. No later
+    /// batch was sent, so the order of writes stays the same.
+    Renew,
+    /// Another node reads the partition now.
+    Replaced,
+}
+
+/// The pause before an attempt is repeated, unless the response says otherwise.
+const REPEAT_AFTER: Duration = Duration::from_millis(100);
+
+impl PendingWrite {
+    /// Prepares changes, in the order of their records.
+    #[must_use]
+    pub fn new(changes: &[RecordChange]) -> Self {
+        let mut with_hidden_rows = HashSet::new();
+        let visible = hide_rows(changes, &mut with_hidden_rows);
+        Self {
+            with_hidden_rows,
+            ..Self::for_rows(visible.into_iter())
+        }
+    }
+
+    fn for_rows<'a>(changes: impl Iterator<Item = &'a RecordChange>) -> Self {
+        let (mut origins, mut rows) = (Vec::new(), Vec::new());
+        for (change, number) in changes.zip(0..) {
+            let mut row = change.row.clone();
+            row.row.row = number;
+            origins.push(RowOrigin {
+                record: change.record,
+                view: row.row.view,
+                hash: change.hash(),
+            });
+            rows.push(row);
+        }
+        Self {
+            origins,
+            parts: group(rows),
+            may_be_written: false,
+            with_hidden_rows: HashSet::new(),
+            uncovered: HashSet::new(),
+        }
+    }
+
+    /// After this write: all rows of the keys of which a refused row may have hidden others.
+    #[must_use]
+    pub fn uncovered_rows(&self, changes: &[RecordChange]) -> Option<Self> {
+        let is_uncovered = |change: &&RecordChange| self.uncovered.contains(&change.hash());
+        (!self.uncovered.is_empty()).then(|| Self::for_rows(changes.iter().filter(is_uncovered)))
+    }
+
+    /// Whether an earlier attempt may still write rows. Then no other reader may start, because its
+    /// rows could reach their shards first.
+    #[must_use]
+    pub const fn may_be_written(&self) -> bool {
+        self.may_be_written
+    }
+
+    /// Takes the parts to send. Their outcomes go to [`Self::record_outcomes`].
+    pub fn take_parts(&mut self) -> Vec<WritePart> {
+        std::mem::take(&mut self.parts)
+    }
+
+    /// Records the outcomes of the parts that were sent, and adds refused rows to `refusals`.
+    pub fn record_outcomes(
+        &mut self,
+        sent: &[WritePart],
+        outcomes: Vec<WritePartOutcome>,
+        refusals: &mut RefusalMap,
+    ) -> AfterAttempt {
+        let mut next = AfterAttempt::Complete;
+        let mut outcomes = outcomes.into_iter();
+        for part in sent {
+            // A missing outcome is an unknown outcome.
+            match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
+                WritePartOutcome::Durable { outcome, .. } => {
+                    for rejection in outcome.rejected {
+                        self.refuse_row(rejection.row, rejection.error, refusals);
+                    }
+                }
+                WritePartOutcome::Refused { error, .. }
+                    if error.reason == ErrorReason::TooLarge && part.rows.len() == 1 =>
+                {
+                    self.refuse_row(part.rows[0].row, error, refusals);
+                }
+                WritePartOutcome::Refused { error, retry_after } => {
+                    next = next.combine(AfterAttempt::for_refused_part(error, retry_after));
+                    self.parts.push(part.clone());
+                }
+                WritePartOutcome::Unknown => {
+                    self.may_be_written = true;
+                    let message = "the rows were not acknowledged in time";
+                    let error = RequestError::new(ErrorReason::Deadline, message);
+                    let after = Duration::ZERO;
+                    next = next.combine(AfterAttempt::Repeat { after, error });
+                    self.parts.push(part.clone());
+                }
+            }
+        }
+        next
+    }
+
+    fn refuse_row(&mut self, row: u32, error: RequestError, refusals: &mut RefusalMap) {
+        let Some(origin) = self.origins.get(row as usize) else {
+            return;
+        };
+        // The view's `max_late` excludes the event. A topic may have many such records, and nothing is
+        // wrong with them.
+        if error.reason == ErrorReason::EventTimeTooOld {
+            return;
+        }
+        if self.with_hidden_rows.contains(&origin.hash) {
+            self.uncovered.insert(origin.hash);
+        }
+        let refusal = RecordRefusal {
+            view: origin.view,
+            error,
+        };
+        refusals.entry(origin.record).or_insert(refusal);
+    }
+}
+
+impl AfterAttempt {
+    fn for_refused_part(error: RequestError, retry_after: Option<Duration>) -> Self {
+        match error.reason {
+            ErrorReason::RevisionChanged => Self::Replaced,
+            ErrorReason::RequestIdExpired => Self::Renew,
+            _ => Self::Repeat {
+                after: retry_after.unwrap_or(REPEAT_AFTER),
+                error,
+            },
+        }
+    }
+
+    /// Combines the decisions about two parts of one request.
+    fn combine(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Replaced, _) | (_, Self::Replaced) => Self::Replaced,
+            (Self::Renew, _) | (_, Self::Renew) => Self::Renew,
+            (Self::Repeat { after, error }, Self::Repeat { after: other, .. }) => Self::Repeat {
+                after: after.max(other),
+                error,
+            },
+            (repeat @ Self::Repeat { .. }, Self::Complete)
+            | (Self::Complete, repeat @ Self::Repeat { .. }) => repeat,
+            (Self::Complete, Self::Complete) => Self::Complete,
+        }
+    }
+}
+
+/// Finds the changes that must be written, in order. Compares each one only with the last one of its
+/// key that must be written. That covers successive updates of a key.
+fn hide_rows<'a>(
+    changes: &'a [RecordChange],
+    with_hidden_rows: &mut HashSet<u64>,
+) -> Vec<&'a RecordChange> {
+    let mut visible: Vec<Option<&RecordChange>> = Vec::with_capacity(changes.len());
+    let mut last_by_hash: HashMap<u64, usize> = HashMap::with_capacity(changes.len());
+    for change in changes {
+        let hash = change.hash();
+        let last = last_by_hash.get(&hash).copied();
+        let coverage = last
+            .and_then(|last| visible[last])
+            .map_or(Coverage::Neither, |earlier| compare(earlier, change));
+        match coverage {
+            Coverage::Neither => {}
+            Coverage::LaterHidesEarlier => {
+                with_hidden_rows.insert(hash);
+                visible[last.expect("an earlier change was compared")] = None;
+            }
+            Coverage::EarlierHidesLater => {
+                with_hidden_rows.insert(hash);
+                continue;
+            }
+        }
+        last_by_hash.insert(hash, visible.len());
+        visible.push(Some(change));
+    }
+    visible.into_iter().flatten().collect()
+}
+
+/// Which of two changes of one row has no effect.
+enum Coverage {
+    LaterHidesEarlier,
+    EarlierHidesLater,
+    Neither,
+}
+
+fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
+    if earlier.row.row.key != later.row.row.key {
+        // The hashes of two keys collided.
+        return Coverage::Neither;
+    }
+    let is_newer = match (
+        earlier.order,
+        earlier.row.row.event_time,
+        later.row.row.event_time,
+    ) {
+        // Write times increase in the order of the rows.
+        (OrderBy::WriteTime, _, _) | (OrderBy::EventTime, None, None) => true,
+        (OrderBy::EventTime, Some(earlier), Some(later)) => later >= earlier,
+        // The primary dates one of them.
+        (OrderBy::EventTime, _, _) => return Coverage::Neither,
+    };
+    let (winner, loser) = match is_newer {
+        true => (&later.row.row.change, &earlier.row.row.change),
+        false => (&earlier.row.row.change, &later.row.row.change),
+    };
+    match (covers(winner, loser), is_newer) {
+        (true, true) => Coverage::LaterHidesEarlier,
+        (true, false) => Coverage::EarlierHidesLater,
+        (false, _) => Coverage::Neither,
+    }
+}
+
+/// Whether a newer change leaves nothing of an older one.
+fn covers(newer: &RowChange, older: &RowChange) -> bool {
+    match (newer, older) {
+        (RowChange::Delete, RowChange::Set(_) | RowChange::Delete) => true,
+        (RowChange::Set(newer), RowChange::Set(older)) => {
+            // Both are in the order of the features' ids.
+            let mut newer = newer.iter();
+            older
+                .iter()
+                .all(|(feature, _)| newer.any(|(other, _)| other == feature))
+        }
+        (RowChange::Set(_), RowChange::Delete)
+        | (RowChange::Restore(_) | RowChange::Erase, _)
+        | (_, RowChange::Restore(_) | RowChange::Erase) => false,
+    }
+}
+
+/// Counts successive records that cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RefusalRun(usize);
+
+impl RefusalRun {
+    /// Continues the count with a batch. Returns the index of the first record of the run in this
+    /// batch if the source must stop: this record and those after it are read again later. Records
+    /// that change nothing do not count, and neither do the first `accepted` ones.
+    pub fn continue_with(&mut self, results: &[RecordResult], accepted: usize) -> Option<usize> {
+        let mut first_of_run = 0;
+        for (index, result) in results.iter().enumerate() {
+            if index < accepted {
+                first_of_run = index + 1;
+                continue;
+            }
+            match result {
+                RecordResult::Written | RecordResult::Deleted => {
+                    self.0 = 0;
+                    first_of_run = index + 1;
+                }
+                RecordResult::Refused => self.0 += 1,
+                RecordResult::Skipped => {}
+            }
+            if self.0 >= MAX_SUCCESSIVE_REFUSALS {
+                return Some(first_of_run);
+            }
+        }
+        None
+    }
+}
+
+/// What became of a record, in all views together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecordResult {
+    /// It changes nothing.
+    Skipped,
+    /// It deleted a row.
+    Deleted,
+    /// It set features of a row, unless it is older than what the view has or accepts.
+    Written,
+    /// It cannot be used.
+    Refused,
+}
+
+impl RecordResult {
+    pub const ALL: [Self; 4] = [Self::Skipped, Self::Deleted, Self::Written, Self::Refused];
+
+    /// The label in metrics.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Skipped => "skipped",
+            Self::Deleted => "deleted",
+            Self::Written => "written",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

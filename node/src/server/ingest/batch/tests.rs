@@ -1,0 +1,230 @@
+use super::*;
+use gateway::write::writer::WriteRow;
+use proptest::prelude::*;
+use proto::{
+    hlc::Hlc,
+    id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, SchemaVersion, ShardId},
+    key::EntityKey,
+    merge::merge,
+    request::{RowRejection, WriteOutcome},
+    row::{Cell, CellValue, Row},
+    schema::{Column, RowSchema},
+    time::EventTime,
+    types::{FeatureType, ScalarType},
+    version::CellVersion,
+};
+
+const VIEW: ViewId = ViewId(1);
+const FEATURES: u16 = 3;
+
+/// What a record does: its event time, and the features that it sets. Without features, it deletes
+/// the row.
+type Update = (u64, Vec<u16>);
+
+/// The change of a record. Each record sets its own value, so that it can be recognized.
+fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChange {
+    let key = EntityKey::from_canonical(&[key]);
+    let value = CellValue::Value(vec![u8::try_from(record).unwrap()].into());
+    let cells = features
+        .iter()
+        .map(|feature| (FeatureId(*feature), value.clone()));
+    let change = match features.as_slice() {
+        [] => RowChange::Delete,
+        _ => RowChange::Set(cells.collect()),
+    };
+    RecordChange {
+        record,
+        order: OrderBy::EventTime,
+        row: RoutedRow {
+            shard: ShardId(0),
+            residency: ResidencyId(0),
+            entry_bytes: 100,
+            row: WriteRow {
+                write: 0,
+                row: 0,
+                view: VIEW,
+                schema: SchemaVersion(1),
+                hash: key.hash(ProjectId(1), EntityId(1)),
+                key,
+                event_time: Some(EventTime::saturating(*event_time)),
+                change,
+            },
+        },
+    }
+}
+
+fn changes(updates: &[Update]) -> Vec<RecordChange> {
+    let updates = updates.iter().enumerate();
+    updates
+        .map(|(record, update)| change(record, 1, update))
+        .collect()
+}
+
+/// The row that results if these parts are written one after the other.
+fn apply(
+    row: &mut Row,
+    write_time: &mut u64,
+    parts: &[WritePart],
+    refused: &[usize],
+    origins: &PendingWrite,
+) {
+    let column = Column::new(FeatureType::Scalar(ScalarType::Int64));
+    let schema = RowSchema::new(VIEW, SchemaVersion(1), vec![column; usize::from(FEATURES)]);
+    for written in parts.iter().flat_map(|part| &part.rows) {
+        if refused.contains(&origins.origins[written.row as usize].record) {
+            continue;
+        }
+        *write_time += 1;
+        let version = CellVersion {
+            event_time: written.event_time.unwrap(),
+            write_time: Hlc(*write_time),
+            origin: RegionId(1),
+        };
+        let mut sent = Row::default();
+        match &written.change {
+            RowChange::Set(cells) => {
+                for (feature, content) in cells.to_values() {
+                    sent.set(feature, Cell::Latest { version, content });
+                }
+            }
+            _ => sent = Row::deleted(version),
+        }
+        *row = merge(std::mem::take(row), sent, &schema);
+    }
+}
+
+/// The values of a row and the event time of its deletion, without write times.
+fn values(row: &Row) -> (Vec<Option<CellValue>>, Option<EventTime>) {
+    let value = |feature| match row.cell(FeatureId(feature)) {
+        Some(Cell::Latest { content, .. }) => Some(content.clone()),
+        _ => None,
+    };
+    let deletion = row.deletion.map(|deletion| deletion.event_time);
+    ((0..FEATURES).map(value).collect(), deletion)
+}
+
+fn durable(rejected: Vec<RowRejection>) -> WritePartOutcome {
+    WritePartOutcome::Durable {
+        outcome: WriteOutcome {
+            rejected,
+            ..WriteOutcome::default()
+        },
+        copies: 1,
+    }
+}
+
+fn too_large(row: u32) -> RowRejection {
+    RowRejection {
+        write: 0,
+        row,
+        error: RequestError::new(ErrorReason::TooLarge, "the row is too large"),
+    }
+}
+
+/// Writes changes as a reader does, while the shard refuses some records.
+fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMap) {
+    let (mut row, mut write_time, mut refusals) = (Row::default(), 0, RefusalMap::new());
+    let mut next = Some(PendingWrite::new(changes));
+    while let Some(mut pending) = next {
+        let parts = pending.take_parts();
+        apply(&mut row, &mut write_time, &parts, refused, &pending);
+        let is_refused =
+            |row: &&WriteRow| refused.contains(&pending.origins[row.row as usize].record);
+        let outcome = |part: &WritePart| {
+            let rejected = part.rows.iter().filter(is_refused);
+            durable(rejected.map(|row| too_large(row.row)).collect())
+        };
+        let outcomes = parts.iter().map(outcome).collect();
+        let after = pending.record_outcomes(&parts, outcomes, &mut refusals);
+        assert_eq!(after, AfterAttempt::Complete);
+        next = pending.uncovered_rows(changes);
+    }
+    (row, refusals)
+}
+
+#[test]
+fn only_the_last_of_many_complete_updates_is_written() {
+    let updates = [
+        (5, vec![0, 1]),
+        (7, vec![0, 1]),
+        (6, vec![0]),
+        (7, vec![0, 1, 2]),
+    ];
+    let mut pending = PendingWrite::new(&changes(&updates));
+    let parts = pending.take_parts();
+    assert_eq!(parts.len(), 1);
+    assert_eq!(parts[0].rows.len(), 1);
+    assert_eq!(pending.origins[0].record, 3);
+}
+
+#[test]
+fn a_refused_row_uncovers_the_last_one_that_can_be_written() {
+    let updates = changes(&[(5, vec![0]), (5, vec![0]), (5, vec![0])]);
+    let (row, refusals) = write_changes(&updates, &[2]);
+    assert_eq!(values(&row).0[0], Some(CellValue::Value(vec![1].into())));
+    assert_eq!(refusals.into_keys().collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn parts_without_an_outcome_are_repeated_with_their_numbers() {
+    let mut pending = PendingWrite::new(&changes(&[(5, vec![0]), (6, vec![1]), (7, vec![2])]));
+    let parts = pending.take_parts();
+    assert_eq!(parts.len(), 3);
+    let retry_after = Some(Duration::from_millis(50));
+    let error = RequestError::new(ErrorReason::NotReady, "the shard has no primary");
+    let outcomes = vec![
+        durable(Vec::new()),
+        WritePartOutcome::Refused {
+            error: error.clone(),
+            retry_after,
+        },
+    ];
+    let after = pending.record_outcomes(&parts, outcomes, &mut RefusalMap::new());
+    assert_eq!(
+        after,
+        AfterAttempt::Repeat {
+            after: Duration::from_millis(50),
+            error
+        }
+    );
+    assert!(pending.may_be_written());
+    assert_eq!(pending.take_parts(), parts[1..]);
+}
+
+#[test]
+fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
+    use RecordResult::{Refused, Skipped, Written};
+    let mut run = RefusalRun::default();
+    let mut batch = vec![Refused; 60];
+    batch.push(Written);
+    batch.extend([Refused; 40]);
+    assert_eq!(run.continue_with(&batch, 0), None);
+    assert_eq!(run.continue_with(&[Skipped; 200], 0), None);
+    assert_eq!(run.continue_with(&[Refused; 59], 0), None);
+    assert_eq!(run.continue_with(&[Refused, Written], 0), Some(0));
+    let mut next_batch = vec![Refused, Written];
+    next_batch.extend([Refused; 100]);
+    assert_eq!(RefusalRun::default().continue_with(&next_batch, 0), Some(2));
+    assert_eq!(RefusalRun::default().continue_with(&next_batch, 3), None);
+}
+
+proptest! {
+    /// Hidden rows make no difference, whichever records are refused.
+    #[test]
+    fn hidden_rows_do_not_change_the_result(
+        updates in prop::collection::vec(
+            (1_u64..4, prop::collection::btree_set(0..FEATURES, 0..=usize::from(FEATURES))),
+            1..12,
+        ),
+        refused in prop::collection::vec(0_usize..12, 0..4),
+    ) {
+        let updates = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect()));
+        let all = changes(&updates.collect::<Vec<Update>>());
+        let (mut expected, mut write_time) = (Row::default(), 0);
+        let every_row = PendingWrite::for_rows(all.iter());
+        apply(&mut expected, &mut write_time, &every_row.parts, &refused, &every_row);
+        let (row, refusals) = write_changes(&all, &refused);
+        prop_assert_eq!(values(&row), values(&expected));
+        prop_assert!(refusals.keys().all(|record| refused.contains(record)));
+    }
+}

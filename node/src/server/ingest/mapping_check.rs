@@ -1,0 +1,117 @@
+//! Compares new definitions with the records of their topics, for `atoll plan` and `atoll apply`: how
+//! each feature is taken from a record, and which values will be refused.
+
+use super::{
+    assignment::{FedView, SourceReadPlan, plan_source},
+    connector::SourceConnector,
+    decoder::new_record_decoder,
+};
+use ingest::{FieldProblem, FieldReport, MappingReport, registry::RegisteredSchema};
+use proto::reason::{ErrorReason, RequestError};
+use raft::registry::{Catalog, Registry};
+use wire::v1;
+
+/// The mappings that change, and why some cannot be used.
+#[derive(Debug, Default)]
+pub struct CheckedMappings {
+    pub mappings: Vec<v1::SourceMapping>,
+    pub refusals: Vec<RequestError>,
+}
+
+/// Checks each view that a source feeds and that is new or differs in `next`. A schema registry that
+/// does not answer prevents nothing.
+pub async fn check_mappings(
+    connector: &SourceConnector,
+    present: &Catalog,
+    next: &Registry,
+) -> CheckedMappings {
+    let next = Catalog::from_registry(next, present);
+    let mut checked = CheckedMappings::default();
+    for source in next.registry().sources.values() {
+        let plan = plan_source(&next, source);
+        let present_source = present.registry().sources.get(&source.id);
+        let present_plan = present_source.map(|source| plan_source(present, source));
+        if present_plan.as_ref() == Some(&plan) {
+            continue;
+        }
+        let schema = find_newest_schema(connector, &plan).await;
+        for view in &plan.views {
+            check_mapping(&plan, view, &schema, &mut checked);
+        }
+    }
+    checked
+}
+
+/// The newest schema of a topic, or why it is not known.
+async fn find_newest_schema(
+    connector: &SourceConnector,
+    plan: &SourceReadPlan,
+) -> Result<Option<RegisteredSchema>, String> {
+    let options = &plan.source.settings;
+    let Some(name) = &options.registry else {
+        return Ok(None);
+    };
+    let registry = connector.open_schema_registry(name);
+    let registry = registry.map_err(|error| error.message)?;
+    let newest = registry.newest(&options.topic).await;
+    newest.map_err(|error| error.refusal().message)
+}
+
+fn check_mapping(
+    plan: &SourceReadPlan,
+    view: &FedView,
+    schema: &Result<Option<RegisteredSchema>, String>,
+    checked: &mut CheckedMappings,
+) {
+    let object = format!("view {}", view.label);
+    let decoder = match new_record_decoder(plan, view) {
+        Ok(decoder) => decoder,
+        Err(error) => {
+            let message = format!("{}: {}", error.field, error.message);
+            let refusal = RequestError::for_field(error.reason, object, message);
+            return checked.refusals.push(refusal);
+        }
+    };
+    let MappingReport {
+        format,
+        fields,
+        mut warnings,
+    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref));
+    if let Err(error) = schema {
+        warnings.push(format!(
+            "the fields were not compared with a schema: {error}"
+        ));
+    }
+    for field in &fields {
+        if let Some(FieldProblem::Refused(problem)) = &field.problem {
+            let message = format!(
+                "from: {} cannot be taken from {}: {problem}",
+                field.name, field.field
+            );
+            let refusal =
+                RequestError::for_field(ErrorReason::InvalidDefinition, object.clone(), message);
+            checked.refusals.push(refusal);
+        }
+    }
+    checked.mappings.push(v1::SourceMapping {
+        project: plan.project.to_string(),
+        source: plan.source.name.to_string(),
+        view: view.label.clone(),
+        format,
+        fields: fields.into_iter().map(mapped_field).collect(),
+        warnings,
+    });
+}
+
+fn mapped_field(report: FieldReport) -> v1::MappedField {
+    let problem = report.problem.map(|problem| match problem {
+        FieldProblem::Refused(problem) | FieldProblem::Partial(problem) => problem,
+    });
+    v1::MappedField {
+        name: report.name,
+        r#type: report.ty,
+        field: report.field,
+        field_type: report.field_type,
+        problem: problem.unwrap_or_default(),
+    }
+}

@@ -1,0 +1,63 @@
+//! The metrics of the sources that this node reads.
+
+use super::{batch::RecordResult, operator::SourceOperator, progress::SourceReport};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+/// Encodes the metrics from the reports of this node.
+pub struct SourceMetrics(pub Arc<SourceOperator>);
+
+impl fmt::Debug for SourceMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SourceMetrics")
+    }
+}
+
+impl SourceMetrics {
+    /// The reports by the name of the source. Sources of the same name in several projects count
+    /// together.
+    fn reports(&self) -> BTreeMap<String, SourceReport> {
+        let catalog = self.0.global.catalog();
+        let sources = &catalog.registry().sources;
+        let mut reports: BTreeMap<String, SourceReport> = BTreeMap::new();
+        for (id, report) in self.0.local_reports() {
+            let Some(source) = sources.get(&id) else {
+                continue;
+            };
+            let total = reports.entry(source.name.to_string()).or_default();
+            total.lag_seconds = total.lag_seconds.max(report.lag_seconds);
+            for (result, count) in report.records {
+                *total.records.entry(result).or_default() += count;
+            }
+        }
+        reports
+    }
+}
+
+impl Collector for SourceMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let reports = self.reports();
+        let help = "Age of the oldest record of a source that this node reads and has not written";
+        let name = "atoll_ingest_lag_seconds";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (source, report) in &reports {
+            let lag = ConstGauge::new(report.lag_seconds);
+            lag.encode(family.encode_family(&[("source", source.as_str())])?)?;
+        }
+        let help = "Records of a source that this node has read, by result";
+        let name = "atoll_ingest_records";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (source, report) in &reports {
+            for result in RecordResult::ALL {
+                let count = report.records.get(&result).copied().unwrap_or(0);
+                let labels = [("source", source.as_str()), ("result", result.as_str())];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}

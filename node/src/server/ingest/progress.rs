@@ -1,0 +1,415 @@
+//! How far this node has read its sources, for checkpoints, metrics and `atoll ingest status`.
+
+use super::{assignment::PartitionAssignment, batch::RecordResult};
+use parking_lot::Mutex;
+use proto::id::{SourceId, SourcePartition};
+use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The sources that this node reads. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct SourceProgressTable(Arc<Mutex<BTreeMap<SourceId, Arc<SourceProgress>>>>);
+
+impl SourceProgressTable {
+    /// The state of a source. It is kept when the source's readers start again, so that counters
+    /// never decrease.
+    #[must_use]
+    pub fn source(&self, id: SourceId) -> Arc<SourceProgress> {
+        Arc::clone(self.0.lock().entry(id).or_default())
+    }
+
+    /// Removes sources that the region no longer reads.
+    pub fn retain(&self, is_read: impl Fn(SourceId) -> bool) {
+        self.0.lock().retain(|id, _| is_read(*id));
+    }
+
+    #[must_use]
+    pub fn sources(&self) -> Vec<(SourceId, Arc<SourceProgress>)> {
+        let sources = self.0.lock();
+        let sources = sources.iter();
+        sources
+            .map(|(id, progress)| (*id, Arc::clone(progress)))
+            .collect()
+    }
+
+    /// The checkpoints that changed since they were last saved.
+    #[must_use]
+    pub fn unsaved_checkpoints(&self) -> Vec<CheckpointUpdate> {
+        let sources = self.sources().into_iter();
+        let updates = sources.flat_map(|(source, progress)| progress.unsaved_checkpoints(source));
+        updates.collect()
+    }
+
+    /// Marks checkpoints as saved, unless a reader has advanced since.
+    pub fn mark_saved(&self, updates: &[CheckpointUpdate]) {
+        for update in updates {
+            let progress = self.source(update.source);
+            let mut partitions = progress.partitions.lock();
+            if let Some(partition) = partitions.get_mut(&update.partition) {
+                let token = partition.assignment.token;
+                partition.is_saved |= partition.next_offset == Some(update.checkpoint.next_offset)
+                    && (token.incarnation, token.epoch) == update.fence;
+            }
+        }
+    }
+}
+
+/// How far this node has read one source.
+#[derive(Debug, Default)]
+pub struct SourceProgress {
+    partitions: Mutex<BTreeMap<SourcePartition, PartitionProgress>>,
+    counts: Mutex<BTreeMap<RecordResult, u64>>,
+    rate: Mutex<RecordRate>,
+    /// Why the source as a whole cannot be read.
+    error: Mutex<Option<SourceError>>,
+}
+
+#[derive(Debug, Clone)]
+struct SourceError {
+    message: String,
+    since_millis: u64,
+}
+
+/// The number of records per second since the last measurement.
+#[derive(Debug, Clone, Copy, Default)]
+struct RecordRate {
+    measured_at_millis: u64,
+    record_count: u64,
+    per_second: f64,
+}
+
+/// How far one partition is read.
+#[derive(Debug, Clone)]
+struct PartitionProgress {
+    assignment: PartitionAssignment,
+    /// How many partitions the topic had when this one was first read.
+    known_partitions: u32,
+    /// The offset up to which every record is durable. `None` until the reader knows its start.
+    next_offset: Option<u64>,
+    is_saved: bool,
+    /// The end of the partition, as last seen.
+    end_offset: Option<u64>,
+    /// Whether the reader has reached the end, and no record since.
+    is_at_end: bool,
+    /// The end that was first seen after the reader reached it. If the end is later now, the reader
+    /// lacks records.
+    reached_end: Option<u64>,
+    /// The timestamp of the oldest record that is being written.
+    writes_since_millis: Option<u64>,
+    /// Since when there have been records that the reader does not have.
+    behind_since_millis: Option<u64>,
+    problem: Option<PartitionProblem>,
+}
+
+/// Why a partition makes no progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionProblem {
+    pub partition: SourcePartition,
+    /// The offset of the next record.
+    pub offset: u64,
+    pub message: String,
+}
+
+/// One node's report about a source.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct SourceReport {
+    /// The number of partitions that the node reads.
+    pub partitions: u32,
+    /// The number of records that are not written; `None` if it is not known yet.
+    pub lag_records: Option<u64>,
+    /// The age of the oldest record that is not written.
+    pub lag_seconds: f64,
+    pub records_per_second: f64,
+    /// The records since the node started, by result.
+    pub records: BTreeMap<RecordResult, u64>,
+    pub error: Option<String>,
+    pub problems: Vec<PartitionProblem>,
+}
+
+impl SourceProgress {
+    /// Records why the source cannot be read. Returns whether that is news.
+    pub fn set_error(&self, message: &str, now_millis: u64) -> bool {
+        let mut present = self.error.lock();
+        let is_new = present
+            .as_ref()
+            .is_none_or(|present| present.message != message);
+        let since_millis = present.as_ref().map(|present| present.since_millis);
+        *present = Some(SourceError {
+            message: message.to_owned(),
+            since_millis: since_millis.unwrap_or(now_millis),
+        });
+        is_new
+    }
+
+    /// Records that the source can be read.
+    pub fn clear_error(&self) {
+        *self.error.lock() = None;
+    }
+
+    /// Sets the partitions that this node reads, or would read if the source were not paused.
+    /// `known_partitions` finds how many partitions the topic had when one was first read.
+    pub fn set_assignments(
+        &self,
+        assignments: &BTreeMap<SourcePartition, PartitionAssignment>,
+        known_partitions: impl Fn(SourcePartition) -> u32,
+    ) {
+        let mut partitions = self.partitions.lock();
+        partitions
+            .retain(|partition, progress| assignments.get(partition) == Some(&progress.assignment));
+        for (partition, assignment) in assignments {
+            partitions
+                .entry(*partition)
+                .or_insert_with(|| PartitionProgress {
+                    assignment: assignment.clone(),
+                    known_partitions: known_partitions(*partition),
+                    next_offset: None,
+                    is_saved: true,
+                    end_offset: None,
+                    is_at_end: false,
+                    reached_end: None,
+                    writes_since_millis: None,
+                    behind_since_millis: None,
+                    problem: None,
+                });
+        }
+    }
+
+    /// Changes the state of a partition, unless it belongs to another reader by now.
+    fn update(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        change: impl FnOnce(&mut PartitionProgress),
+    ) {
+        let mut partitions = self.partitions.lock();
+        let progress = partitions.get_mut(&partition);
+        if let Some(progress) = progress.filter(|progress| progress.assignment == *assignment) {
+            change(progress);
+        }
+    }
+
+    /// Records that a batch has begun, whose first record has this timestamp.
+    pub fn begin_batch(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        timestamp_millis: Option<u64>,
+    ) {
+        self.update(partition, assignment, |progress| {
+            progress.is_at_end = false;
+            progress.writes_since_millis = timestamp_millis;
+        });
+    }
+
+    /// Records that the reader has written all records of a partition.
+    pub fn reach_end(&self, partition: SourcePartition, assignment: &PartitionAssignment) {
+        self.update(partition, assignment, |progress| {
+            progress.is_at_end = true;
+            progress.reached_end = None;
+            progress.behind_since_millis = None;
+        });
+    }
+
+    /// Records that everything before an offset is durable, and the results of the last records.
+    pub fn advance(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        next_offset: u64,
+        results: &[RecordResult],
+    ) {
+        self.update(partition, assignment, |progress| {
+            progress.is_saved = false;
+            progress.next_offset = Some(next_offset);
+            progress.writes_since_millis = None;
+            progress.behind_since_millis = None;
+            progress.problem = None;
+        });
+        let mut counts = self.counts.lock();
+        for result in results {
+            *counts.entry(*result).or_default() += 1;
+        }
+    }
+
+    /// Records why a partition makes no progress. Returns whether that is news.
+    pub fn report_problem(
+        &self,
+        assignment: &PartitionAssignment,
+        problem: PartitionProblem,
+    ) -> bool {
+        let mut is_new = false;
+        self.update(problem.partition, assignment, |progress| {
+            let present = progress.problem.as_ref();
+            is_new = present.is_none_or(|present| present.message != problem.message);
+            progress.problem = Some(problem);
+        });
+        is_new
+    }
+
+    /// Records the end of a partition; `None` if it is not known.
+    pub fn set_end_offset(
+        &self,
+        partition: SourcePartition,
+        end_offset: Option<u64>,
+        now_millis: u64,
+    ) {
+        let mut partitions = self.partitions.lock();
+        let Some(progress) = partitions.get_mut(&partition) else {
+            return;
+        };
+        progress.end_offset = end_offset.or(progress.end_offset);
+        let is_behind = end_offset.is_none_or(|end_offset| {
+            !progress.is_at_end || end_offset > *progress.reached_end.get_or_insert(end_offset)
+        });
+        progress.behind_since_millis = match is_behind {
+            true => progress.behind_since_millis.or(Some(now_millis)),
+            false => None,
+        };
+    }
+
+    /// Measures the rate of records since the last call.
+    pub fn measure_rate(&self, now_millis: u64) {
+        let record_count: u64 = self.counts.lock().values().sum();
+        let mut rate = self.rate.lock();
+        let elapsed_millis = now_millis.saturating_sub(rate.measured_at_millis).max(1);
+        let new_records = record_count - rate.record_count;
+        *rate = RecordRate {
+            measured_at_millis: now_millis,
+            record_count,
+            per_second: new_records as f64 * 1_000.0 / elapsed_millis as f64,
+        };
+    }
+
+    /// The partitions that this node reads, or would read if the source were not paused.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<SourcePartition> {
+        self.partitions.lock().keys().copied().collect()
+    }
+
+    /// The offset up to which each partition is written.
+    #[must_use]
+    pub fn next_offsets(&self) -> BTreeMap<SourcePartition, u64> {
+        let partitions = self.partitions.lock();
+        let offsets = partitions.iter();
+        offsets
+            .filter_map(|(number, progress)| Some((*number, progress.next_offset?)))
+            .collect()
+    }
+
+    fn unsaved_checkpoints(&self, source: SourceId) -> Vec<CheckpointUpdate> {
+        let partitions = self.partitions.lock();
+        let unsaved = partitions.iter().filter(|(_, progress)| !progress.is_saved);
+        let updates = unsaved.filter_map(|(number, progress)| {
+            let PartitionAssignment {
+                token,
+                topic,
+                replay,
+            } = &progress.assignment;
+            Some(CheckpointUpdate {
+                source,
+                partition: *number,
+                fence: (token.incarnation, token.epoch),
+                checkpoint: SourceCheckpoint {
+                    topic: topic.clone(),
+                    next_offset: progress.next_offset?,
+                    replay: *replay,
+                    known_partitions: progress.known_partitions,
+                },
+            })
+        });
+        updates.collect()
+    }
+
+    #[must_use]
+    pub fn report(&self, now_millis: u64) -> SourceReport {
+        let partitions = self.partitions.lock().clone();
+        let lag_records = partitions.values().map(PartitionProgress::lag_records);
+        let lag_seconds = partitions.values();
+        let lag_seconds = lag_seconds.map(|progress| progress.lag_seconds(now_millis));
+        // While the topic cannot be reached, there may be records that nobody has seen.
+        let error = self.error.lock().clone();
+        let unreachable_since = error.as_ref().map(|error| error.since_millis);
+        let unreachable_seconds = seconds_since(unreachable_since, now_millis);
+        let counts = self.counts.lock();
+        let count = |result| (result, counts.get(&result).copied().unwrap_or(0));
+        SourceReport {
+            partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
+            lag_records: lag_records.sum(),
+            lag_seconds: lag_seconds.fold(unreachable_seconds, f64::max),
+            records_per_second: self.rate.lock().per_second,
+            records: RecordResult::ALL.into_iter().map(count).collect(),
+            error: error.map(|error| error.message),
+            problems: partitions
+                .into_values()
+                .filter_map(|progress| progress.problem)
+                .collect(),
+        }
+    }
+}
+
+impl PartitionProgress {
+    fn lag_records(&self) -> Option<u64> {
+        if self.is_at_end && self.behind_since_millis.is_none() {
+            return Some(0);
+        }
+        Some(self.end_offset?.saturating_sub(self.next_offset?))
+    }
+
+    /// The age of the oldest record that is not written. While the reader does not have that record,
+    /// this is the time since the record was noticed.
+    fn lag_seconds(&self, now_millis: u64) -> f64 {
+        let since = self.writes_since_millis.or(self.behind_since_millis);
+        seconds_since(since, now_millis)
+    }
+}
+
+/// The seconds since a point in time; 0 without one.
+fn seconds_since(since_millis: Option<u64>, now_millis: u64) -> f64 {
+    let elapsed = since_millis.map_or(0, |since| now_millis.saturating_sub(since));
+    elapsed as f64 / 1_000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gateway::write::writer::ReaderToken;
+    use proto::id::{Epoch, Incarnation, ShardId};
+    use raft::placement::source::TopicIdentity;
+
+    const PARTITION: SourcePartition = SourcePartition(0);
+
+    #[test]
+    fn lag_is_the_age_of_the_oldest_record_that_is_not_written() {
+        let assignment = PartitionAssignment {
+            token: ReaderToken {
+                shard: ShardId(1),
+                incarnation: Incarnation(1),
+                epoch: Epoch(1),
+            },
+            topic: TopicIdentity::default(),
+            replay: 0,
+        };
+        let progress = SourceProgress::default();
+        progress.set_assignments(&[(PARTITION, assignment.clone())].into(), |_| 1);
+        let lag = |now_millis| {
+            let report = progress.report(now_millis);
+            (report.lag_records, report.lag_seconds)
+        };
+        progress.advance(PARTITION, &assignment, 5, &[]);
+        progress.reach_end(PARTITION, &assignment);
+        // Offset 5 is the marker of a transaction.
+        progress.set_end_offset(PARTITION, Some(6), 1_000);
+        assert_eq!(lag(9_000), (Some(0), 0.0));
+        progress.set_end_offset(PARTITION, Some(8), 10_000);
+        assert_eq!(lag(12_000), (Some(3), 2.0));
+        progress.begin_batch(PARTITION, &assignment, Some(8_000));
+        assert_eq!(lag(12_000), (Some(3), 4.0));
+        progress.advance(PARTITION, &assignment, 8, &[]);
+        progress.reach_end(PARTITION, &assignment);
+        assert_eq!(lag(13_000), (Some(0), 0.0));
+        progress.set_error("the brokers do not answer", 14_000);
+        progress.set_error("the brokers do not answer", 15_000);
+        assert_eq!(lag(16_000), (Some(0), 2.0));
+    }
+}

@@ -1,0 +1,420 @@
+//! Reads one partition of a source's topic: decodes its records, writes their rows, and advances the
+//! checkpoint when the outcome of every record is durable.
+//!
+//! A reader handles one batch at a time, so that the rows of a key are written in the order of their
+//! records. It waits where something cannot be done yet, and skips nothing.
+
+use super::{
+    assignment::{PartitionAssignment, SourceReadPlan, StartPosition},
+    batch::{
+        AfterAttempt, MAX_SUCCESSIVE_REFUSALS, PendingWrite, RecordResult, RefusalMap, RefusalRun,
+    },
+    decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
+    progress::{PartitionProblem, SourceProgress},
+};
+use bytes::Bytes;
+use gateway::{
+    admission::{AdmissionController, AdmissionPermit, RequestClass},
+    environment::Deadline,
+    write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
+};
+use proto::{id::SourcePartition, request::RequestId, time::EventTime};
+use raft::{group::BlockingExecutor, registry::Catalog};
+use std::{pin::pin, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit, watch},
+    time::sleep,
+};
+use transport::components::{Clock, Entropy};
+use transport::source_topic::{
+    DeadLetter, RecordStream, SourceTopic, SourceTopicError, TopicRecord,
+};
+
+/// The maximum size, in KiB, of the records that a node decodes and writes at the same time.
+pub const MAX_KIB_IN_PROGRESS: usize = 32 << 10;
+/// How long one attempt to write may take. It covers the failover of a shard.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a batch may wait to be admitted until the reader tries again.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Records that are older than this are written as a bulk load, which yields to lookups and to other
+/// writes.
+const CATCH_UP_AGE: Duration = Duration::from_secs(10);
+/// How often a schema is requested that the registry does not have. Its replicas may be behind.
+const SCHEMA_ATTEMPTS: usize = 5;
+
+/// What all readers of a node share.
+pub struct ReaderEnvironment {
+    pub writer: Arc<dyn ShardWriter>,
+    pub admission: Arc<AdmissionController>,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    pub clock: Arc<dyn Clock>,
+    /// Creates request ids.
+    pub entropy: Arc<dyn Entropy>,
+    /// Runs the decoders.
+    pub executor: BlockingExecutor,
+    /// Has a permit for each KiB of records that may be in progress.
+    pub kib_in_progress: Semaphore,
+}
+
+/// Reads one partition.
+pub struct PartitionReader {
+    pub environment: Arc<ReaderEnvironment>,
+    pub plan: Arc<SourceReadPlan>,
+    pub topic: Arc<dyn SourceTopic>,
+    pub decoder: Arc<SourceDecoder>,
+    pub progress: Arc<SourceProgress>,
+    pub partition: SourcePartition,
+    pub assignment: PartitionAssignment,
+    pub start: StartPosition,
+    /// The offset before which any number of records may be refused.
+    pub accepts_refusals_before: u64,
+}
+
+/// Why a reader ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReaderEnd {
+    /// It was asked to stop.
+    Stopped,
+    /// Another node reads the partition now.
+    Replaced,
+    /// Too many successive records cannot be used. The source must stop.
+    Refused { reason: String },
+}
+
+/// The next record to read.
+struct ReadPosition {
+    offset: StartPosition,
+    /// `None` after a failure.
+    stream: Option<Box<dyn RecordStream>>,
+}
+
+/// Records that are decoded and not written yet.
+struct PendingBatch<'a> {
+    records: Arc<[TopicRecord]>,
+    decoded: DecodedBatch,
+    _memory: SemaphorePermit<'a>,
+}
+
+impl PartitionReader {
+    /// Reads until `stop` becomes true, until another node takes over, or until the source must stop.
+    ///
+    /// Never stops while rows may still be written: they could reach their shards after those of the
+    /// next reader.
+    pub async fn run(self, stop: watch::Receiver<bool>) -> ReaderEnd {
+        let mut stop_requests = stop.clone();
+        let mut stopped = pin!(async move {
+            // Without a sender, nobody needs the reader.
+            let _ = stop_requests.wait_for(|is_stopped| *is_stopped).await;
+        });
+        let mut position = ReadPosition {
+            offset: self.start,
+            stream: None,
+        };
+        let mut refusal_run = RefusalRun::default();
+        loop {
+            let mut batch = tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderEnd::Stopped,
+                batch = self.read_batch(&mut position) => batch,
+            };
+            if let Err(end) = self.write(&mut batch, &stop).await {
+                return end;
+            }
+            let completed = tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderEnd::Stopped,
+                completed = self.complete(batch, &mut refusal_run) => completed,
+            };
+            match completed {
+                Ok(next_offset) => position.offset = StartPosition::Offset(next_offset),
+                Err(end) => return end,
+            }
+        }
+    }
+
+    /// Reads and decodes the next records. Repeats what fails.
+    async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch<'_> {
+        let records = loop {
+            match self.read(position).await {
+                Ok(records) if records.is_empty() => {
+                    self.progress.reach_end(self.partition, &self.assignment);
+                }
+                Ok(records) => break records,
+                Err(error) => {
+                    position.stream = None;
+                    let offset = match position.offset {
+                        StartPosition::Offset(offset) => offset,
+                        StartPosition::Beginning
+                        | StartPosition::End
+                        | StartPosition::Time { .. } => 0,
+                    };
+                    self.wait_after(offset, &error.0).await;
+                }
+            }
+        };
+        let kib = records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
+        let kib = u32::try_from(kib.clamp(1, MAX_KIB_IN_PROGRESS)).expect("the limit fits");
+        let memory = self.environment.kib_in_progress.acquire_many(kib).await;
+        let records: Arc<[TopicRecord]> = records.into();
+        self.progress
+            .begin_batch(self.partition, &self.assignment, first_timestamp(&records));
+        PendingBatch {
+            decoded: self.decode(&records).await,
+            records,
+            _memory: memory.expect("the semaphore is never closed"),
+        }
+    }
+
+    async fn read(
+        &self,
+        position: &mut ReadPosition,
+    ) -> Result<Vec<TopicRecord>, SourceTopicError> {
+        if position.stream.is_none() {
+            let offset = self.find_offset(position.offset).await?;
+            position.offset = StartPosition::Offset(offset);
+            self.advance(offset, &[]);
+            position.stream = Some(self.topic.read(self.partition, offset).await?);
+        }
+        let stream = position.stream.as_mut();
+        stream.expect("the stream was just opened").next().await
+    }
+
+    /// Finds the offset at which to start. Kafka may have deleted records before they were read.
+    async fn find_offset(&self, start: StartPosition) -> Result<u64, SourceTopicError> {
+        let offsets = self.topic.offsets(self.partition).await?;
+        Ok(match start {
+            StartPosition::Offset(offset) => {
+                let available = offset.clamp(offsets.start, offsets.end);
+                if available != offset {
+                    tracing::error!(
+                        source = %self.plan.source.name,
+                        partition = %self.partition,
+                        "the topic no longer has offset {offset}, because its retention is too short or it lost data; \
+                         reading continues at offset {available}. Load the missing records from elsewhere"
+                    );
+                }
+                available
+            }
+            StartPosition::Beginning => offsets.start,
+            StartPosition::End => offsets.end,
+            StartPosition::Time {
+                millis,
+                latest_offset,
+            } => {
+                let offset = self.topic.offset_at(self.partition, millis).await?;
+                offset.min(latest_offset.unwrap_or(u64::MAX))
+            }
+        })
+    }
+
+    /// Diverts the refused records of a batch whose rows are written, and advances the checkpoint.
+    /// Returns the next offset.
+    async fn complete(
+        &self,
+        batch: PendingBatch<'_>,
+        refusal_run: &mut RefusalRun,
+    ) -> Result<u64, ReaderEnd> {
+        let PendingBatch {
+            records, decoded, ..
+        } = &batch;
+        let mut results = decoded.results.clone();
+        for index in decoded.refusals.keys() {
+            results[*index] = RecordResult::Refused;
+        }
+        let accepted =
+            records.partition_point(|record| record.offset < self.accepts_refusals_before);
+        let stop_before = refusal_run.continue_with(&results, accepted);
+        let complete = stop_before.unwrap_or(records.len());
+        self.divert(&records[..complete], &decoded.refusals).await;
+        let last = records[..complete].last();
+        let next_offset = last.map_or(records[0].offset, |last| last.offset + 1);
+        self.advance(next_offset, &results[..complete]);
+        if stop_before.is_none() {
+            return Ok(next_offset);
+        }
+        let last_refusal = decoded.refusals.values().next_back();
+        let cause = last_refusal.map_or("", |refusal| &refusal.error.message);
+        Err(ReaderEnd::Refused {
+            reason: format!(
+                "{MAX_SUCCESSIVE_REFUSALS} successive records of partition {} cannot be used, up to offset {}: {cause}",
+                self.partition,
+                records[records.len() - 1].offset
+            ),
+        })
+    }
+
+    /// Decodes records, and fetches the schemas that they need.
+    async fn decode(&self, records: &Arc<[TopicRecord]>) -> DecodedBatch {
+        let mut missing = MissingSchemas::new();
+        let mut attempts = 0;
+        loop {
+            let (decoder, records) = (Arc::clone(&self.decoder), Arc::clone(records));
+            let catalog = Arc::clone(&self.environment.catalogs.borrow());
+            let now = EventTime::saturating(self.environment.clock.now().wall_micros);
+            let known_missing = missing.clone();
+            let first_offset = records[0].offset;
+            let work = move || decoder.decode(&records, &catalog, now, &known_missing);
+            let schema = match self.environment.executor.run(work).await {
+                Ok(batch) => return batch,
+                Err(schema) => schema,
+            };
+            match self.decoder.fetch_schema(schema).await {
+                Ok(()) => attempts = 0,
+                Err(MissingSchemaError::Unavailable(error)) => {
+                    self.wait_after(first_offset, &error).await;
+                }
+                Err(MissingSchemaError::Absent(refusal)) => {
+                    attempts += 1;
+                    if attempts >= SCHEMA_ATTEMPTS {
+                        missing.insert(schema, refusal);
+                        attempts = 0;
+                    } else {
+                        self.wait_after(first_offset, &refusal.message).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records of the past are written as a bulk load.
+    fn request_class(&self, records: &[TopicRecord]) -> RequestClass {
+        let now = self.environment.clock.now().wall_millis();
+        let age = first_timestamp(records).map_or(0, |timestamp| now.saturating_sub(timestamp));
+        match u128::from(age) > CATCH_UP_AGE.as_millis() {
+            true => RequestClass::Bulk,
+            false => RequestClass::Write,
+        }
+    }
+
+    /// Writes the rows of a batch until the outcome of each is known.
+    async fn write(
+        &self,
+        batch: &mut PendingBatch<'_>,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(), ReaderEnd> {
+        let (offset, class) = (batch.records[0].offset, self.request_class(&batch.records));
+        let changes = std::mem::take(&mut batch.decoded.changes);
+        let mut next = (!changes.is_empty()).then(|| PendingWrite::new(&changes));
+        while let Some(mut pending) = next {
+            let mut id = self.new_request_id();
+            loop {
+                let request = Arc::new(self.new_write_batch(id, pending.take_parts()));
+                let permit = self.admit(class, offset).await;
+                let outcome = self.environment.writer.write(Arc::clone(&request)).await;
+                drop(permit);
+                let refusals = &mut batch.decoded.refusals;
+                match pending.record_outcomes(&request.parts, outcome.parts, refusals) {
+                    AfterAttempt::Complete => break,
+                    AfterAttempt::Repeat { .. } if *stop.borrow() && !pending.may_be_written() => {
+                        return Err(ReaderEnd::Stopped);
+                    }
+                    AfterAttempt::Repeat { after, error } => {
+                        self.report(offset, &error.message);
+                        sleep(after).await;
+                    }
+                    AfterAttempt::Renew => id = self.new_request_id(),
+                    AfterAttempt::Replaced => return Err(ReaderEnd::Replaced),
+                }
+            }
+            next = pending.uncovered_rows(&changes);
+        }
+        Ok(())
+    }
+
+    async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
+        loop {
+            match self
+                .environment
+                .admission
+                .admit(class, ADMISSION_TIMEOUT)
+                .await
+            {
+                Ok(permit) => return permit,
+                Err(error) => {
+                    self.report(offset, &error.message);
+                    sleep(error.retry_after.unwrap_or(RETRY_PAUSE)).await;
+                }
+            }
+        }
+    }
+
+    fn new_request_id(&self) -> RequestId {
+        let now = self.environment.clock.now().wall_millis();
+        RequestId::from_parts(now, self.environment.entropy.bits())
+    }
+
+    fn new_write_batch(&self, id: RequestId, parts: Vec<WritePart>) -> WriteBatch {
+        let source = &self.plan.source;
+        let timeout = WRITE_TIMEOUT.as_micros() as u64;
+        WriteBatch {
+            project: source.project,
+            revision: self.environment.catalogs.borrow().definitions_revision(),
+            id,
+            ack: AckLevel::Region,
+            token: Bytes::new(),
+            value_region: source.value_region,
+            deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
+            trace: None,
+            reader: Some(self.assignment.token),
+            parts,
+        }
+    }
+
+    /// Sends the refused ones of `records` to the topic for them.
+    async fn divert(&self, records: &[TopicRecord], refusals: &RefusalMap) {
+        let views = &self.plan.views;
+        let letters = refusals.iter().filter_map(|(index, refusal)| {
+            let view = views.iter().find(|view| view.id == refusal.view);
+            let label = view.map_or("", |view| &view.label);
+            Some(DeadLetter {
+                partition: self.partition,
+                record: records.get(*index)?.clone(),
+                view: format!("{}/{label}", self.plan.project),
+                error: refusal.error.clone(),
+            })
+        });
+        let letters: Vec<DeadLetter> = letters.collect();
+        while let Some(first) = letters.first() {
+            match self.topic.divert(letters.clone()).await {
+                Ok(()) => return,
+                Err(error) => self.wait_after(first.record.offset, &error.0).await,
+            }
+        }
+    }
+
+    fn advance(&self, next_offset: u64, results: &[RecordResult]) {
+        self.progress
+            .advance(self.partition, &self.assignment, next_offset, results);
+    }
+
+    /// Reports why the partition makes no progress, and waits.
+    async fn wait_after(&self, offset: u64, message: &str) {
+        self.report(offset, message);
+        sleep(RETRY_PAUSE).await;
+    }
+
+    fn report(&self, offset: u64, message: &str) {
+        let problem = PartitionProblem {
+            partition: self.partition,
+            offset,
+            message: message.to_owned(),
+        };
+        if self.progress.report_problem(&self.assignment, problem) {
+            tracing::warn!(
+                source = %self.plan.source.name,
+                partition = %self.partition,
+                offset,
+                error = message,
+                "a partition of a source makes no progress; trying again"
+            );
+        }
+    }
+}
+
+/// The timestamp of the first record in milliseconds since 1970, if it has one.
+fn first_timestamp(records: &[TopicRecord]) -> Option<u64> {
+    let timestamp = records.first()?.timestamp_millis?;
+    u64::try_from(timestamp).ok()
+}

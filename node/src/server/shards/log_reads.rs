@@ -1,0 +1,261 @@
+//! Reads the log for replicas and other regions that lack old entries. These entries may be on disk
+//! only, so another thread reads them, one request at a time.
+
+use super::driver::{ShardDriver, step_time};
+use proto::{
+    id::{Position, RegionId, ResidencyId, Sequence, ShardId},
+    token::StreamPosition,
+};
+use replication::{
+    FencingToken, LogEntry, MemberId, ReadLogResponse, ReplicaEvent, ReplicaProtocol,
+    limits::MAX_MESSAGE_BYTES,
+};
+use std::{collections::VecDeque, sync::Arc};
+use store::{LogReadOutcome, Store};
+
+/// Committed entries of a shard. Later entries could still be truncated.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CommittedRange {
+    pub(super) shard: ShardId,
+    pub(super) from: Position,
+    /// The last committed entry.
+    pub(super) through: Position,
+}
+
+/// A replication stream of this region.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OwnStream {
+    pub(super) region: RegionId,
+    pub(super) residency: ResidencyId,
+}
+
+/// Who lacks the entries.
+#[derive(Debug, Clone, Copy)]
+enum LogReader {
+    /// Another replica. The shard's primary requested the entries under this fencing token.
+    Replica {
+        peer: MemberId,
+        fence: FencingToken,
+        max_bytes: usize,
+    },
+    /// Other regions, which lack the entries of a stream after this position.
+    OtherRegions {
+        stream: OwnStream,
+        after: StreamPosition,
+    },
+}
+
+/// A request to read the log.
+pub struct LogRead {
+    store: Arc<Store>,
+    range: CommittedRange,
+    reader: LogReader,
+}
+
+/// The result of a [`LogRead`].
+pub struct LogReadResult {
+    range: CommittedRange,
+    reader: LogReader,
+    /// The first entries of the range that the reader needs. `None` if the log no longer has them.
+    entries: Option<Vec<LogEntry>>,
+    /// The start of the range after the entries that the reader does not need.
+    next: Position,
+}
+
+/// The requests that wait for the thread. Each replica and each stream has at most one.
+#[derive(Default)]
+pub(super) struct LogReadQueue {
+    waiting: VecDeque<LogRead>,
+    is_reading: bool,
+}
+
+impl LogReader {
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Replica { peer: one, .. }, Self::Replica { peer: other, .. }) => one == other,
+            (Self::OtherRegions { stream: one, .. }, Self::OtherRegions { stream: other, .. }) => {
+                one.residency == other.residency
+            }
+            (Self::Replica { .. }, Self::OtherRegions { .. })
+            | (Self::OtherRegions { .. }, Self::Replica { .. }) => false,
+        }
+    }
+}
+
+impl LogRead {
+    /// Reads the log, and waits for the disk if necessary.
+    #[must_use]
+    pub fn run(self) -> LogReadResult {
+        let mut remaining = self.range;
+        let entries = match self.reader {
+            LogReader::Replica { max_bytes, .. } => {
+                read_committed(&self.store, remaining, max_bytes)
+            }
+            LogReader::OtherRegions { stream, .. } => {
+                read_stream(&self.store, &mut remaining, stream)
+            }
+        };
+        LogReadResult {
+            range: self.range,
+            reader: self.reader,
+            entries,
+            next: remaining.from,
+        }
+    }
+}
+
+/// Reads the first entries of a range. Returns `None` if the log no longer has them.
+fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Option<Vec<LogEntry>> {
+    let CommittedRange {
+        shard,
+        from,
+        through,
+    } = range;
+    if from > through {
+        return Some(Vec::new());
+    }
+    let entries = match store.read_log(shard, from, max_bytes) {
+        Ok(LogReadOutcome::Entries(entries)) => entries,
+        Ok(LogReadOutcome::End) => return Some(Vec::new()),
+        Ok(LogReadOutcome::Unavailable) => return None,
+        Err(error) => {
+            tracing::warn!(%shard, %error, "the log could not be read for another replica or region");
+            return None;
+        }
+    };
+    let committed_count = usize::try_from(through.0 - from.0 + 1).unwrap_or(usize::MAX);
+    let committed = entries.into_iter().take(committed_count);
+    committed
+        .map(|bytes| LogEntry::decode(bytes).ok())
+        .collect()
+}
+
+/// Reads the next entries of a stream of this region. Removes the entries before them from the
+/// range. Returns `None` if the log no longer has the range.
+pub(super) fn read_stream(
+    store: &Store,
+    range: &mut CommittedRange,
+    stream: OwnStream,
+) -> Option<Vec<LogEntry>> {
+    let is_in_stream = |entry: &LogEntry| {
+        let header = entry.header();
+        header.origin == stream.region
+            && header.residency == stream.residency
+            && header.sequence > Sequence(0)
+    };
+    loop {
+        let mut entries = read_committed(store, *range, MAX_MESSAGE_BYTES)?;
+        let Some(last) = entries.last().map(|entry| entry.header().position) else {
+            return Some(entries);
+        };
+        entries.retain(is_in_stream);
+        if !entries.is_empty() {
+            return Some(entries);
+        }
+        range.from = last.next();
+    }
+}
+
+impl ShardDriver {
+    /// Requests committed entries for another replica, and retains the log from there on.
+    pub(super) fn read_log_for_replica(
+        &mut self,
+        shard: ShardId,
+        peer: MemberId,
+        from: Position,
+        max_bytes: usize,
+    ) {
+        let now = step_time(self.now).monotonic;
+        self.log_retention
+            .hold_for_reader(self.writer.store(), shard, peer, from, now);
+        let Some(replica) = self.replicas.get(&shard) else {
+            return;
+        };
+        let reader = LogReader::Replica {
+            peer,
+            fence: replica.fence(),
+            max_bytes,
+        };
+        self.request_log_read(shard, from, reader);
+    }
+
+    /// Requests the entries of one of this region's streams after a position of the stream. `from`
+    /// is the position in the shard's log at which to start.
+    pub(super) fn read_log_for_other_regions(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        after: StreamPosition,
+        from: Position,
+    ) {
+        let stream = OwnStream {
+            region: self.host.region,
+            residency,
+        };
+        self.request_log_read(shard, from, LogReader::OtherRegions { stream, after });
+    }
+
+    fn request_log_read(&mut self, shard: ShardId, from: Position, reader: LogReader) {
+        let waiting = &mut self.log_reads.waiting;
+        // Nobody waits for the result of an earlier request.
+        waiting.retain(|other| other.range.shard != shard || !other.reader.is_same(&reader));
+        let through = self.replicas.get(&shard).map(ReplicaProtocol::committed);
+        waiting.push_back(LogRead {
+            store: Arc::clone(self.writer.store()),
+            range: CommittedRange {
+                shard,
+                from,
+                through: through.unwrap_or_default().position,
+            },
+            reader,
+        });
+    }
+
+    /// Returns the next request for the thread that reads the log, if that thread is idle.
+    pub fn take_log_read(&mut self) -> Option<LogRead> {
+        let queue = &mut self.log_reads;
+        if queue.is_reading {
+            return None;
+        }
+        let read = queue.waiting.pop_front();
+        queue.is_reading = read.is_some();
+        read
+    }
+
+    pub(super) fn handle_log_read(&mut self, result: LogReadResult) {
+        self.log_reads.is_reading = false;
+        let LogReadResult {
+            range,
+            reader,
+            entries,
+            next,
+        } = result;
+        let (shard, from) = (range.shard, range.from);
+        match reader {
+            LogReader::Replica { peer, fence, .. } => {
+                let replica = self.replicas.get(&shard);
+                // A primary of a later epoch has made its own requests.
+                if replica.is_none_or(|replica| replica.fence() != fence) {
+                    return;
+                }
+                let response = match entries.filter(|entries| !entries.is_empty()) {
+                    Some(entries) => {
+                        let bytes = entries.iter().map(|entry| entry.bytes().len()).sum();
+                        self.status_table.add_catch_up_bytes(bytes);
+                        ReadLogResponse::Entries(entries)
+                    }
+                    None => ReadLogResponse::Compacted,
+                };
+                let event = ReplicaEvent::LogRead {
+                    peer,
+                    from,
+                    response,
+                };
+                self.step(shard, event);
+            }
+            LogReader::OtherRegions { stream, after } => {
+                self.handle_stream_entries(shard, stream.residency, after, from..next, entries);
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Prepares the rows of writes before they reach the log thread, on the threads of their callers.
+//!
+//! To read, merge and encode a row costs much more than to check that its stored version has not
+//! changed since. So the log thread only checks this. If a row has changed, or if a row is refused,
+//! the log thread prepares the rows itself, and the newest versions are then in its memory.
+
+use super::{
+    current_rows::{CommittedRows, DiskAccess},
+    driver::ShardDriver,
+    event::PartWriteRequest,
+    prepare::{AdmissionTerms, IndexedRowKey, PreparedPart, prepare},
+};
+use gateway::write::writer::{WriteBatch, WriteRow};
+use proto::{
+    hlc::Hlc,
+    id::{RegionId, Revision},
+    time::EventTime,
+};
+use raft::{
+    group::BlockingExecutor,
+    registry::{Catalog, definition::OrderBy},
+};
+use replication::ReplicaProtocol;
+use std::sync::Arc;
+use store::{RowLocation, Store};
+use tokio::sync::{Semaphore, watch};
+use transport::components::Clock;
+
+/// The largest number of rows that are prepared on the thread of the caller, which also serves
+/// lookups. It takes about a millisecond.
+const MAX_ROWS_IN_PLACE: usize = 32;
+/// How many parts with more rows, or with rows that are only on disk, are prepared at a time. The
+/// limit leaves processor time to lookups.
+const CONCURRENT_LARGE_PARTS: usize = 4;
+
+/// Prepares the rows of writes; see the module.
+pub struct WritePreparer {
+    store: Arc<Store>,
+    region: RegionId,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    clock: Arc<dyn Clock>,
+    blocking: BlockingExecutor,
+    large_parts: Semaphore,
+}
+
+/// The first rows of a part, as many as fit one log entry, and what they were prepared from.
+pub struct PreparedWrite {
+    part: PreparedPart,
+    /// The revision of the definitions.
+    revision: Revision,
+    /// The event time that rows without one got. `None` if there are no such rows.
+    default_event_time: Option<EventTime>,
+    /// The location of each row's stored version.
+    stored_rows: Vec<RowLocation>,
+}
+
+/// Why a part was not prepared.
+enum PrepareError {
+    /// A stored row is only on disk.
+    ColdRow,
+    /// The log thread must prepare the part.
+    NotPossible,
+}
+
+/// The preparation of one part.
+struct PrepareTask {
+    store: Arc<Store>,
+    region: RegionId,
+    catalog: Arc<Catalog>,
+    wall_millis: u64,
+    batch: Arc<WriteBatch>,
+    part_index: usize,
+}
+
+impl WritePreparer {
+    #[must_use]
+    pub fn new(
+        store: Arc<Store>,
+        region: RegionId,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        clock: Arc<dyn Clock>,
+        executor: BlockingExecutor,
+    ) -> Self {
+        Self {
+            store,
+            region,
+            catalogs,
+            clock,
+            blocking: executor,
+            large_parts: Semaphore::new(CONCURRENT_LARGE_PARTS),
+        }
+    }
+
+    /// Prepares the first rows of a part. Returns `None` if the log thread has to do it.
+    pub async fn prepare(
+        &self,
+        batch: &Arc<WriteBatch>,
+        part_index: usize,
+    ) -> Option<PreparedWrite> {
+        let task = PrepareTask {
+            store: Arc::clone(&self.store),
+            region: self.region,
+            catalog: Arc::clone(&self.catalogs.borrow()),
+            wall_millis: self.clock.now().wall_millis(),
+            batch: Arc::clone(batch),
+            part_index,
+        };
+        if batch.parts[part_index].rows.len() <= MAX_ROWS_IN_PLACE {
+            match task.run(DiskAccess::Refused) {
+                Ok(prepared) => return Some(prepared),
+                Err(PrepareError::ColdRow) => {}
+                Err(PrepareError::NotPossible) => return None,
+            }
+        }
+        let permit = self.large_parts.acquire().await;
+        let _permit = permit.expect("the semaphore is never closed");
+        self.blocking
+            .run(move || task.run(DiskAccess::Allowed).ok())
+            .await
+    }
+}
+
+impl PrepareTask {
+    fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
+        let part = &self.batch.parts[self.part_index];
+        let locate = |row: &WriteRow| {
+            let IndexedRowKey { view, hash, .. } = IndexedRowKey::from_write(row);
+            self.store.locate_row(part.shard, view, hash)
+        };
+        // A row that changes after this has another location when the log thread looks.
+        let stored_rows: Option<Vec<RowLocation>> = part.rows.iter().map(locate).collect();
+        let stored_rows = stored_rows.ok_or(PrepareError::NotPossible)?;
+        let min_write_time = Hlc::from_millis(self.wall_millis);
+        let terms = AdmissionTerms {
+            catalog: &self.catalog,
+            region: self.region,
+            value_region: self.batch.value_region,
+            min_write_time,
+            default_event_time: min_write_time.event_time(),
+        };
+        let rows = CommittedRows::new(&self.store, part.shard, access);
+        let prepared = prepare(&part.rows, &terms, &rows);
+        if rows.has_cold_row() && access == DiskAccess::Refused {
+            return Err(PrepareError::ColdRow);
+        }
+        if !prepared.outcome.rejected.is_empty() {
+            return Err(PrepareError::NotPossible);
+        }
+        let has_default_event_time = part.rows.iter().any(|row| self.has_default_event_time(row));
+        Ok(PreparedWrite {
+            part: prepared,
+            revision: self.catalog.revision(),
+            default_event_time: has_default_event_time.then_some(terms.default_event_time),
+            stored_rows,
+        })
+    }
+
+    fn has_default_event_time(&self, row: &WriteRow) -> bool {
+        let view = self.catalog.view(row.view);
+        let is_ordered = view.is_some_and(|view| view.view.order_by == OrderBy::EventTime);
+        row.event_time.is_none() && is_ordered
+    }
+}
+
+impl ShardDriver {
+    /// Returns the rows that the caller has prepared, if this thread would prepare the same ones
+    /// now.
+    pub(super) fn check_prepared(
+        &self,
+        write: &PartWriteRequest,
+        prepared: PreparedWrite,
+    ) -> Option<PreparedPart> {
+        let terms = self.admission_terms(write);
+        let is_admitted_now = prepared
+            .part
+            .max_write_time
+            .is_none_or(|max_write_time| max_write_time >= terms.min_write_time);
+        let shard = write.part().shard;
+        let replica = self.replicas.get(&shard);
+        let last_write_time = replica.map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc);
+        // Otherwise a row could lose to an older one, which another clock dated.
+        let follows_log = prepared
+            .default_event_time
+            .is_none_or(|event_time| event_time >= last_write_time.event_time());
+        let is_unchanged = |(row, location): (&WriteRow, &RowLocation)| {
+            let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
+            let uncommitted = self.writer.newest_uncommitted(shard, view, hash, key);
+            let stored = self.writer.store().locate_row(shard, view, hash);
+            uncommitted.is_none() && stored == Some(*location)
+        };
+        let mut rows = write.part().rows.iter().zip(&prepared.stored_rows);
+        let is_current = prepared.revision == self.catalog.revision()
+            && is_admitted_now
+            && follows_log
+            && rows.all(is_unchanged);
+        is_current.then_some(prepared.part)
+    }
+}

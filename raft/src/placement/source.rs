@@ -1,0 +1,201 @@
+//! The state of the sources that a region reads: who reads each partition of a topic, and up to
+//! where its records are written.
+//!
+//! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
+//! Decision 0120 explains why that suffices.
+
+use super::state::{Placement, ShardConfig};
+use proto::id::{Epoch, Incarnation, ShardId, SourceId, SourcePartition};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Spreads the partitions of several sources over the shards.
+const SHARDS_BETWEEN_SOURCES: u32 = 37;
+
+/// What a region knows about a source.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SourceState {
+    /// Why the region does not read the source now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<SourcePause>,
+    /// The newest replay that an operator requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<SourceReplay>,
+    /// The offsets before which a reader does not stop, however many records cannot be used. An
+    /// operator has accepted that.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accepted_refusals: BTreeMap<SourcePartition, u64>,
+    /// The partitions that were read.
+    pub checkpoints: BTreeMap<SourcePartition, SourceCheckpoint>,
+}
+
+/// Why a region does not read a source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum SourcePause {
+    /// An operator paused it.
+    Requested,
+    /// A reader stopped, because it could use none of many successive records.
+    Refused {
+        /// The refusal of the last record.
+        reason: String,
+    },
+}
+
+/// A request to read the records since a point in time again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SourceReplay {
+    /// Rises by one with each replay of the source.
+    pub number: u32,
+    /// Milliseconds since 1970.
+    pub from_millis: u64,
+}
+
+/// Up to where a partition is written: the outcome of every earlier record is durable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SourceCheckpoint {
+    pub topic: TopicIdentity,
+    /// The offset of the next record.
+    pub next_offset: u64,
+    /// The last replay that the partition began; 0 for none.
+    #[serde(default)]
+    pub replay: u32,
+    /// How many partitions the topic had when this one was first read. Those that were added later
+    /// are read from their beginning.
+    pub known_partitions: u32,
+}
+
+/// Identifies a topic. If a topic is deleted and created again, it has another id, and its offsets
+/// mean other records.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicIdentity {
+    pub name: String,
+    pub id: String,
+}
+
+/// A checkpoint that a reader proposes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckpointUpdate {
+    pub source: SourceId,
+    pub partition: SourcePartition,
+    /// The fencing token of the partition's shard under which the reader reads.
+    pub fence: (Incarnation, Epoch),
+    pub checkpoint: SourceCheckpoint,
+}
+
+/// A request about a source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum SourceCommand {
+    /// An operator pauses the source.
+    Pause,
+    /// A reader stops the source. Ignored if the reader was replaced.
+    Stop {
+        partition: SourcePartition,
+        /// The fencing token under which the reader reads the partition.
+        fence: (Incarnation, Epoch),
+        reason: String,
+    },
+    /// Reads the source again.
+    Resume {
+        /// The new [`SourceState::accepted_refusals`].
+        accepted_refusals: BTreeMap<SourcePartition, u64>,
+    },
+    /// Reads the records since a point in time again.
+    Replay { from_millis: u64 },
+    /// Forgets the source, because the registry has removed it.
+    Forget,
+}
+
+impl Placement {
+    /// The shard whose primary reads a partition. `None` before the group is initialized.
+    #[must_use]
+    pub fn shard_of_source(&self, source: SourceId, partition: SourcePartition) -> Option<ShardId> {
+        let shards = u32::from(self.policy?.shards.max(1));
+        let number = source.0.wrapping_mul(SHARDS_BETWEEN_SOURCES);
+        let shard = number.wrapping_add(partition.0) % shards;
+        Some(ShardId(
+            u16::try_from(shard).expect("a remainder is below the number of shards"),
+        ))
+    }
+
+    /// The configuration of the shard whose primary reads a partition.
+    #[must_use]
+    pub fn reader_of_source(
+        &self,
+        source: SourceId,
+        partition: SourcePartition,
+    ) -> Option<(ShardId, &Arc<ShardConfig>)> {
+        let shard = self.shard_of_source(source, partition)?;
+        Some((shard, self.shards.get(&shard)?))
+    }
+
+    /// Whether a reader still reads a partition under this fencing token.
+    fn is_current_reader(
+        &self,
+        source: SourceId,
+        partition: SourcePartition,
+        fence: (Incarnation, Epoch),
+    ) -> bool {
+        let reader = self.reader_of_source(source, partition);
+        reader.is_some_and(|(_, config)| (config.incarnation, config.epoch) == fence)
+    }
+
+    /// Stores checkpoints, except those of readers that were replaced. Such a reader learns that from
+    /// the placement itself.
+    pub(super) fn save_checkpoints(&mut self, updates: Vec<CheckpointUpdate>) {
+        for update in updates {
+            let CheckpointUpdate {
+                source,
+                partition,
+                fence,
+                checkpoint,
+            } = update;
+            if self.is_current_reader(source, partition, fence) {
+                let state = Arc::make_mut(self.sources.entry(source).or_default());
+                state.checkpoints.insert(partition, checkpoint);
+            }
+        }
+    }
+
+    pub(super) fn change_source(&mut self, source: SourceId, command: SourceCommand) {
+        let mut state = self
+            .sources
+            .get(&source)
+            .map_or_else(SourceState::default, |state| SourceState::clone(state));
+        match command {
+            SourceCommand::Pause => state.pause = Some(SourcePause::Requested),
+            SourceCommand::Stop {
+                partition,
+                fence,
+                reason,
+            } => {
+                if !self.is_current_reader(source, partition, fence) {
+                    return;
+                }
+                state.pause = Some(SourcePause::Refused { reason });
+            }
+            SourceCommand::Resume { accepted_refusals } => {
+                state.pause = None;
+                state.accepted_refusals = accepted_refusals;
+            }
+            SourceCommand::Replay { from_millis } => {
+                let last = state.replay.map_or(0, |replay| replay.number);
+                state.replay = Some(SourceReplay {
+                    number: last.wrapping_add(1),
+                    from_millis,
+                });
+            }
+            SourceCommand::Forget => {
+                self.sources.remove(&source);
+                return;
+            }
+        }
+        self.sources.insert(source, Arc::new(state));
+    }
+}

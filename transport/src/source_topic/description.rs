@@ -1,0 +1,116 @@
+//! Asks the brokers for the id of a topic and the number of its partitions.
+//!
+//! The id tells a topic from one that was deleted and created again under the same name. Offsets of
+//! the old topic would skip records of the new one without an error. The library provides the id only
+//! in its C interface.
+
+use super::{SourceTopicError, TopicDescription};
+use raft::placement::source::TopicIdentity;
+use rdkafka::{
+    bindings as c,
+    client::{Client, ClientContext},
+};
+use std::{
+    ffi::{CStr, CString, c_char},
+    time::Duration,
+};
+
+/// The timeout of the request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Describes a topic. Blocks the thread.
+pub(super) fn describe_topic<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+) -> Result<TopicDescription, SourceTopicError> {
+    let invalid_name = |_| SourceTopicError(format!("{topic:?} is not the name of a topic"));
+    let name = CString::new(topic).map_err(invalid_name)?;
+    let (id, partitions) = request_description(client, &name)
+        .map_err(|error| SourceTopicError(format!("topic {topic} cannot be described: {error}")))?;
+    Ok(TopicDescription {
+        identity: TopicIdentity {
+            name: topic.to_owned(),
+            id,
+        },
+        partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
+    })
+}
+
+/// Returns the id of a topic and the number of its partitions, or an error for people.
+#[expect(unsafe_code, reason = "calls C functions with raw pointers")]
+fn request_description<C: ClientContext>(
+    client: &Client<C>,
+    name: &CStr,
+) -> Result<(String, usize), String> {
+    let handle = client.native_ptr();
+    let mut names = [name.as_ptr()];
+    let timeout = i32::try_from(TIMEOUT.as_millis()).expect("the timeout is short");
+    // SAFETY: `handle` belongs to `client`, which outlives this function. The C functions copy the
+    // names. Everything that they allocate is destroyed below, the event last, because the
+    // description is a part of it.
+    unsafe {
+        let topics = c::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
+        let options = c::rd_kafka_AdminOptions_new(
+            handle,
+            c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
+        );
+        let mut reason: [c_char; 256] = [0; 256];
+        // The only error is a timeout out of range.
+        c::rd_kafka_AdminOptions_set_request_timeout(
+            options,
+            timeout,
+            reason.as_mut_ptr(),
+            reason.len(),
+        );
+        let queue = c::rd_kafka_queue_new(handle);
+        c::rd_kafka_DescribeTopics(handle, topics, options, queue);
+        // The library answers by its own timeout.
+        let event = c::rd_kafka_queue_poll(queue, 2 * timeout);
+        let described = read_event(event);
+        if !event.is_null() {
+            c::rd_kafka_event_destroy(event);
+        }
+        c::rd_kafka_queue_destroy(queue);
+        c::rd_kafka_AdminOptions_destroy(options);
+        c::rd_kafka_TopicCollection_destroy(topics);
+        described
+    }
+}
+
+/// Reads the id and the number of partitions from the response to a request for one topic.
+///
+/// # Safety
+/// `event` is null or an event of the library.
+#[expect(unsafe_code, reason = "calls C functions with raw pointers")]
+unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> Result<(String, usize), String> {
+    if event.is_null() {
+        return Err("the brokers did not answer in time".to_owned());
+    }
+    // SAFETY: the library returns null or pointers to memory of the event, which the caller keeps.
+    // Texts end with a null byte.
+    unsafe {
+        let to_text = |text: *const c_char| CStr::from_ptr(text).to_string_lossy().into_owned();
+        if c::rd_kafka_event_error(event) != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
+            return Err(to_text(c::rd_kafka_event_error_string(event)));
+        }
+        let result = c::rd_kafka_event_DescribeTopics_result(event);
+        let mut count = 0;
+        let topics = c::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
+        if count != 1 {
+            return Err(format!(
+                "the brokers described {count} topics instead of one"
+            ));
+        }
+        let topic = *topics;
+        let error = c::rd_kafka_TopicDescription_error(topic);
+        if !error.is_null()
+            && c::rd_kafka_error_code(error) != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
+        {
+            return Err(to_text(c::rd_kafka_error_string(error)));
+        }
+        let mut partitions = 0;
+        c::rd_kafka_TopicDescription_partitions(topic, &raw mut partitions);
+        let id = c::rd_kafka_TopicDescription_topic_id(topic);
+        Ok((to_text(c::rd_kafka_Uuid_base64str(id)), partitions))
+    }
+}
