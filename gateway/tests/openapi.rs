@@ -99,7 +99,7 @@ fn all_routes_come_from_the_endpoint_list() {
     let sources = [
         include_str!("../src/http.rs"),
         include_str!("../src/http/endpoints.rs"),
-        include_str!("../../node/src/server/start/gateway_startup.rs"),
+        include_str!("../../node/src/start/gateway_startup.rs"),
     ];
     let routes: Vec<&str> = sources
         .iter()

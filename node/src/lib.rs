@@ -1,13 +1,29 @@
-//! The node process that `atoll serve` runs.
+//! The node process that `atoll serve` runs. Each folder is a subject, and `start` connects them.
 //!
 //! Drivers live in this crate. They carry out what the pure state machines of the other crates
 //! decide. A driver that branches on epochs, quorums or freshness takes a decision that belongs in
 //! one of those state machines.
 
+mod admin;
 pub mod backup;
+pub mod clock;
 pub mod config;
+mod endpoints;
 mod failpoint;
-pub mod server;
+mod ingest;
+mod lookup;
+mod maintenance;
+mod membership;
+mod metadata;
+mod metrics;
+mod peer;
+mod region_link;
+pub mod shard;
+mod start;
+mod write;
+
+pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
+pub use start::{StartError, running_node::RunningNode, single, start, start_single};
 
 #[cfg(test)]
 #[path = "../../proto/tests/mutations/mod.rs"]

@@ -13,8 +13,9 @@ use crate::server_process::ServerProcess;
 use anyhow::Context as _;
 use client::gateway_client::GatewayClient;
 use node::{
+    InitError, InitOptions,
     config::{ClusterConfig, ListenSection},
-    server::{InitError, InitOptions, init},
+    init,
 };
 use std::{
     fs,

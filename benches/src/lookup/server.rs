@@ -7,7 +7,7 @@ use crate::{
 };
 use anyhow::Context as _;
 use bytes::Bytes;
-use node::server::{RunningNode, single, start, start_single};
+use node::{RunningNode, single, start, start_single};
 use std::{
     convert::Infallible,
     future::{Ready, ready},

@@ -3,8 +3,8 @@
 use super::output::Output;
 use clap::Args;
 use node::{
+    InitOptions,
     config::{self, ClusterConfig},
-    server::{self, InitOptions},
 };
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
@@ -33,7 +33,7 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
         config,
         restore: None,
     };
-    let initialized_cluster = server::init(
+    let initialized_cluster = node::init(
         &TcpNetwork,
         &SystemEntropy,
         &arguments.at,

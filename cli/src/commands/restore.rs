@@ -11,8 +11,8 @@ use anyhow::anyhow;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
 use node::{
+    InitError, InitOptions, InitializedCluster,
     config::{self, ClusterConfig},
-    server::{self, InitError, InitOptions, InitializedCluster},
 };
 use proto::reason::ErrorReason;
 use raft::registry::restore::RestoreSource;
@@ -181,7 +181,7 @@ async fn initialize_cluster(
             part_count: backup.manifest.parts.len() as u32,
         }),
     };
-    let call = server::init(
+    let call = node::init(
         &TcpNetwork,
         &SystemEntropy,
         peer_address,

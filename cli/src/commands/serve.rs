@@ -4,8 +4,9 @@ use super::exit_status::UsageError;
 use anyhow::anyhow;
 use clap::Args;
 use node::{
+    RunningNode, StartError,
     config::{self, ConfigError, NodeConfig},
-    server::{self, RunningNode, StartError, single},
+    single,
 };
 use std::{collections::BTreeMap, path::PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
@@ -100,10 +101,10 @@ async fn start(
 ) -> Result<RunningNode, StartError> {
     let components = Components::for_this_machine();
     if !arguments.single {
-        return server::start(settings, components).await;
+        return node::start(settings, components).await;
     }
     let (_, config) = single::config(&arguments.data_dir, arguments.port);
-    server::start_single(settings, config, components).await
+    node::start_single(settings, config, components).await
 }
 
 fn single_settings(

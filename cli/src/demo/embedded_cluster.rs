@@ -9,8 +9,8 @@ use anyhow::{Context as _, anyhow};
 use client::gateway_address::GatewayAddress;
 use futures::future::{join_all, try_join_all};
 use node::{
+    RunningNode,
     config::{ClusterConfig, NodeConfig},
-    server::{self, RunningNode},
 };
 use std::{
     collections::BTreeMap,
@@ -213,10 +213,10 @@ async fn start(
     settings: NodeConfig,
     config: Option<ClusterConfig>,
     components: Components,
-) -> Result<RunningNode, server::StartError> {
+) -> Result<RunningNode, node::StartError> {
     match config {
-        Some(config) => server::start_single(settings, config, components).await,
-        None => server::start(settings, components).await,
+        Some(config) => node::start_single(settings, config, components).await,
+        None => node::start(settings, components).await,
     }
 }
 

@@ -3,10 +3,7 @@
 
 use super::secured_node::{SecuredNode, free_port, with_token};
 use client::tls::TlsOptions;
-use node::{
-    config::NodeConfig,
-    server::{self, RunningNode, StartError, single},
-};
+use node::{RunningNode, StartError, config::NodeConfig, single};
 use std::{path::Path, time::Duration};
 use tonic::transport::Endpoint;
 use transport::components::Components;
@@ -37,7 +34,7 @@ fn second_node_config(node: &SecuredNode, folder: &Path, token: Option<&str>) ->
 }
 
 async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
-    server::start(config, Components::for_this_machine()).await
+    node::start(config, Components::for_this_machine()).await
 }
 
 /// Starts a node that cannot join, and waits until its `/readyz` contains `expected`.
@@ -136,7 +133,7 @@ async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     let port = node_config.listen.grpc.port();
     node_config.listen.grpc = ([0, 0, 0, 0], port).into();
     let components = Components::for_this_machine;
-    let start = |settings, config| server::start_single(settings, config, components());
+    let start = |settings, config| node::start_single(settings, config, components());
     let reason = start(node_config.clone(), cluster_config.clone())
         .await
         .err()

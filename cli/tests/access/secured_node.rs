@@ -1,6 +1,6 @@
 //! A secured node inside the test process, and calls that its administrator makes.
 
-use node::server::{self, RunningNode, single};
+use node::{RunningNode, single};
 use proto::name::Name;
 use std::{net::TcpListener, time::Duration};
 use tempfile::TempDir;
@@ -50,7 +50,7 @@ impl SecuredNode {
             settings.feast.project = Some(Name::new("shop").unwrap());
             config.cluster.secure = Some(true);
             let components = Components::for_this_machine();
-            match server::start_single(settings, config, components).await {
+            match node::start_single(settings, config, components).await {
                 Ok(node) => break (dir, node),
                 Err(error) if attempts < 20 => eprintln!("{error}"),
                 Err(error) => panic!("{error}"),

@@ -12,3 +12,4 @@
 
 pub mod manifest;
 pub mod objects;
+pub mod restore;

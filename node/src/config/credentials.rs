@@ -260,7 +260,7 @@ impl BrokerConfigInput<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::single;
+    use crate::start::single;
 
     fn sasl(security: &str) -> KafkaConfig {
         KafkaConfig {

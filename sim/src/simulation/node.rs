@@ -3,8 +3,9 @@
 
 use super::machine::SimulatedMachine;
 use node::{
+    RunningNode, StartError,
     config::{AdvertiseSection, ClusterConfig, DurabilitySetting, NodeConfig, RegionSection},
-    server::{self, RunningNode, StartError, single},
+    single,
 };
 use proto::name::Name;
 use std::{future::pending, path::Path, time::Duration};
@@ -127,8 +128,8 @@ pub async fn run_in_region(
     components: Components,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let started = match cluster_config {
-        Some(config) => server::start_single(node_config, config, components).await,
-        None => server::start(node_config, components).await,
+        Some(config) => node::start_single(node_config, config, components).await,
+        None => node::start(node_config, components).await,
     };
     run_until_crash(machine, started).await
 }
@@ -140,7 +141,7 @@ pub async fn run_single(
     components: Components,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let (settings, config) = single_node_config();
-    let started = server::start_single(settings, config, components).await;
+    let started = node::start_single(settings, config, components).await;
     run_until_crash(machine, started).await
 }
 

@@ -1,0 +1,217 @@
+//! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
+//! most eight files of 8 MiB. The newest file has no number. The newest entries are in memory too.
+
+use crate::start::running_node::BackgroundTasks;
+use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
+use parking_lot::Mutex;
+use raft::group::BlockingExecutor;
+use std::{
+    collections::VecDeque,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::sync::mpsc;
+use wire::v1;
+
+/// The newest file. Older files have a number appended.
+const FILE_NAME: &str = "audit.jsonl";
+const MAX_FILE_BYTES: u64 = 8 << 20;
+/// The number of older files that are retained beside the newest one.
+const MAX_OLDER_FILES: usize = 7;
+/// The number of entries in memory. A query can return only these.
+const MAX_ENTRIES_IN_MEMORY: usize = 1_000;
+/// The number of entries that may wait for the disk. If the queue is full because the disk is too
+/// slow, entries are lost, which is logged.
+const QUEUE_LENGTH: usize = 1_024;
+/// The number of entries that a query returns if it sets no limit.
+const DEFAULT_LIMIT: usize = 100;
+
+/// Appends audit log entries to files in the background and answers queries from memory.
+pub struct AuditLogFile {
+    newest: Arc<Mutex<VecDeque<AuditLogEntry>>>,
+    queue: mpsc::Sender<AuditLogEntry>,
+}
+
+impl AuditLogFile {
+    /// Creates a log that stores entries in `directory`, or only in memory if there is none.
+    pub fn start(
+        directory: Option<PathBuf>,
+        executor: BlockingExecutor,
+        background: &mut BackgroundTasks,
+    ) -> Self {
+        let audit_log_entries = directory.as_deref().map_or_else(VecDeque::new, read_newest);
+        let newest = Arc::new(Mutex::new(audit_log_entries));
+        let (queue, mut entries) = mpsc::channel::<AuditLogEntry>(QUEUE_LENGTH);
+        let stopping = background.wait_for_stop();
+        background.serve(async move {
+            tokio::pin!(stopping);
+            let mut is_stopping = false;
+            loop {
+                let entry = tokio::select! {
+                    biased;
+                    entry = entries.recv() => entry,
+                    () = &mut stopping, if !is_stopping => { is_stopping = true; entries.close(); continue }
+                };
+                let Some(entry) = entry else { return };
+                let Some(directory) = directory.clone() else {
+                    continue;
+                };
+                let written = executor.run(move || append(&directory, &entry)).await;
+                if let Err(error) = written {
+                    tracing::error!(%error, "an audit log entry could not be written");
+                }
+            }
+        });
+        Self { newest, queue }
+    }
+
+    /// The newest entries, newest first.
+    #[must_use]
+    pub fn newest(&self, limit: u32) -> Vec<v1::AuditLogEntry> {
+        let limit = match limit as usize {
+            0 => DEFAULT_LIMIT,
+            limit => limit,
+        };
+        let newest = self.newest.lock();
+        newest.iter().rev().take(limit).map(encode_entry).collect()
+    }
+}
+
+impl AuditLog for AuditLogFile {
+    fn append(&self, entry: AuditLogEntry) {
+        {
+            let mut newest = self.newest.lock();
+            newest.push_back(entry.clone());
+            if newest.len() > MAX_ENTRIES_IN_MEMORY {
+                newest.pop_front();
+            }
+        }
+        if self.queue.try_send(entry).is_err() {
+            tracing::error!(
+                "an audit log entry was lost, because the disk is too slow or the node is stopping"
+            );
+        }
+    }
+}
+
+fn encode_entry(entry: &AuditLogEntry) -> v1::AuditLogEntry {
+    let (outcome, message) = match &entry.outcome {
+        AuditOutcome::Done => ("done", ""),
+        AuditOutcome::Refused { reason, message } => (reason.as_str(), message.as_str()),
+    };
+    v1::AuditLogEntry {
+        at_us: i64::try_from(entry.at_millis.saturating_mul(1_000)).unwrap_or(i64::MAX),
+        caller: entry.who.clone(),
+        token_id: entry.token.map(|id| id.to_string()).unwrap_or_default(),
+        method: entry.call.clone(),
+        request: entry.what.clone(),
+        outcome: outcome.into(),
+        message: message.into(),
+    }
+}
+
+fn append(directory: &Path, entry: &AuditLogEntry) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let path = directory.join(FILE_NAME);
+    if fs::metadata(&path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
+        rotate_files(directory)?;
+    }
+    let mut line = serde_json::to_vec(entry)?;
+    line.push(b'\n');
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(&path)?;
+    file.write_all(&line)?;
+    file.sync_data()
+}
+
+/// Renames each file to the next number. The oldest file is overwritten.
+fn rotate_files(directory: &Path) -> io::Result<()> {
+    let numbered = |number: usize| directory.join(format!("{FILE_NAME}.{number}"));
+    for number in (1..MAX_OLDER_FILES).rev() {
+        if numbered(number).exists() {
+            fs::rename(numbered(number), numbered(number + 1))?;
+        }
+    }
+    fs::rename(directory.join(FILE_NAME), numbered(1))
+}
+
+/// Reads the entries of earlier process runs. Skips lines that cannot be parsed, such as one that
+/// was only partly written.
+fn read_newest(directory: &Path) -> VecDeque<AuditLogEntry> {
+    let files = [
+        directory.join(format!("{FILE_NAME}.1")),
+        directory.join(FILE_NAME),
+    ];
+    let mut newest = VecDeque::new();
+    for file in files.iter().filter_map(|path| File::open(path).ok()) {
+        for line in BufReader::new(file).lines().map_while(Result::ok) {
+            if let Ok(entry) = serde_json::from_str(&line) {
+                newest.push_back(entry);
+                if newest.len() > MAX_ENTRIES_IN_MEMORY {
+                    newest.pop_front();
+                }
+            }
+        }
+    }
+    newest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(number: u64) -> AuditLogEntry {
+        AuditLogEntry {
+            at_millis: number,
+            who: "a person".into(),
+            token: None,
+            call: "POST /x".into(),
+            what: "y".repeat(100),
+            outcome: AuditOutcome::Done,
+        }
+    }
+
+    #[test]
+    fn truncated_line_is_skipped_when_entries_are_read_back() {
+        let folder = tempfile::tempdir().unwrap();
+        for number in 0..3 {
+            append(folder.path(), &entry(number)).unwrap();
+        }
+        let path = folder.path().join(FILE_NAME);
+        let mut text = fs::read_to_string(&path).unwrap();
+        text.truncate(text.len() - 5);
+        fs::write(&path, text).unwrap();
+        let read: Vec<u64> = read_newest(folder.path())
+            .iter()
+            .map(|entry| entry.at_millis)
+            .collect();
+        assert_eq!(read, [0, 1]);
+    }
+
+    #[test]
+    fn number_and_size_of_files_are_limited() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE_NAME);
+        for number in 0..10 {
+            append(folder.path(), &entry(number)).unwrap();
+            File::options()
+                .write(true)
+                .open(&path)
+                .unwrap()
+                .set_len(MAX_FILE_BYTES)
+                .unwrap();
+        }
+        append(folder.path(), &entry(10)).unwrap();
+        assert_eq!(
+            fs::read_dir(folder.path()).unwrap().count(),
+            1 + MAX_OLDER_FILES
+        );
+        assert!(fs::metadata(&path).unwrap().len() < 1_000);
+    }
+}

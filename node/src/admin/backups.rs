@@ -1,0 +1,205 @@
+//! Handles the admin calls for backups and restores.
+
+use super::AdminHandler;
+use crate::{metadata::registry_client::idempotency_key, shard::scans::BackupPartReader};
+use bytes::Bytes;
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use gateway::{access::Caller, error::ApiError, grpc::to_status};
+use proto::{
+    hlc::Hlc,
+    id::{RegionId, ResidencyId, ShardId},
+    limits::REFERENCE_SHARDS,
+    reason::ErrorReason,
+};
+use raft::{
+    idempotency::IdempotencyKey,
+    registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource},
+};
+use std::{collections::BTreeSet, time::Duration};
+use tonic::Status;
+use wire::v1;
+
+/// The pages of one part of a backup.
+pub(super) type BackupPageStream = BoxStream<'static, Result<v1::BackUpPage, Status>>;
+
+impl AdminHandler {
+    pub(super) fn backup_definitions(&self) -> Result<v1::BackUpRegistryResponse, ApiError> {
+        let catalog = self.global.catalog();
+        let (registry, record) = (catalog.registry(), founding(catalog.cluster_settings())?);
+        if let Some(progress) = &registry.restore_progress {
+            return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
+        }
+        let views = registry.views.values();
+        let residencies: BTreeSet<ResidencyId> = views.map(|view| view.residency).collect();
+        // A clock is at most this far ahead, so no row of the backup has a later write time.
+        let latest_millis = self.clock.now().wall_millis() + record.max_offset_millis;
+        Ok(v1::BackUpRegistryResponse {
+            cluster_id: record.id.to_string(),
+            cluster_name: record.name.clone(),
+            revision: catalog.revision().0,
+            shards: u32::from(record.sharding.shards + REFERENCE_SHARDS),
+            residencies: residencies.iter().map(|id| u32::from(id.0)).collect(),
+            registry: registry.to_backup().into(),
+            latest_hlc: Hlc::from_millis(latest_millis).0,
+        })
+    }
+
+    pub(super) async fn backup_part(
+        &self,
+        request: v1::BackUpPartRequest,
+    ) -> Result<BackupPageStream, ApiError> {
+        let to_u16 = |number: u32, field: &str| {
+            u16::try_from(number).map_err(|_| {
+                ApiError::for_field(
+                    ErrorReason::InvalidRequest,
+                    field,
+                    "the number is out of range",
+                )
+            })
+        };
+        let shard = ShardId(to_u16(request.shard, "shard")?);
+        let residency = ResidencyId(to_u16(request.residency, "residency")?);
+        let reader = self.backup_reader.open_part(shard, residency).await?;
+        let end = self.backup_end(&reader, residency);
+        let pages = stream::unfold(Some((reader, end)), |state| async move {
+            let (mut reader, end) = state?;
+            match reader.next().await {
+                Ok(Some(records)) => {
+                    let page = v1::BackUpPage { records, end: None };
+                    Some((Ok(page), Some((reader, end))))
+                }
+                Ok(None) => {
+                    let (records, end) = (Bytes::new(), Some(end));
+                    Some((Ok(v1::BackUpPage { records, end }), None))
+                }
+                Err(failure) => Some((Err(to_status(failure)), None)),
+            }
+        });
+        Ok(pages.boxed())
+    }
+
+    /// Describes where a part of a backup ends: the log position and the applied sequences of its
+    /// streams.
+    fn backup_end(&self, reader: &BackupPartReader, residency: ResidencyId) -> v1::BackUpEnd {
+        let catalog = self.global.catalog();
+        let region_name = |id: RegionId| {
+            let region = catalog.registry().regions.get(&id);
+            region.map_or_else(|| id.to_string(), |region| region.settings.name.to_string())
+        };
+        let streams = reader.watermarks.streams.iter();
+        let streams = streams.filter(|watermark| watermark.residency == residency);
+        v1::BackUpEnd {
+            region: region_name(reader.region),
+            position: reader.applied.0,
+            streams: streams
+                .map(|watermark| v1::BackUpStream {
+                    origin: region_name(watermark.origin),
+                    incarnation: watermark.stream_position.incarnation.0,
+                    sequence: watermark.stream_position.sequence.0,
+                })
+                .collect(),
+        }
+    }
+
+    pub(super) async fn restore(
+        &self,
+        caller: &Caller,
+        request: v1::BeginRestoreRequest,
+    ) -> Result<v1::RestoreState, ApiError> {
+        let key = idempotency_key(&request.request_id, &request)?;
+        let catalog = self.global.catalog();
+        let record = founding(catalog.cluster_settings())?;
+        let shards = u32::from(record.sharding.shards);
+        if request.shards.is_some_and(|requested| requested != shards) {
+            let message = format!(
+                "this cluster was created with {shards} shards, and the number cannot change; omit --shards, or restore into a \
+                 cluster that was created with the number that you want"
+            );
+            return Err(ApiError::for_field(
+                ErrorReason::InvalidRequest,
+                "shards",
+                message,
+            ));
+        }
+        self.wait_for_clocks(Hlc(request.latest_hlc), record)
+            .await?;
+        let text = std::str::from_utf8(&request.registry).unwrap_or_default();
+        let registry = Registry::from_backup(text)
+            .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
+        let source = RestoreSource {
+            id: request.backup,
+            part_count: request.parts,
+        };
+        let registry = Box::new(registry);
+        self.change_restore(caller, key, RegistryRequest::Restore { source, registry })
+            .await
+    }
+
+    /// Waits until every clock in the cluster has passed the write times of the backup. All later
+    /// writes then get later write times.
+    async fn wait_for_clocks(&self, latest: Hlc, record: &ClusterSettings) -> Result<(), ApiError> {
+        let max_offset = Duration::from_millis(record.max_offset_millis);
+        let ahead = latest.ahead_of(self.clock.now().wall_millis());
+        // `latest` is already one maximum offset ahead of the clock of the node that took the
+        // backup.
+        if ahead > 2 * max_offset {
+            let message = format!(
+                "the backup has write times {} s ahead of this node's clock; synchronize the clock, then restore again",
+                ahead.as_secs()
+            );
+            return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+        }
+        let slowest_clock_millis = self
+            .clock
+            .now()
+            .wall_millis()
+            .saturating_sub(record.max_offset_millis);
+        tokio::time::sleep(latest.ahead_of(slowest_clock_millis)).await;
+        Ok(())
+    }
+
+    pub(super) async fn record_restored_part(
+        &self,
+        caller: &Caller,
+        request: v1::ReportRestoreProgressRequest,
+    ) -> Result<v1::RestoreState, ApiError> {
+        let key = idempotency_key(&request.request_id, &request)?;
+        let progress = RegistryRequest::RecordRestoreProgress {
+            backup_id: request.backup,
+            loaded_parts: request.loaded_parts,
+        };
+        self.change_restore(caller, key, progress).await
+    }
+
+    async fn change_restore(
+        &self,
+        caller: &Caller,
+        key: Option<IdempotencyKey>,
+        request: RegistryRequest,
+    ) -> Result<v1::RestoreState, ApiError> {
+        let revision = self.global.change(caller, key, request).await?;
+        self.catalog_feed.wait_for_revision(revision).await;
+        let catalog = self.global.catalog();
+        let record = founding(catalog.cluster_settings())?;
+        let progress = catalog.registry().restore_progress.as_ref();
+        Ok(v1::RestoreState {
+            cluster_id: record.id.to_string(),
+            cluster_name: record.name.clone(),
+            shards: record.sharding.shards.into(),
+            loaded_parts: progress.map_or(0, |progress| progress.loaded_parts),
+            revision: catalog.revision().0,
+        })
+    }
+}
+
+fn founding(record: Option<&ClusterSettings>) -> Result<&ClusterSettings, ApiError> {
+    record.ok_or_else(|| {
+        ApiError::new(
+            ErrorReason::NotReady,
+            "there is no cluster yet; create it with atoll init",
+        )
+    })
+}

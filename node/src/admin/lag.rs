@@ -1,0 +1,261 @@
+//! Computes the region's `LagResponse` from the reports of its nodes: how stale reads can be
+//! relative to each region, and the state of the replication streams between regions. Pure.
+//!
+//! A staleness is unknown if a shard is not readable on any node, or if a live node that holds
+//! shards did not report. The state of a shard's streams comes from the report of its primary.
+
+mod codec;
+mod node_report;
+
+pub(super) use codec::{decode, encode};
+pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};
+
+use proto::id::{NodeId, RegionId, ResidencyId, ShardId};
+use raft::{
+    placement::{Placement, RegisteredNode},
+    registry::Registry,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use wire::v1;
+
+/// The maximum number of block reasons listed for one origin.
+const MAX_BLOCK_REASONS: usize = 16;
+
+/// The inputs of the response.
+pub(super) struct LagInputs<'a> {
+    /// The registry, with the regions and their states.
+    pub(super) registry: &'a Registry,
+    pub(super) own_region_id: RegionId,
+    /// The region's nodes and shard map.
+    pub(super) placement: &'a Placement,
+    /// The nodes that are alive.
+    pub(super) alive: &'a BTreeSet<NodeId>,
+    /// The reports of the nodes that answered.
+    pub(super) reports: &'a BTreeMap<NodeId, NodeLagReport>,
+    /// How long it took to collect the reports. This is an upper bound on their age.
+    pub(super) collection_time: Duration,
+}
+
+impl LagInputs<'_> {
+    /// Builds the response.
+    pub(super) fn response(&self) -> v1::LagResponse {
+        let regions = self.registry.regions.values();
+        let excluded_regions = regions.filter(|region| {
+            region.id != self.own_region_id && !region.state.can_have_unreplicated_writes()
+        });
+        let members = self.placement.nodes.values();
+        let nodes_with_store = members.filter(|member| member.store.is_some());
+        let mut nodes: Vec<v1::NodeLag> = nodes_with_store
+            .map(|member| self.node_lag(member))
+            .collect();
+        nodes.sort_by(|one, other| one.node.cmp(&other.node));
+        v1::LagResponse {
+            region: self.region_name(self.own_region_id),
+            origins: self
+                .origins()
+                .map(|origin| self.origin_lag(origin))
+                .collect(),
+            nodes,
+            outboxes: self.outboxes(),
+            excluded_regions: excluded_regions
+                .map(|region| region.settings.name.to_string())
+                .collect(),
+        }
+    }
+
+    /// This region, and each other region that may still have unreplicated writes.
+    fn origins(&self) -> impl Iterator<Item = RegionId> + '_ {
+        std::iter::once(self.own_region_id)
+            .chain(writing_regions(self.registry, self.own_region_id))
+    }
+
+    fn region_name(&self, region: RegionId) -> String {
+        let known_region = self.registry.regions.get(&region);
+        known_region.map_or_else(
+            || region.to_string(),
+            |known_region| known_region.settings.name.to_string(),
+        )
+    }
+
+    fn origin_lag(&self, origin: RegionId) -> v1::OriginLag {
+        let mut lag = v1::OriginLag {
+            origin: self.region_name(origin),
+            staleness_us: self.max_staleness(origin).map(micros),
+            ..Default::default()
+        };
+        if origin != self.own_region_id {
+            (lag.links, lag.blocked) = self.links(origin);
+        }
+        lag
+    }
+
+    /// The largest staleness of any node relative to an origin region; `None` if it is unknown.
+    fn max_staleness(&self, origin: RegionId) -> Option<Duration> {
+        let readable = self.reports.values().flat_map(|report| &report.readable);
+        let readable: BTreeSet<ShardId> = readable.copied().collect();
+        let shards = self.placement.policy.map_or(0, |policy| policy.shards);
+        let is_every_shard_readable =
+            shards > 0 && (0..shards).all(|shard| readable.contains(&ShardId(shard)));
+        let has_not_reported =
+            |node: &NodeId| self.alive.contains(node) && !self.reports.contains_key(node);
+        if !is_every_shard_readable || self.nodes_with_shards().any(|node| has_not_reported(&node))
+        {
+            return None;
+        }
+        let reports_with_shards = self
+            .reports
+            .values()
+            .filter(|report| !report.readable.is_empty());
+        let stalenesses = reports_with_shards.map(|report| report.staleness_relative_to(origin));
+        let stalenesses: Option<Vec<Duration>> = stalenesses.collect();
+        stalenesses?
+            .into_iter()
+            .max()
+            .map(|staleness| staleness + self.collection_time)
+    }
+
+    /// The nodes with a replica of any shard, by the shard map.
+    fn nodes_with_shards(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let configs = self.placement.shards.values();
+        let replicas = configs.flat_map(|config| config.in_sync.iter().chain(&config.joining));
+        let nodes: BTreeSet<NodeId> = replicas.map(|replica| replica.node).collect();
+        nodes.into_iter()
+    }
+
+    /// The report of the node with a shard's primary. `None` if it did not report, or reported
+    /// without the shard's streams.
+    fn primary_report(&self, shard: ShardId) -> Option<&NodeLagReport> {
+        let config = self.placement.shards.get(&shard)?;
+        let report = self.reports.get(&config.primary.node)?;
+        report.primaries.contains(&shard).then_some(report)
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let shards = self.placement.policy.map_or(0, |policy| policy.shards);
+        (0..shards).map(ShardId)
+    }
+
+    fn links(&self, origin: RegionId) -> (Vec<v1::LinkCount>, Vec<v1::BlockedLinks>) {
+        let mut states: BTreeMap<&'static str, u32> = BTreeMap::new();
+        let mut block_reasons: BTreeMap<&str, u32> = BTreeMap::new();
+        for shard in self.shards() {
+            let report = self.primary_report(shard);
+            let link = report.and_then(|report| report.links.get(&(shard, origin)));
+            *states
+                .entry(ReportedLinkState::state_name(link))
+                .or_default() += 1;
+            if let Some(reason) = link.and_then(ReportedLinkState::problem) {
+                *block_reasons.entry(reason).or_default() += 1;
+            }
+        }
+        let count = |(state, shards): (&str, u32)| v1::LinkCount {
+            state: state.to_owned(),
+            shards,
+        };
+        (
+            states.into_iter().map(count).collect(),
+            blocked_links(block_reasons),
+        )
+    }
+
+    /// Returns why shards cannot send the streams of a residency.
+    fn blocked_outboxes(&self, residency: ResidencyId) -> Vec<v1::BlockedLinks> {
+        let mut block_reasons: BTreeMap<&str, u32> = BTreeMap::new();
+        for report in self.shards().filter_map(|shard| self.primary_report(shard)) {
+            if let Some(reason) = report.outbox_problems.get(&residency) {
+                *block_reasons.entry(reason).or_default() += 1;
+            }
+        }
+        blocked_links(block_reasons)
+    }
+
+    fn outboxes(&self) -> Vec<v1::OutboxLag> {
+        let is_complete = self
+            .shards()
+            .all(|shard| self.primary_report(shard).is_some());
+        let mut sums: BTreeMap<ResidencyId, (u32, OutboxBacklog)> = BTreeMap::new();
+        for shard in self.shards() {
+            let report = self.primary_report(shard).into_iter();
+            let outboxes = report.flat_map(|report| &report.outboxes);
+            for ((_, residency), backlog) in
+                outboxes.filter(|((outbox_shard, _), _)| *outbox_shard == shard)
+            {
+                let (shards, sum) = sums.entry(*residency).or_default();
+                *shards += 1;
+                sum.entries = sum
+                    .entries
+                    .zip(backlog.entries)
+                    .map(|(total, entries)| total + entries);
+                sum.bytes += backlog.bytes;
+            }
+        }
+        let outbox_lag =
+            |(residency, (shards, sum)): (ResidencyId, (u32, OutboxBacklog))| v1::OutboxLag {
+                regions: self.residency_region_names(residency),
+                shards,
+                entries: sum.entries.filter(|_| is_complete),
+                bytes: Some(sum.bytes).filter(|_| is_complete),
+                blocked: self.blocked_outboxes(residency),
+            };
+        sums.into_iter().map(outbox_lag).collect()
+    }
+
+    fn residency_region_names(&self, residency: ResidencyId) -> Vec<String> {
+        let regions = self.registry.residency_regions(residency).into_iter();
+        regions.map(|region| self.region_name(region)).collect()
+    }
+
+    fn node_lag(&self, member: &Arc<RegisteredNode>) -> v1::NodeLag {
+        let report = self.reports.get(&member.node);
+        let report_with_shards = report.filter(|report| !report.readable.is_empty());
+        let node_staleness = |report: &NodeLagReport, origin| v1::NodeStaleness {
+            origin: self.region_name(origin),
+            staleness_us: report
+                .staleness_relative_to(origin)
+                .map(|staleness| micros(staleness + self.collection_time)),
+        };
+        let stalenesses = report_with_shards.map(|report| {
+            self.origins()
+                .map(|origin| node_staleness(report, origin))
+                .collect()
+        });
+        v1::NodeLag {
+            node: member.name.clone(),
+            reachable: report.is_some(),
+            staleness: stalenesses.unwrap_or_default(),
+        }
+    }
+}
+
+/// Lists reasons with the number of shards to which each applies.
+fn blocked_links(block_reasons: BTreeMap<&str, u32>) -> Vec<v1::BlockedLinks> {
+    let to_message = |(reason, shards): (&str, u32)| v1::BlockedLinks {
+        reason: reason.to_owned(),
+        shards,
+    };
+    let block_reasons = block_reasons.into_iter().take(MAX_BLOCK_REASONS);
+    block_reasons.map(to_message).collect()
+}
+
+/// The other regions that may still have writes to replicate to `own_region_id`.
+pub(crate) fn writing_regions(
+    registry: &Registry,
+    own_region_id: RegionId,
+) -> impl Iterator<Item = RegionId> + '_ {
+    let regions = registry.regions.values();
+    let others = regions.filter(move |region| {
+        region.id != own_region_id && region.state.can_have_unreplicated_writes()
+    });
+    others.map(|region| region.id)
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,141 @@
+//! Plans node commands on small regions and checks the steps and errors that the operator reads.
+
+use super::*;
+use crate::admin::test_fixtures::region as placement;
+use proto::id::StoreId;
+use std::sync::Arc;
+
+fn plan(
+    placement: &Placement,
+    alive: &[u64],
+    node: u64,
+    action: NodeAction,
+) -> Result<NodeActionPlan, RequestError> {
+    let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
+    let region = RegionSnapshot {
+        placement,
+        voters: voters.clone(),
+        global_voters: voters,
+        alive: alive.iter().copied().map(NodeId).collect(),
+    };
+    region.plan(NodeId(node), action)
+}
+
+#[track_caller]
+fn check_refused(result: Result<NodeActionPlan, RequestError>, expected: &str) {
+    let error = result.expect_err("the command is refused");
+    assert_eq!(error.reason, ErrorReason::StillNeeded);
+    assert!(error.message.contains(expected), "{}", error.message);
+}
+
+#[test]
+fn drain_lists_the_steps_of_every_shard_and_voter() {
+    let region = placement(4, &[&[1, 2], &[3, 1], &[2, 3]]);
+    let planned = plan(&region, &[1, 2, 3, 4], 1, NodeAction::Drain).unwrap();
+    assert_eq!(
+        planned.steps,
+        [
+            "shard 0: eu-2 becomes primary; a replica is created on eu-4; eu-4 is in sync; the replica on eu-1 is removed",
+            "shard 1: a replica is created on eu-4; eu-4 is in sync; the replica on eu-1 is removed",
+            "the region's voters are eu-2, eu-3, eu-4",
+            "eu-1 is drained: you can stop its process",
+        ]
+    );
+    assert!(planned.notes.is_empty(), "{:?}", planned.notes);
+}
+
+#[test]
+fn drain_without_capacity_is_refused_unless_fewer_copies_are_accepted() {
+    let region = placement(2, &[&[1, 2], &[2, 1]]);
+    let node_action_plan = plan(&region, &[1, 2], 1, NodeAction::Drain);
+    check_refused(
+        node_action_plan,
+        "shards 0, 1 would remain on it, because each shard needs 2 copies and only 1 other nodes",
+    );
+    let planned = plan(&region, &[1, 2], 1, NodeAction::DrainToFewerCopies).unwrap();
+    assert_eq!(planned.steps[1], "shard 1: the replica on eu-1 is removed");
+    assert!(
+        planned.notes[1].contains("1 nodes remain"),
+        "{:?}",
+        planned.notes
+    );
+    let single_node = placement(1, &[&[1]]);
+    let node_action_plan = plan(&single_node, &[1], 1, NodeAction::DrainToFewerCopies);
+    check_refused(node_action_plan, "0 other nodes can hold copies");
+    let unreachable = plan(&region, &[2], 1, NodeAction::Drain);
+    check_refused(unreachable, "not reachable");
+}
+
+#[test]
+fn removal_is_refused_while_shards_need_the_node() {
+    let region = placement(3, &[&[3], &[1, 2], &[3]]);
+    check_refused(
+        plan(&region, &[1, 2], 3, NodeAction::Remove),
+        "eu-3 holds the only in-sync replica of shards 0, 2: acknowledged writes would be lost",
+    );
+    let still_in_sync = placement(3, &[&[1, 3], &[1, 2]]);
+    check_refused(
+        plan(&still_in_sync, &[1, 2], 3, NodeAction::Remove),
+        "eu-3 still counts as a replica of shard 0",
+    );
+    check_refused(
+        plan(&still_in_sync, &[1, 2, 3], 3, NodeAction::Remove),
+        "eu-3 is running and holds 1 shards; drain it first",
+    );
+}
+
+#[test]
+fn removing_a_lost_node_removes_its_vote_and_retires_its_store() {
+    let region = placement(3, &[&[1, 2], &[2, 1]]);
+    let planned = plan(&region, &[1, 2], 3, NodeAction::Remove).unwrap();
+    assert_eq!(
+        planned.command,
+        PlacementCommand::Remove { node: NodeId(3) }
+    );
+    let store = StoreId(3);
+    assert_eq!(
+        planned.steps,
+        [
+            "the region's voters are eu-1, eu-2".to_owned(),
+            "eu-3 is no longer a voter of the global group".to_owned(),
+            format!("store {store} is retired: its data never counts as a replica again"),
+            "eu-3 is no longer a member of the region".to_owned(),
+        ]
+    );
+}
+
+#[test]
+fn node_is_found_by_id_or_unique_name() {
+    let mut placement = placement(3, &[&[1, 2]]);
+    let mut same_name = RegisteredNode::clone(&placement.nodes[&NodeId(3)]);
+    same_name.name = "eu-2".into();
+    placement.nodes.insert(NodeId(3), Arc::new(same_name));
+    let region = RegionSnapshot {
+        placement: &placement,
+        voters: BTreeSet::new(),
+        global_voters: BTreeSet::new(),
+        alive: BTreeSet::new(),
+    };
+    assert_eq!(region.find_node("eu-1"), Ok(NodeId(1)));
+    assert_eq!(region.find_node(&NodeId(3).to_string()), Ok(NodeId(3)));
+    let several = region.find_node("eu-2").unwrap_err();
+    assert!(
+        several.message.contains("several nodes are named"),
+        "{several}"
+    );
+    assert_eq!(
+        region.find_node("us-1").unwrap_err().reason,
+        ErrorReason::UnknownNode
+    );
+}
+
+#[test]
+fn long_shard_lists_are_abbreviated() {
+    let all: Vec<ShardId> = (0..20).map(ShardId).collect();
+    assert_eq!(format_shards(&all[..1]), "shard 0");
+    assert!(
+        format_shards(&all).ends_with("10, 11 and 8 more"),
+        "{}",
+        format_shards(&all)
+    );
+}

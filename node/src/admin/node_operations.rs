@@ -1,0 +1,154 @@
+//! Runs operators' commands for nodes: [`super::node_actions`] plans them, and this module proposes
+//! them to the region's Raft group. The placement controller then carries out the steps. It runs on
+//! the leader of that group, so this node may stop in the meantime.
+
+use super::{
+    AdminHandler,
+    node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
+};
+use crate::metadata::registry_client::idempotency_key;
+use gateway::{error::ApiError, grpc::to_status};
+use proto::{
+    id::Revision,
+    reason::{ErrorReason, RequestError},
+};
+use raft::{
+    idempotency::IdempotencyKey,
+    placement::{PlacementCommand, PlacementOutcome},
+};
+use std::time::Duration;
+use tonic::Status;
+use wire::v1;
+
+/// How long to wait until a quorum accepts a command.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a command is carried out or only planned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExecutionMode {
+    Execute,
+    DryRun,
+}
+
+impl From<bool> for ExecutionMode {
+    fn from(dry_run: bool) -> Self {
+        if dry_run { Self::DryRun } else { Self::Execute }
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn drain_node(
+        &self,
+        request: v1::DrainNodeRequest,
+    ) -> Result<v1::NodeOperation, Status> {
+        let action = match (request.cancel, request.fewer_copies) {
+            (true, false) => NodeAction::CancelDrain,
+            (true, true) => {
+                let message = "cancel and fewer_copies cannot be combined; set only one of them";
+                return Err(to_grpc_status(RequestError::new(
+                    ErrorReason::InvalidRequest,
+                    message,
+                )));
+            }
+            (false, true) => NodeAction::DrainToFewerCopies,
+            (false, false) => NodeAction::Drain,
+        };
+        let key = idempotency_key(&request.request_id, &request).map_err(to_status)?;
+        self.run_action(&request.node, action, request.dry_run.into(), key)
+            .await
+    }
+
+    pub(super) async fn remove_node(
+        &self,
+        request: v1::RemoveNodeRequest,
+    ) -> Result<v1::NodeOperation, Status> {
+        let (key, mode) = (
+            idempotency_key(&request.request_id, &request).map_err(to_status)?,
+            request.dry_run.into(),
+        );
+        self.run_action(&request.node, NodeAction::Remove, mode, key)
+            .await
+    }
+
+    async fn run_action(
+        &self,
+        node: &str,
+        action: NodeAction,
+        mode: ExecutionMode,
+        key: Option<IdempotencyKey>,
+    ) -> Result<v1::NodeOperation, Status> {
+        let placement = self.region.placement();
+        let region = RegionSnapshot {
+            placement: &placement,
+            voters: self.regional.voters().into_keys().collect(),
+            global_voters: self.global.group().voters().into_keys().collect(),
+            alive: self.alive_members(&placement),
+        };
+        let found = region.find_node(node);
+        // The checks below would refuse a repeated request because of its own change. A removed
+        // node has no id here any more.
+        if let Some(outcome) = key.and_then(|key| placement.find_outcome(key)) {
+            let id = found.map_or_else(|_| node.to_owned(), |id| id.to_string());
+            return Ok(v1::NodeOperation {
+                id,
+                name: node.to_owned(),
+                steps: vec![
+                    "an earlier attempt of this request has begun; `atoll node list` shows the \
+                     progress"
+                        .into(),
+                ],
+                regional_revision: outcome_to_revision(outcome).map_err(to_status)?.0,
+                ..Default::default()
+            });
+        }
+        let node = found.map_err(to_grpc_status)?;
+        let NodeActionPlan {
+            command,
+            steps,
+            notes,
+        } = region.plan(node, action).map_err(to_grpc_status)?;
+        let revision = match mode {
+            ExecutionMode::DryRun => placement.revision,
+            ExecutionMode::Execute => {
+                tracing::info!(%node, ?action, "carrying out an operator's command");
+                self.propose(command, key).await.map_err(to_status)?
+            }
+        };
+        Ok(v1::NodeOperation {
+            id: node.to_string(),
+            name: super::node_name(node, &placement),
+            steps,
+            notes,
+            dry_run: mode == ExecutionMode::DryRun,
+            regional_revision: revision.0,
+        })
+    }
+
+    async fn propose(
+        &self,
+        command: PlacementCommand,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Revision, ApiError> {
+        let not_ready = |error: String| ApiError::new(ErrorReason::NotReady, error);
+        let command = command.with_key(key);
+        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
+        outcome_to_revision(
+            applied
+                .map_err(|error| not_ready(error.to_string()))?
+                .outcome,
+        )
+    }
+}
+
+fn outcome_to_revision(outcome: PlacementOutcome) -> Result<Revision, ApiError> {
+    match outcome {
+        PlacementOutcome::Done { revision, .. } => Ok(revision),
+        PlacementOutcome::Refused { refusal, .. } => {
+            Err(node_actions::to_request_error(&refusal).into())
+        }
+    }
+}
+
+fn to_grpc_status(error: RequestError) -> Status {
+    to_status(error.into())
+}

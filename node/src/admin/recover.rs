@@ -1,0 +1,377 @@
+//! Implements `atoll recover`: a shard whose in-sync replicas are all lost continues from the
+//! longest remaining log, in a new incarnation. An operator must accept the data loss first. The
+//! choice of the log is pure.
+
+use super::{
+    AdminHandler, node_name,
+    replica_positions::{ReplicaPosition, ReplicaPositions},
+};
+use crate::metadata::registry_client::idempotency_key;
+use gateway::grpc::to_status;
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
+use raft::{
+    idempotency::IdempotencyKey,
+    placement::{
+        Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardConfig,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tonic::Status;
+use wire::v1;
+
+/// How long to wait until a quorum accepts the change of one shard.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A shard without a usable in-sync replica, and the replica with which it would continue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct LostShard {
+    shard: ShardId,
+    /// The shard's configuration when the recovery was planned. If it changed since, the recovery is
+    /// refused.
+    expected_configuration: (Incarnation, Epoch),
+    survivor: ReplicaId,
+    process_run: ProcessRunId,
+    position: ReplicaPosition,
+    /// Nodes of the shard that do not answer; their logs may be longer.
+    unreachable: Vec<NodeId>,
+}
+
+/// Finds the shards without a valid in-sync replica on a node that answered, and for each the
+/// longest log. Considers only the shards in `shard_numbers`, or all shards if it is empty.
+///
+/// A shard with a valid in-sync replica needs no recovery: that replica becomes its primary.
+fn find_lost_shards(
+    placement: &Placement,
+    positions: &BTreeMap<NodeId, ReplicaPositions>,
+    shard_numbers: &[u32],
+) -> Vec<LostShard> {
+    let is_requested =
+        |shard: &ShardId| shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0));
+    let is_valid = |replica: &ReplicaId| {
+        placement.is_current(*replica) && positions.contains_key(&replica.node)
+    };
+    let is_lost = |config: &ShardConfig| !config.in_sync.iter().any(is_valid);
+    let shards = placement
+        .shards
+        .iter()
+        .filter(|(shard, config)| is_requested(shard) && is_lost(config));
+    shards
+        .filter_map(|(shard, config)| find_survivor(*shard, config, placement, positions))
+        .collect()
+}
+
+fn find_survivor(
+    shard: ShardId,
+    config: &ShardConfig,
+    placement: &Placement,
+    positions: &BTreeMap<NodeId, ReplicaPositions>,
+) -> Option<LostShard> {
+    let empty_log = ReplicaPosition {
+        epoch: Epoch(0),
+        end: Position(0),
+        committed: Position(0),
+    };
+    let candidates = positions.iter().filter_map(|(node, replicas)| {
+        let survivor = placement.replica_of(*node)?;
+        let position = replicas.get(&shard).copied().unwrap_or(empty_log);
+        placement
+            .is_current(survivor)
+            .then_some((survivor, position))
+    });
+    let (survivor, position) = candidates
+        .max_by_key(|(survivor, position)| (position.epoch, position.end, survivor.node))?;
+    let members = config.in_sync.iter().chain(&config.joining);
+    let mut unreachable: Vec<NodeId> = members
+        .map(|replica| replica.node)
+        .filter(|node| !positions.contains_key(node))
+        .collect();
+    unreachable.sort();
+    unreachable.dedup();
+    Some(LostShard {
+        shard,
+        expected_configuration: (config.incarnation, config.epoch),
+        survivor,
+        process_run: placement.nodes.get(&survivor.node)?.process_run,
+        position,
+        unreachable,
+    })
+}
+
+/// The key of the part of a request that recovers one shard.
+fn shard_key(key: IdempotencyKey, shard: ShardId) -> IdempotencyKey {
+    IdempotencyKey {
+        request_id: key.request_id.for_piece(shard.0),
+        ..key
+    }
+}
+
+/// Describes the shards that an earlier attempt of the same request has recovered.
+fn find_recovered_shards(
+    placement: &Placement,
+    positions: &BTreeMap<NodeId, ReplicaPositions>,
+    key: IdempotencyKey,
+) -> Vec<v1::RecoveredShard> {
+    let describe = |shard: &ShardId| match placement.find_outcome(shard_key(key, *shard))? {
+        PlacementOutcome::Done { config, .. } => {
+            let config = config?;
+            let node = config.primary.node;
+            let position = positions
+                .get(&node)
+                .and_then(|replicas| replicas.get(shard));
+            Some(v1::RecoveredShard {
+                shard: shard.0.into(),
+                node: node_name(node, placement),
+                position: position.map_or(0, |position| position.end.0),
+                incarnation: config.incarnation.0,
+                ..Default::default()
+            })
+        }
+        PlacementOutcome::Refused { .. } => None,
+    };
+    placement.shards.keys().filter_map(describe).collect()
+}
+
+impl AdminHandler {
+    /// Plans the recovery, and carries it out if the request confirms the data loss with the
+    /// cluster's name. A repeated request recovers no shard again, and reports those that an
+    /// earlier attempt has recovered.
+    pub(super) async fn recover_shards(
+        &self,
+        request: &v1::RecoverRequest,
+    ) -> Result<v1::RecoverResponse, Status> {
+        let catalog = self.global.catalog();
+        let record = catalog.cluster_settings().ok_or_else(|| {
+            Status::unavailable("there is no cluster yet; create it with atoll init")
+        })?;
+        if request.region != self.region.name() {
+            return Err(Status::invalid_argument(format!(
+                "this gateway is in region {}, not {:?}; send the request to a gateway of the region that lost data",
+                self.region.name(),
+                request.region
+            )));
+        }
+        let (confirmed_name, name) = (&request.accept_loss_of, &record.name);
+        if !confirmed_name.is_empty() && confirmed_name != name {
+            return Err(Status::invalid_argument(format!(
+                "the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"
+            )));
+        }
+        let key = idempotency_key(&request.request_id, request).map_err(to_status)?;
+        let placement = self.region.placement();
+        let reports = self.collect_positions(&placement).await.into_iter();
+        let positions = reports
+            .map(|(node, report)| (node, report.replicas))
+            .collect();
+        let mut shards = key.map_or_else(Vec::new, |key| {
+            find_recovered_shards(&placement, &positions, key)
+        });
+        let mut lost_shards = find_lost_shards(&placement, &positions, &request.shards);
+        lost_shards.retain(|lost| {
+            let mut recovered = shards.iter();
+            !recovered.any(|shard| shard.shard == u32::from(lost.shard.0))
+        });
+        if !confirmed_name.is_empty() && !lost_shards.is_empty() {
+            let voters: Vec<NodeId> = self.regional.voters().into_keys().collect();
+            check_quorum(&voters, &self.alive_members(&placement), &placement)
+                .map_err(Status::unavailable)?;
+            // The clock of the node that assigned the lost write times may have been this far
+            // ahead. After the wait, all new writes get later write times.
+            tokio::time::sleep(2 * Duration::from_millis(record.max_offset_millis)).await;
+        }
+        for lost_shard in lost_shards {
+            let mut shard = describe_recovery(&lost_shard, &placement);
+            if !confirmed_name.is_empty() {
+                match self.accept_loss(&lost_shard, key).await {
+                    Ok(incarnation) => shard.incarnation = incarnation.0,
+                    Err(reason) => shard.error = reason,
+                }
+            }
+            shards.push(shard);
+        }
+        Ok(v1::RecoverResponse {
+            shards,
+            cluster_name: name.clone(),
+        })
+    }
+
+    async fn accept_loss(
+        &self,
+        lost_shard: &LostShard,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Incarnation, String> {
+        let command = PlacementCommand::Change {
+            shard: lost_shard.shard,
+            expected: Some(lost_shard.expected_configuration),
+            change: ShardChange::AcceptLoss {
+                survivor: lost_shard.survivor,
+                process_run: lost_shard.process_run,
+            },
+        };
+        let command = command.with_key(key.map(|key| shard_key(key, lost_shard.shard)));
+        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
+        match applied.map_err(|error| error.to_string())?.outcome {
+            PlacementOutcome::Done { config, .. } => {
+                tracing::warn!(
+                    shard = %lost_shard.shard, node = %lost_shard.survivor.node, end = %lost_shard.position.end,
+                    "data loss accepted: the shard continues from this log in a new incarnation"
+                );
+                Ok(
+                    config.map_or(lost_shard.expected_configuration.0, |config| {
+                        config.incarnation
+                    }),
+                )
+            }
+            PlacementOutcome::Refused { refusal, .. } => Err(refusal.to_string()),
+        }
+    }
+}
+
+/// Fails if less than a majority of the voters is alive. Without a quorum, a proposed command would
+/// stay pending and could take effect later, when the operator no longer expects it.
+fn check_quorum(
+    voters: &[NodeId],
+    alive: &BTreeSet<NodeId>,
+    placement: &Placement,
+) -> Result<(), String> {
+    let unreachable = voters.iter().filter(|voter| !alive.contains(voter));
+    let unreachable: Vec<String> = unreachable
+        .map(|voter| node_name(*voter, placement))
+        .collect();
+    let alive_count = voters.len() - unreachable.len();
+    if alive_count * 2 > voters.len() {
+        return Ok(());
+    }
+    Err(format!(
+        "the region's Raft group has no quorum: {alive_count} of its {} voters answer, and more than half must; start {} \
+         first. Nothing was changed",
+        voters.len(),
+        unreachable.join(" or ")
+    ))
+}
+
+fn describe_recovery(shard: &LostShard, placement: &Placement) -> v1::RecoveredShard {
+    let unreachable = shard.unreachable.iter();
+    v1::RecoveredShard {
+        shard: shard.shard.0.into(),
+        node: node_name(shard.survivor.node, placement),
+        position: shard.position.end.0,
+        unreachable_nodes: unreachable
+            .map(|node| node_name(*node, placement))
+            .collect(),
+        incarnation: 0,
+        error: String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::test_fixtures;
+    use raft::placement::{RegisteredNode, state::PlacementPolicy};
+    use std::sync::Arc;
+
+    const SHARD: ShardId = ShardId(0);
+
+    fn replica(node: u64, process_run: u64) -> ReplicaId {
+        ReplicaId {
+            process_run: Some(ProcessRunId(process_run)),
+            ..test_fixtures::replica(node)
+        }
+    }
+
+    /// Nodes 1 to 3, each in process run 9. The shard's in-sync replicas are on nodes 1 and 2, and
+    /// are valid only in the process runs `runs`.
+    fn placement(runs: [u64; 2]) -> Placement {
+        let member = |node: u64| RegisteredNode {
+            process_run: ProcessRunId(9),
+            ..test_fixtures::member(node)
+        };
+        let policy = PlacementPolicy {
+            region: proto::id::RegionId(1),
+            group_number: 1,
+            shards: 1,
+            copies: 2,
+            min_in_sync: 1,
+            identified_by_process_run: true,
+        };
+        let config = ShardConfig {
+            incarnation: Incarnation(3),
+            epoch: Epoch(7),
+            primary: replica(1, runs[0]),
+            process_run: ProcessRunId(runs[0]),
+            in_sync: [replica(1, runs[0]), replica(2, runs[1])].into(),
+            joining: [].into(),
+        };
+        Placement {
+            policy: Some(policy),
+            nodes: (1..=3)
+                .map(|node| (NodeId(node), Arc::new(member(node))))
+                .collect(),
+            shards: [(SHARD, Arc::new(config))].into(),
+            ..Placement::default()
+        }
+    }
+
+    /// The positions of the nodes that answer, from tuples of node, epoch and log end.
+    fn positions(logs: &[(u64, u32, u64)]) -> BTreeMap<NodeId, ReplicaPositions> {
+        let node_positions = |(node, epoch, end): &(u64, u32, u64)| {
+            let position = ReplicaPosition {
+                epoch: Epoch(*epoch),
+                end: Position(*end),
+                committed: Position(0),
+            };
+            (NodeId(*node), ReplicaPositions::from([(SHARD, position)]))
+        };
+        logs.iter().map(node_positions).collect()
+    }
+
+    /// The surviving node of each lost shard, and the nodes that do not answer.
+    fn survivors(runs: [u64; 2], logs: &[(u64, u32, u64)]) -> Vec<(u64, Vec<u64>)> {
+        let shards = find_lost_shards(&placement(runs), &positions(logs), &[]);
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+        shards
+            .iter()
+            .map(|shard| (shard.survivor.node.0, ids(&shard.unreachable)))
+            .collect()
+    }
+
+    #[test]
+    fn recovery_is_refused_without_a_quorum() {
+        let voters = [NodeId(1), NodeId(2), NodeId(3)];
+        let check = |alive: &[u64]| {
+            let alive = alive.iter().map(|node| NodeId(*node)).collect();
+            check_quorum(&voters, &alive, &placement([9, 9]))
+        };
+        assert_eq!(check(&[1, 2, 3]), Ok(()));
+        assert_eq!(check(&[1, 3]), Ok(()));
+        let reason = check(&[2]).unwrap_err();
+        assert!(reason.contains("1 of its 3 voters answer"), "{reason}");
+        assert!(reason.contains("Nothing was changed"), "{reason}");
+        let two = check_quorum(&voters[..2], &[NodeId(1)].into(), &placement([9, 9]));
+        assert!(two.is_err(), "half of the voters is not a majority");
+    }
+
+    #[test]
+    fn survivor_has_the_latest_epoch_and_then_the_longest_log() {
+        let ended_runs = [8, 8];
+        assert_eq!(
+            survivors(ended_runs, &[(1, 7, 40), (2, 7, 41), (3, 6, 99)]),
+            [(2, vec![])]
+        );
+    }
+
+    #[test]
+    fn unreachable_nodes_that_may_have_a_longer_log_are_listed() {
+        assert_eq!(survivors([8, 8], &[(1, 7, 40), (3, 7, 2)]), [(1, vec![2])]);
+    }
+
+    #[test]
+    fn shard_with_a_valid_in_sync_replica_is_not_lost() {
+        assert_eq!(survivors([8, 9], &[(1, 7, 40), (2, 7, 40)]), []);
+        // The replica is still valid, but its node does not answer.
+        assert_eq!(survivors([8, 9], &[(1, 7, 40)]), [(1, vec![2])]);
+    }
+}

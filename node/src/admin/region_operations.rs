@@ -1,0 +1,213 @@
+//! Runs operators' commands for whole regions: [`raft::regions`] plans them, and this module
+//! proposes them to the global Raft group. The region operation driver then carries out the steps.
+//! It runs on the leader of that group, so this node may stop in the meantime.
+
+use super::{AdminHandler, dry_run_suffix};
+use crate::{
+    config::{RegionConfigFile, RegionSection},
+    membership::cluster_init::region_settings,
+    metadata::registry_client::idempotency_key,
+};
+use gateway::{
+    access::{AuditNote, Caller},
+    error::ApiError,
+};
+use proto::{
+    id::Revision,
+    reason::{ErrorReason, RequestError},
+};
+use raft::{
+    regions::{RegionOperation, RegionOperationPlan},
+    registry::{
+        Registry, RegistryRequest,
+        region::{Durability, LinkTransport, Region},
+    },
+};
+use std::sync::Arc;
+use wire::v1;
+
+fn region_error(reason: ErrorReason, message: impl Into<String>) -> ApiError {
+    RequestError::for_field(reason, "region", message).into()
+}
+
+/// Reads the requested operation, or explains why the request is invalid.
+fn parse_operation(
+    request: &v1::OperateRegionRequest,
+    cluster: &str,
+) -> Result<RegionOperation, ApiError> {
+    let region_operation = RegionOperation::from_name(&request.operation).ok_or_else(|| {
+        let message = "operation must be drain, evacuate, rejoin or decommission";
+        region_error(ErrorReason::InvalidRequest, message)
+    })?;
+    if !request.accept_loss {
+        return Ok(region_operation);
+    }
+    if region_operation != RegionOperation::Remove {
+        let message = "accept_loss is only valid with the operation decommission";
+        return Err(region_error(ErrorReason::InvalidRequest, message));
+    }
+    let confirmed = &request.accept_loss_of;
+    if !confirmed.is_empty() && confirmed != cluster {
+        let message = format!("the cluster is {cluster:?}, not {confirmed:?}; nothing was changed");
+        return Err(region_error(ErrorReason::InvalidRequest, message));
+    }
+    Ok(RegionOperation::DeclareLost)
+}
+
+/// Checks that a region can be added to the cluster, given how the cluster was founded.
+fn check_new_region(registry: &Registry, region: &RegionSection) -> Result<(), ApiError> {
+    let name = &region.name;
+    // A person who got no answer may call the command again. With the same settings, that is no
+    // other region.
+    let is_retry = |known_region: &Arc<Region>| {
+        let settings = region_settings(region, Durability::Fsync);
+        known_region.group.is_none() && known_region.settings == settings
+    };
+    let known_region = registry.region(name.as_str());
+    if known_region.is_some_and(|known_region| !is_retry(known_region)) {
+        let message = format!(
+            "region {name} exists already; choose another name, since names of regions are never reused"
+        );
+        return Err(region_error(ErrorReason::InvalidDefinition, message));
+    }
+    let record = registry.cluster_settings.as_ref();
+    let transport = record.map(|record| record.transport);
+    if transport == Some(LinkTransport::Kafka) && region.kafka.is_none() {
+        let message =
+            "the cluster's transport is \"kafka\"; add a [region.kafka] with the region's brokers";
+        return Err(region_error(ErrorReason::InvalidDefinition, message));
+    }
+    Ok(())
+}
+
+/// The steps that follow when a region is added, for the operator.
+fn steps_to_add_region(name: &str) -> Vec<String> {
+    vec![
+        format!("region {name} is registered in the cluster"),
+        format!(
+            "start its nodes, each with node.region = \"{name}\", an empty node.data_dir and nodes of any region in \
+             cluster.seeds"
+        ),
+        format!(
+            "{name} copies the rows of the other regions; its gateways are not ready until then"
+        ),
+        format!("{name} is active: it accepts lookups and writes"),
+    ]
+}
+
+/// The response to a repeated request, whose first attempt has started the operation.
+fn describe_started_operation(
+    region: &Region,
+    revision: Revision,
+    cluster_name: String,
+) -> v1::RegionOperation {
+    let operation = region.operation.as_ref();
+    let target_state = operation.map_or(region.state, |operation| operation.target_state);
+    v1::RegionOperation {
+        name: region.settings.name.to_string(),
+        state: region.state.name().into(),
+        goal: target_state.name().into(),
+        steps: vec![
+            "an earlier attempt of this request has begun; `atoll region list` shows the progress"
+                .into(),
+        ],
+        revision: revision.0,
+        cluster_name,
+        ..Default::default()
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn operate_region(
+        &self,
+        caller: &Caller,
+        note: &AuditNote,
+        operate_region_request: v1::OperateRegionRequest,
+    ) -> Result<v1::RegionOperation, ApiError> {
+        let (operation_name, name) = (
+            &operate_region_request.operation,
+            &operate_region_request.region,
+        );
+        note.write(format!(
+            "{operation_name} region {name}{}",
+            dry_run_suffix(operate_region_request.dry_run)
+        ));
+        let catalog = self.global.catalog();
+        let registry = catalog.registry();
+        let record = registry.cluster_settings.as_ref();
+        let cluster = record.map_or_else(String::new, |record| record.name.clone());
+        let region = registry.region(name).ok_or_else(|| {
+            let message = format!("there is no region {name:?}; see `atoll region list`");
+            region_error(ErrorReason::InvalidRequest, message)
+        })?;
+        let operation = parse_operation(&operate_region_request, &cluster)?;
+        let key = idempotency_key(&operate_region_request.request_id, &operate_region_request)?;
+        if let Some(revision) = self.global.find_change(key)? {
+            return Ok(describe_started_operation(region, revision, cluster));
+        }
+        let planned = operation.plan(registry, region, &operate_region_request.reason)?;
+        let RegionOperationPlan {
+            change,
+            steps,
+            notes,
+        } = planned;
+        let is_confirmed = operation != RegionOperation::DeclareLost
+            || !operate_region_request.accept_loss_of.is_empty();
+        let mut response = v1::RegionOperation {
+            name: name.clone(),
+            state: change.new_state.name().into(),
+            goal: change.target_state.name().into(),
+            steps,
+            notes,
+            dry_run: operate_region_request.dry_run || !is_confirmed,
+            revision: registry.revision.0,
+            cluster_name: cluster,
+        };
+        if !response.dry_run {
+            let region = region.id;
+            let request = RegistryRequest::StartRegionOperation { region, change };
+            response.revision = self.global.change(caller, key, request).await?.0;
+        }
+        Ok(response)
+    }
+
+    pub(super) async fn add_region(
+        &self,
+        caller: &Caller,
+        note: &AuditNote,
+        add_region_request: v1::AddRegionRequest,
+    ) -> Result<v1::RegionOperation, ApiError> {
+        note.write(format!(
+            "add a region{}",
+            dry_run_suffix(add_region_request.dry_run)
+        ));
+        let invalid = |message| region_error(ErrorReason::InvalidDefinition, message);
+        let region = RegionConfigFile::parse(&add_region_request.settings).map_err(invalid)?;
+        let name = region.name.to_string();
+        note.write(format!(
+            "add region {name}{}",
+            dry_run_suffix(add_region_request.dry_run)
+        ));
+        let catalog = self.global.catalog();
+        let key = idempotency_key(&add_region_request.request_id, &add_region_request)?;
+        if self.global.find_change(key)?.is_none() {
+            check_new_region(catalog.registry(), &region)?;
+        }
+        let mut operation = v1::RegionOperation {
+            steps: steps_to_add_region(&name),
+            name,
+            state: "joining".into(),
+            goal: "active".into(),
+            dry_run: add_region_request.dry_run,
+            revision: catalog.revision().0,
+            ..Default::default()
+        };
+        let is_known = catalog.registry().region(region.name.as_str()).is_some();
+        if !add_region_request.dry_run && !is_known {
+            let settings = region_settings(&region, Durability::Fsync);
+            let request = RegistryRequest::AddRegion { settings };
+            operation.revision = self.global.change(caller, key, request).await?.0;
+        }
+        Ok(operation)
+    }
+}

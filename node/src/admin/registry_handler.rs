@@ -1,0 +1,364 @@
+//! Handles registry calls: reads are answered from the newest committed registry, and changes are
+//! proposed to the global group.
+
+mod objects;
+mod responses;
+
+use crate::{
+    endpoints::catalog_feed::CatalogFeed,
+    ingest::{SourceConnector, check_mappings},
+    metadata::registry_client::{RegistryClient, idempotency_key},
+};
+use async_trait::async_trait;
+use futures::stream::{self, BoxStream, StreamExt};
+use gateway::{
+    access::{Caller, Permission},
+    error::ApiError,
+    registry::RegistryBackend,
+};
+use proto::{
+    id::{ProjectId, Revision},
+    name::Name,
+    reason::ErrorReason,
+    suggestion,
+};
+use raft::{
+    idempotency::IdempotencyKey,
+    registry::{
+        self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan,
+        RegistryRequest,
+    },
+};
+use std::sync::Arc;
+use wire::v1;
+
+/// The limit on history entries in one response.
+const MAX_HISTORY_ENTRIES: usize = 1_000;
+
+/// Handles registry calls.
+pub struct RegistryHandler {
+    global: Arc<RegistryClient>,
+    catalog_feed: Arc<CatalogFeed>,
+    /// Finds the schemas of Kafka topics.
+    connector: SourceConnector,
+}
+
+impl RegistryHandler {
+    /// Creates a handler for the registry of `global`. `catalog_feed` has the definitions that this
+    /// process uses for requests.
+    #[must_use]
+    pub fn new(
+        global: Arc<RegistryClient>,
+        catalog_feed: Arc<CatalogFeed>,
+        connector: SourceConnector,
+    ) -> Self {
+        Self {
+            global,
+            catalog_feed,
+            connector,
+        }
+    }
+
+    /// Plans the application of definition files. Adds how records of Kafka topics become rows, and
+    /// the refusal of what cannot become any.
+    async fn plan_definitions(
+        &self,
+        definitions: &[registry::DefinitionFile],
+        omitted: OmittedObjects,
+    ) -> (RegistryPlan, Vec<v1::SourceMapping>) {
+        let catalog = self.catalog();
+        let (mut plan, next) = catalog.registry().draft(definitions, omitted);
+        if !plan.is_possible() {
+            return (plan, Vec::new());
+        }
+        let checked = check_mappings(&self.connector, &catalog, &next).await;
+        plan.refusals.extend(checked.refusals);
+        (plan, checked.mappings)
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.global.catalog()
+    }
+
+    /// Proposes a change that definition files describe. An error names the line in `files`.
+    async fn change(
+        &self,
+        caller: &Caller,
+        key: Option<IdempotencyKey>,
+        request: RegistryRequest,
+        files: &[v1::DefinitionFile],
+    ) -> Result<v1::ApplyResponse, ApiError> {
+        match self.global.propose(&caller.author(), key, request).await? {
+            RegistryOutcome::Done {
+                revision,
+                changed,
+                plan,
+            } => {
+                // The caller can use the change with its next call.
+                self.catalog_feed.wait_for_revision(revision).await;
+                let plan = plan.ok_or_else(|| {
+                    ApiError::internal("the registry changed definitions without a plan")
+                })?;
+                let definitions_revision = if changed {
+                    revision
+                } else {
+                    plan.base_revision
+                };
+                let changes = plan.changes.iter().map(responses::change_response);
+                Ok(v1::ApplyResponse {
+                    revision: definitions_revision.0,
+                    changes: changes.collect(),
+                })
+            }
+            RegistryOutcome::Refused { refusals, .. } => {
+                Err(responses::refusals_to_error(refusals, files))
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl RegistryBackend for RegistryHandler {
+    async fn plan(
+        &self,
+        caller: &Caller,
+        request: v1::PlanRequest,
+    ) -> Result<v1::PlanResponse, ApiError> {
+        let definitions = responses::parse_files(&request.files)?;
+        require_in_projects(caller, Permission::See, &definitions)?;
+        let catalog = self.catalog();
+        check_expected_revision(&catalog, request.expect_revision)?;
+        let omitted = omitted_objects(request.prune);
+        let (plan, mappings) = self.plan_definitions(&definitions, omitted).await;
+        let mut response = responses::plan_response(plan, &request.files);
+        response.mappings = mappings;
+        Ok(response)
+    }
+
+    async fn apply(
+        &self,
+        caller: &Caller,
+        request: v1::ApplyRequest,
+    ) -> Result<v1::ApplyResponse, ApiError> {
+        let definitions = responses::parse_files(&request.files)?;
+        require_in_projects(caller, Permission::Define, &definitions)?;
+        let omitted = omitted_objects(request.prune);
+        let (plan, _) = self.plan_definitions(&definitions, omitted).await;
+        if !plan.is_possible() {
+            return Err(responses::refusals_to_error(plan.refusals, &request.files));
+        }
+        let key = idempotency_key(&request.request_id, &request)?;
+        let command = RegistryRequest::Apply {
+            definitions,
+            prune: request.prune,
+            expect_revision: request.expect_revision.map(Revision),
+            breaking_changes: breaking_changes(request.break_readers),
+        };
+        self.change(caller, key, command, &request.files).await
+    }
+
+    async fn get(
+        &self,
+        caller: &Caller,
+        request: v1::GetRequest,
+    ) -> Result<v1::RegistryObject, ApiError> {
+        let is_project = request.object == "project";
+        caller.require_in_project(
+            Permission::See,
+            if is_project {
+                &request.name
+            } else {
+                &request.project
+            },
+        )?;
+        let catalog = self.catalog();
+        let registry = catalog.registry();
+        if is_project {
+            let mut projects = objects::projects(registry).into_iter();
+            let project = projects.find(|project| project.name == request.name);
+            return project.ok_or_else(|| unknown_project(registry, &request.name));
+        }
+        let project = project_id(registry, &request.project)?;
+        let objects = objects::objects(registry, project, &request.object);
+        // The newest version of a view is the last one.
+        let object = objects
+            .iter()
+            .rfind(|object| has_name(object, &request.name));
+        object
+            .cloned()
+            .ok_or_else(|| unknown_object(&request, &objects))
+    }
+
+    async fn newest(&self) -> Result<Revision, ApiError> {
+        // An empty list of watermarks changes nothing. The command is applied after all earlier
+        // ones, so its revision is the newest.
+        let no_op = RegistryRequest::RaiseExpiryWatermarks {
+            watermarks: Vec::new(),
+        };
+        let (RegistryOutcome::Done { revision, .. } | RegistryOutcome::Refused { revision, .. }) =
+            self.global.propose("atoll", None, no_op).await?;
+        self.catalog_feed.wait_for_revision(revision).await;
+        Ok(revision)
+    }
+
+    async fn list(
+        &self,
+        caller: &Caller,
+        request: v1::ListRequest,
+    ) -> Result<v1::ListResponse, ApiError> {
+        let catalog = self.catalog();
+        let registry = match request.at_revision.map(Revision) {
+            None => catalog.registry().clone(),
+            Some(revision) => {
+                let past = catalog.registry().at_revision(revision);
+                past.ok_or_else(|| catalog.registry().revision_not_retained(revision))?
+            }
+        };
+        let objects = if request.project.is_empty() {
+            let mut visible = objects::projects(&registry);
+            visible.retain(|project| caller.can_see(&project.name));
+            visible
+        } else {
+            caller.require_in_project(Permission::See, &request.project)?;
+            let project = project_id(&registry, &request.project)?;
+            objects::objects(&registry, project, &request.object)
+        };
+        Ok(v1::ListResponse {
+            revision: registry.definitions_revision.0,
+            objects,
+        })
+    }
+
+    async fn history(&self, request: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
+        let limit = match request.limit as usize {
+            0 => MAX_HISTORY_ENTRIES,
+            limit => limit.min(MAX_HISTORY_ENTRIES),
+        };
+        let catalog = self.catalog();
+        let newest = catalog.registry().history.iter().rev().take(limit);
+        let entries = newest.map(|entry| v1::HistoryEntry {
+            revision: entry.revision.0,
+            applied_at_us: i64::try_from(entry.at_millis.saturating_mul(1_000)).unwrap_or(i64::MAX),
+            author: entry.author.clone(),
+            changes: entry.changes.clone(),
+        });
+        Ok(v1::HistoryResponse {
+            entries: entries.collect(),
+        })
+    }
+
+    async fn rollback(
+        &self,
+        caller: &Caller,
+        request: v1::RollbackRequest,
+    ) -> Result<v1::ApplyResponse, ApiError> {
+        // A rollback may change any project.
+        caller.require_in_cluster(Permission::Define)?;
+        let key = idempotency_key(&request.request_id, &request)?;
+        let command = RegistryRequest::Rollback {
+            target_revision: Revision(request.revision),
+            expect_revision: request.expect_revision.map(Revision),
+            breaking_changes: breaking_changes(request.break_readers),
+        };
+        self.change(caller, key, command, &[]).await
+    }
+
+    async fn plan_rollback(
+        &self,
+        request: v1::RollbackRequest,
+    ) -> Result<v1::PlanResponse, ApiError> {
+        let catalog = self.catalog();
+        check_expected_revision(&catalog, request.expect_revision)?;
+        let plan = catalog
+            .registry()
+            .plan_rollback(Revision(request.revision))?;
+        Ok(responses::plan_response(plan, &[]))
+    }
+
+    fn watch(&self, request: v1::WatchRequest) -> BoxStream<'static, v1::RevisionNotice> {
+        let start = (self.global.catalogs(), request.after_revision);
+        stream::unfold(start, |(mut catalogs, last_revision)| async move {
+            loop {
+                let revision = catalogs.borrow_and_update().definitions_revision().0;
+                if revision > last_revision {
+                    return Some((v1::RevisionNotice { revision }, (catalogs, revision)));
+                }
+                catalogs.changed().await.ok()?;
+            }
+        })
+        .boxed()
+    }
+}
+
+/// Each file names the project that it changes, so the caller needs the permission in all of them.
+fn require_in_projects(
+    caller: &Caller,
+    permission: Permission,
+    files: &[registry::DefinitionFile],
+) -> Result<(), ApiError> {
+    let mut projects = files.iter().map(|file| file.project.as_str());
+    projects.try_for_each(|project| caller.require_in_project(permission, project))
+}
+
+const fn omitted_objects(prune: bool) -> OmittedObjects {
+    match prune {
+        true => OmittedObjects::Remove,
+        false => OmittedObjects::Keep,
+    }
+}
+
+const fn breaking_changes(is_allowed: bool) -> BreakingChanges {
+    if is_allowed {
+        BreakingChanges::Allowed
+    } else {
+        BreakingChanges::Refused
+    }
+}
+
+fn check_expected_revision(catalog: &Catalog, revision: Option<u64>) -> Result<(), ApiError> {
+    let expected = catalog.registry().check_revision(revision.map(Revision));
+    expected.map_err(|refusals| responses::refusals_to_error(refusals, &[]))
+}
+
+fn project_id(registry: &registry::Registry, name: &str) -> Result<ProjectId, ApiError> {
+    registry
+        .project(name)
+        .ok_or_else(|| unknown_project(registry, name))
+}
+
+fn unknown_project(registry: &registry::Registry, name: &str) -> ApiError {
+    let names = registry.projects.values().map(Name::as_str);
+    let hint = suggestion::suggest_names(name, names, "projects");
+    let message = format!("there is no project {name:?}; {hint}");
+    ApiError::for_field(ErrorReason::UnknownProject, "project", message)
+}
+
+fn unknown_object(request: &v1::GetRequest, objects: &[v1::RegistryObject]) -> ApiError {
+    let (reason, kind, kind_plural) = match request.object.as_str() {
+        "entity" => (ErrorReason::UnknownEntity, "entity", "entities"),
+        "service" => (
+            ErrorReason::UnknownService,
+            "feature service",
+            "feature services",
+        ),
+        "view" => (ErrorReason::UnknownView, "view", "views"),
+        _ => (
+            ErrorReason::UnknownView,
+            "entity, view or feature service",
+            "objects",
+        ),
+    };
+    let names = objects.iter().map(|object| object.name.as_str());
+    let message = format!(
+        "project {} has no {kind} {:?}; {}",
+        request.project,
+        request.name,
+        suggestion::suggest_names(&request.name, names, kind_plural)
+    );
+    ApiError::for_field(reason, "name", message)
+}
+
+/// Whether an object has this name. A view matches its name and `name@version`.
+fn has_name(object: &v1::RegistryObject, name: &str) -> bool {
+    object.name == name || object.object == "view" && object.name.split('@').next() == Some(name)
+}

@@ -1,0 +1,121 @@
+//! Explains a row's values: compares the row's record on every replica in every region, with the
+//! versions that decide the merge.
+
+mod codec;
+mod report;
+
+use crate::{
+    maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use codec::{
+    ReplicaRowRequest, ReplicaRowResponse, decode_request, decode_response, encode_request,
+    encode_response,
+};
+use futures::future::join_all;
+use gateway::write::rows::RoutedRow;
+use proto::id::NodeId;
+use report::{ExplainContext, ExplainReport};
+use std::{sync::Arc, time::Duration};
+use store::{ReadRequest, RowState, StagingBuffer, Store};
+use transport::peer::{PeerHandlerError, TrafficClass};
+use wire::v1;
+
+/// How long a node may take to answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads a row from all replicas, and answers other nodes that read it here. Clones share their
+/// state.
+#[derive(Clone)]
+pub struct RowExplainer(pub ConsistencyChecker);
+
+impl RowExplainer {
+    /// Reads a row from all replicas and explains its values. `now_micros` decides which have
+    /// expired.
+    pub async fn explain(&self, row: RoutedRow, now_micros: u64) -> v1::ExplainResponse {
+        let RoutedRow { shard, row, .. } = row;
+        let request = ReplicaRowRequest {
+            shard,
+            view: row.view,
+            hash: row.hash.with_view(row.view),
+            key: Bytes::copy_from_slice(row.key.as_bytes()),
+        };
+        let replicas = self.0.list_replicas(shard).into_iter();
+        let responses_by_replica = replicas.map(|replica| async {
+            let response = self.fetch_row(replica.node, &request).await;
+            (replica, response)
+        });
+        let responses: Vec<(ReplicaNode, ReplicaRowResponse)> =
+            join_all(responses_by_replica).await;
+        let catalog = self.0.reader.catalog();
+        let context = ExplainContext {
+            catalog: &catalog,
+            now_micros,
+        };
+        ExplainReport { request, responses }.into_response(&context)
+    }
+
+    async fn fetch_row(&self, node: NodeId, request: &ReplicaRowRequest) -> ReplicaRowResponse {
+        if node == self.0.region.node_id() {
+            return self.read_local_row(request.clone()).await;
+        }
+        let (call, payload) = (PeerCall::Row as u8, encode_request(request));
+        let response =
+            self.0
+                .mesh
+                .call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
+        let response = response.await.map_err(|error| error.to_string());
+        let response =
+            response.and_then(|bytes| decode_response(&bytes).map_err(|error| error.to_string()));
+        response.unwrap_or_else(ReplicaRowResponse::Unreadable)
+    }
+
+    async fn read_local_row(&self, request: ReplicaRowRequest) -> ReplicaRowResponse {
+        let statuses = self.0.reader.replica_statuses();
+        if !statuses
+            .get(&request.shard)
+            .is_some_and(|status| status.is_readable)
+        {
+            return ReplicaRowResponse::NoReplica;
+        }
+        let store = Arc::clone(&self.0.store);
+        self.0
+            .blocking
+            .run(move || read_from_store(&store, &request))
+            .await
+    }
+}
+
+fn read_from_store(store: &Store, request: &ReplicaRowRequest) -> ReplicaRowResponse {
+    let requests = [ReadRequest {
+        shard: request.shard,
+        view_index: 0,
+        hash: request.hash,
+        key: &request.key,
+    }];
+    let mut staging = StagingBuffer::new();
+    store.read_batch(&requests, &[request.view], &mut staging);
+    match staging.rows()[0].state {
+        RowState::Missing => ReplicaRowResponse::Absent,
+        RowState::Found | RowState::Deleted => {
+            let record = staging.record(0);
+            record.map_or(ReplicaRowResponse::Absent, |record| {
+                ReplicaRowResponse::Row(Bytes::copy_from_slice(record.bytes()))
+            })
+        }
+        RowState::Damaged => ReplicaRowResponse::Unreadable(
+            "the row is corrupt on this replica and waits for repair".into(),
+        ),
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for RowExplainer {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let request =
+            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(encode_response(&self.read_local_row(request).await))
+    }
+}

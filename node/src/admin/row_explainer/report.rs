@@ -1,0 +1,157 @@
+//! Converts the replicas' records of a row to a readable report. Pure.
+
+use super::codec::{ReplicaRowRequest, ReplicaRowResponse};
+use crate::maintenance::consistency_check::ReplicaNode;
+use client::value_json;
+use proto::{
+    id::RegionId,
+    record::RecordView,
+    row::{Cell, CellValue, Row},
+    types::FeatureType,
+    value::TypedValue,
+    version::CellVersion,
+};
+use raft::registry::catalog::{Catalog, CatalogView};
+use wire::v1;
+
+/// The definitions and the time that the report uses.
+pub(super) struct ExplainContext<'a> {
+    pub(super) catalog: &'a Catalog,
+    pub(super) now_micros: u64,
+}
+
+/// The requested row and the replicas' responses.
+pub(super) struct ExplainReport {
+    pub(super) request: ReplicaRowRequest,
+    pub(super) responses: Vec<(ReplicaNode, ReplicaRowResponse)>,
+}
+
+impl ExplainReport {
+    pub(super) fn into_response(self, context: &ExplainContext<'_>) -> v1::ExplainResponse {
+        let view = context.catalog.view(self.request.view);
+        let mut response = v1::ExplainResponse {
+            shard: self.request.shard.0.into(),
+            ..Default::default()
+        };
+        let Some(view) = view else {
+            return response;
+        };
+        response.view = view.view.label();
+        response.served_from_us = oldest_served_event_time(view, context.now_micros);
+        response.retained_from_us =
+            i64::try_from(view.view.expiry_watermark.micros()).unwrap_or(i64::MAX);
+        let responses = self.responses.into_iter();
+        // Leaves out nodes of other regions that have no replica of the shard.
+        let responses = responses.filter(|(_, replica_row_response)| {
+            *replica_row_response != ReplicaRowResponse::NoReplica
+        });
+        response.replicas = responses
+            .map(|(replica_node, replica_row_response)| {
+                explain_replica(replica_node, replica_row_response, view, context)
+            })
+            .collect();
+        response
+    }
+}
+
+/// The oldest event time whose values lookups still return; `None` if values never expire.
+fn oldest_served_event_time(view: &CatalogView, now_micros: u64) -> Option<i64> {
+    let ttl = view.view.settings.ttl.span()?.duration();
+    let ttl = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
+    i64::try_from(now_micros.saturating_sub(ttl)).ok()
+}
+
+fn explain_replica(
+    replica_node: ReplicaNode,
+    response: ReplicaRowResponse,
+    view: &CatalogView,
+    context: &ExplainContext<'_>,
+) -> v1::ExplainedReplica {
+    let mut replica = v1::ExplainedReplica {
+        region: replica_node.region,
+        node: replica_node.name,
+        ..Default::default()
+    };
+    let row = match response {
+        ReplicaRowResponse::Row(record) => decode_row(&record, view),
+        ReplicaRowResponse::Absent | ReplicaRowResponse::NoReplica => Ok(Row::default()),
+        ReplicaRowResponse::Unreadable(reason) => Err(reason),
+    };
+    match row {
+        Ok(row) => {
+            replica.deletion = row.deletion.map(|version| encode_version(version, context));
+            replica.cells = explain_cells(&row, view, context);
+        }
+        Err(reason) => replica.error = reason,
+    }
+    replica
+}
+
+fn decode_row(record: &[u8], view: &CatalogView) -> Result<Row, String> {
+    let record = RecordView::parse(record).map_err(|error| error.to_string())?;
+    record.verify().map_err(|error| error.to_string())?;
+    let version = record.schema_version();
+    let schema = view
+        .schema(version)
+        .ok_or_else(|| format!("this node does not know schema version {version} yet"))?;
+    let row = record.to_row(schema).map_err(|error| error.to_string())?;
+    Ok(row.widened(schema, view.newest_schema()))
+}
+
+fn explain_cells(
+    row: &Row,
+    view: &CatalogView,
+    context: &ExplainContext<'_>,
+) -> Vec<v1::ExplainedCell> {
+    let mut cells = Vec::new();
+    for (feature, cell) in view.view.features.iter().zip(&row.cells) {
+        let mut add = |region, version, content: &CellValue| {
+            cells.push(v1::ExplainedCell {
+                feature: feature.name.to_string(),
+                value_region: region,
+                value: render_value(content, feature.ty()),
+                version: Some(encode_version(version, context)),
+            });
+        };
+        match cell {
+            Some(Cell::Latest { version, content }) => add(String::new(), *version, content),
+            Some(Cell::Regional(regional_values)) => {
+                for regional_value in regional_values {
+                    add(
+                        region_name(regional_value.region, context),
+                        regional_value.version,
+                        &regional_value.content,
+                    );
+                }
+            }
+            None => {}
+        }
+    }
+    cells
+}
+
+fn render_value(content: &CellValue, ty: FeatureType) -> String {
+    match content {
+        CellValue::Null => "null".into(),
+        CellValue::Value(bytes) => match TypedValue::decode(ty, bytes) {
+            Ok(value) => value_json::render(&value).to_string(),
+            Err(error) => format!("invalid value: {error}"),
+        },
+    }
+}
+
+fn encode_version(version: CellVersion, context: &ExplainContext<'_>) -> v1::ExplainedVersion {
+    v1::ExplainedVersion {
+        event_time_us: i64::try_from(version.event_time.micros()).unwrap_or(i64::MAX),
+        write_time_ms: version.write_time.millis(),
+        origin: region_name(version.origin, context),
+    }
+}
+
+fn region_name(region: RegionId, context: &ExplainContext<'_>) -> String {
+    let known_region = context.catalog.registry().regions.get(&region);
+    known_region.map_or_else(
+        || region.to_string(),
+        |known_region| known_region.settings.name.to_string(),
+    )
+}

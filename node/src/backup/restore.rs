@@ -1,0 +1,245 @@
+//! Writes the rows of a backup into this cluster. They are ordinary writes that retain their
+//! versions, so they reach all replicas and all regions.
+
+mod row_routing;
+
+use crate::{
+    metadata::{
+        region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
+    },
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+};
+use async_trait::async_trait;
+use bytes::{BufMut as _, Bytes, BytesMut};
+use gateway::{
+    environment::Deadline,
+    error::ApiError,
+    write::{
+        group::group,
+        rows::RoutedRow,
+        writer::{AckLevel, ShardWriter, WriteBatch, WritePartOutcome},
+    },
+};
+use proto::{
+    codec::{ByteReader, DecodeError},
+    id::{NodeId, ProjectId, RegionId},
+    reason::ErrorReason,
+    request::RequestId,
+};
+use raft::registry::{Catalog, restore::RestoreProgress};
+use row_routing::{RoutedRows, route_rows};
+use std::{sync::Arc, time::Duration};
+use transport::{
+    components::{Clock, Entropy},
+    peer::{Mesh, PeerHandlerError, TrafficClass},
+};
+
+/// How long rows may take to become durable.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a call to another region may take; slightly longer than a write there.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
+const VERSION: u8 = 1;
+
+/// Writes rows of a backup. Clones share their state.
+#[derive(Clone)]
+pub struct RestoreWriter {
+    /// Writes to the shards of this region.
+    pub writer: Arc<dyn ShardWriter>,
+    /// The registry, which has the definitions and the state of the restore.
+    pub global: Arc<RegistryClient>,
+    pub region: RegionView,
+    /// The connections to nodes of other regions.
+    pub mesh: Arc<Mesh>,
+    /// The nodes of other regions.
+    pub region_directory: RegionDirectory,
+    pub clock: Arc<dyn Clock>,
+    /// Creates request ids.
+    pub entropy: Arc<dyn Entropy>,
+}
+
+impl RestoreWriter {
+    /// Writes concatenated records of a backup, and returns the number of rows. Sends rows that
+    /// this region does not hold to a region that does.
+    pub async fn write_records(&self, backup: &str, records: &Bytes) -> Result<u64, ApiError> {
+        let routed_rows = self.route_records(backup, records)?;
+        let mut rows = routed_rows.skipped;
+        for (region, records) in routed_rows.other_regions {
+            rows += self
+                .send_to_region(region, backup, records.freeze())
+                .await?;
+        }
+        Ok(rows + self.write_rows(routed_rows.own_region).await?)
+    }
+
+    fn route_records(&self, backup: &str, records: &Bytes) -> Result<RoutedRows, ApiError> {
+        let catalog = self.global.catalog();
+        let progress = find_restore(&catalog, backup)?;
+        route_rows(records, &catalog, progress, self.region.id())
+            .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))
+    }
+
+    async fn send_to_region(
+        &self,
+        region: RegionId,
+        backup: &str,
+        records: Bytes,
+    ) -> Result<u64, ApiError> {
+        let payload = encode_request(backup, &records);
+        let region_members = self.region_directory.members_of(region);
+        let members = region_members
+            .iter()
+            .flat_map(|region_members| region_members.members.values());
+        let mut last_error = "this node knows none of its nodes yet".to_owned();
+        for member in members.filter(|member| member.store.is_some()) {
+            self.mesh
+                .suggest_address(member.node, &member.addresses.peer);
+            let (call, payload) = (PeerCall::Restore as u8, payload.clone());
+            let response = self.mesh.call(
+                member.node,
+                TrafficClass::Bulk,
+                call,
+                payload,
+                FORWARD_TIMEOUT,
+            );
+            match response.await {
+                Ok(response) => {
+                    let rows = response.first_chunk().copied().map(u64::from_le_bytes);
+                    return rows.ok_or_else(|| {
+                        ApiError::internal("the response of another region is truncated")
+                    });
+                }
+                Err(error) => last_error = error.to_string(),
+            }
+        }
+        let message = format!(
+            "rows that only region {region} holds cannot be sent there: {last_error}; try again"
+        );
+        Err(ApiError::new(ErrorReason::NotReady, message))
+    }
+
+    /// Writes the rows, one project after the other.
+    async fn write_rows(&self, rows: Vec<(ProjectId, RoutedRow)>) -> Result<u64, ApiError> {
+        let count = rows.len() as u64;
+        let mut remaining = rows;
+        while let Some((project, _)) = remaining.first() {
+            let project = *project;
+            let (project_rows, others) = remaining
+                .into_iter()
+                .partition(|(row_project, _)| *row_project == project);
+            remaining = others;
+            self.write_project(project, project_rows).await?;
+        }
+        Ok(count)
+    }
+
+    async fn write_project(
+        &self,
+        project: ProjectId,
+        rows: Vec<(ProjectId, RoutedRow)>,
+    ) -> Result<(), ApiError> {
+        let now = self.clock.now();
+        let batch = WriteBatch {
+            project,
+            revision: self.global.catalog().revision(),
+            id: RequestId::from_parts(now.wall_millis(), self.entropy.bits()),
+            ack: AckLevel::Region,
+            token: Bytes::new(),
+            value_region: self.region.id(),
+            deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
+            trace: None,
+            reader: None,
+            parts: group(rows.into_iter().map(|(_, row)| row).collect()),
+        };
+        let outcome = self.writer.write(Arc::new(batch)).await;
+        outcome.parts.into_iter().try_for_each(check_outcome)
+    }
+}
+
+/// Checks that all rows are durable. If not, the caller sends them again, which is safe because a
+/// restored row can be written twice.
+fn check_outcome(part: WritePartOutcome) -> Result<(), ApiError> {
+    match part {
+        WritePartOutcome::Durable { outcome, .. } => match outcome.rejected.into_iter().next() {
+            Some(rejection) => Err(rejection.error.into()),
+            None => Ok(()),
+        },
+        WritePartOutcome::Refused { error, retry_after } => Err(ApiError {
+            retry_after,
+            ..error.into()
+        }),
+        WritePartOutcome::Unknown => {
+            let message = "rows of the backup were not durable in time; send them again";
+            Err(ApiError::new(ErrorReason::Deadline, message))
+        }
+    }
+}
+
+fn find_restore<'a>(catalog: &'a Catalog, backup: &str) -> Result<&'a RestoreProgress, ApiError> {
+    let progress = catalog.registry().restore_progress.as_deref();
+    progress
+        .filter(|progress| progress.source.id == backup && progress.has_definitions())
+        .ok_or_else(|| {
+            let message =
+                "this node knows no running restore of this backup; start one with `atoll restore`";
+            ApiError::new(ErrorReason::NotReady, message)
+        })
+}
+
+/// Writes rows that other regions send because only this region holds them.
+pub struct RestoreHandler(pub RestoreWriter);
+
+#[async_trait]
+impl PeerCallHandler for RestoreHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let to_peer_error = |error: ApiError| PeerHandlerError(error.message);
+        let (backup, records) =
+            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        let routed_rows = self
+            .0
+            .route_records(&backup, &records)
+            .map_err(to_peer_error)?;
+        if !routed_rows.other_regions.is_empty() {
+            return Err(PeerHandlerError(
+                "this region does not hold the rows either".into(),
+            ));
+        }
+        let written = self.0.write_rows(routed_rows.own_region).await;
+        let rows = written.map_err(to_peer_error)? + routed_rows.skipped;
+        Ok(Bytes::copy_from_slice(&rows.to_le_bytes()))
+    }
+}
+
+fn encode_request(backup: &str, records: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(3 + backup.len() + records.len());
+    out.put_u8(VERSION);
+    out.put_u16_le(backup.len() as u16);
+    out.extend_from_slice(backup.as_bytes());
+    out.extend_from_slice(records);
+    out.freeze()
+}
+
+fn decode_request(payload: &Bytes) -> Result<(String, Bytes), DecodeError> {
+    let mut reader = ByteReader::new(payload, "rows to restore");
+    if reader.u8()? != VERSION {
+        return Err(reader.malformed("unknown version"));
+    }
+    let length = usize::from(reader.u16()?);
+    let backup = String::from_utf8_lossy(reader.take(length)?).into_owned();
+    Ok((backup, payload.slice_ref(reader.rest())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutations;
+
+    #[test]
+    fn message_survives_a_round_trip_and_a_damaged_one_does_not_panic() {
+        let payload = encode_request("a1b2", b"records");
+        let expected = ("a1b2".to_owned(), Bytes::from_static(b"records"));
+        assert_eq!(decode_request(&payload), Ok(expected));
+        mutations::check(1_000, &[&payload], |damaged| {
+            drop(decode_request(&Bytes::copy_from_slice(damaged)));
+        });
+    }
+}

@@ -1,0 +1,72 @@
+//! Passes the newest definitions to the gateway. The node's shards receive them first, so that no
+//! write reaches a primary in this process with a schema that the primary does not know.
+
+use crate::{
+    metadata::registry_client::RegistryClient, shard::ShardDriverEvent,
+    start::running_node::BackgroundTasks,
+};
+use gateway::{
+    catalog::{CatalogProvider, GatewayCatalog},
+    error::ApiError,
+};
+use proto::id::Revision;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+
+/// How long a caller that changed definitions waits until this node uses them.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The newest definitions, in the form that the gateway uses.
+pub struct CatalogFeed(watch::Receiver<Arc<GatewayCatalog>>);
+
+impl CatalogFeed {
+    /// Starts a task that passes each newer catalog of `global` to the shards and then to the
+    /// gateway.
+    pub fn start(
+        global: &RegistryClient,
+        shard_events: mpsc::Sender<ShardDriverEvent>,
+        background: &mut BackgroundTasks,
+    ) -> Result<Arc<Self>, ApiError> {
+        let mut catalogs = global.catalogs();
+        let first = Arc::new(GatewayCatalog::from_registry(
+            &catalogs.borrow_and_update(),
+        )?);
+        let (sender, receiver) = watch::channel(first);
+        background.spawn(async move {
+            while catalogs.changed().await.is_ok() {
+                let newest = Arc::clone(&catalogs.borrow_and_update());
+                let gateway_catalog = GatewayCatalog::from_registry(&newest);
+                if shard_events
+                    .send(ShardDriverEvent::Catalog(newest))
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+                match gateway_catalog {
+                    Ok(catalog) => drop(sender.send_replace(Arc::new(catalog))),
+                    // Requests continue with the previous definitions.
+                    Err(error) => tracing::error!(%error, "new definitions cannot be read; requests continue with the previous ones"),
+                }
+            }
+        });
+        Ok(Arc::new(Self(receiver)))
+    }
+
+    /// Waits until this process answers requests with `revision` or a newer one.
+    pub async fn wait_for_revision(&self, revision: Revision) {
+        let mut catalogs = self.0.clone();
+        let newer = catalogs.wait_for(|catalog| catalog.revision >= revision);
+        // The change is committed in any case; a node that lags behind uses it a little later.
+        let _ = timeout(APPLY_TIMEOUT, newer).await;
+    }
+}
+
+impl CatalogProvider for CatalogFeed {
+    fn current(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
+        Ok(Arc::clone(&self.0.borrow()))
+    }
+}

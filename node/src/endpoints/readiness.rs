@@ -1,0 +1,195 @@
+//! Decides whether this process is ready for traffic, and if not, what it waits for.
+
+use crate::{
+    clock::monitored_clock::MonitoredClock,
+    metadata::region_view::RegionView,
+    shard::{ReplicaStatus, ShardStatusTable},
+    start::running_node::BackgroundTasks,
+};
+use gateway::Readiness;
+use proto::id::{NodeId, ProcessRunId, ShardId};
+use raft::{
+    placement::Placement,
+    registry::{
+        Catalog,
+        region::{Region, RegionState},
+    },
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::watch;
+
+/// How often a node that is not ready checks whether it is now.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node that is ready checks whether it still is.
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The state that decides whether a node is ready.
+pub struct ReadinessSources {
+    pub region: RegionView,
+    /// Identifies this run of the process.
+    pub process_run: ProcessRunId,
+    /// The status of the node's replicas.
+    pub table: ShardStatusTable,
+    /// The registry, which has the state of the region.
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    /// Whether this process is about to stop.
+    pub is_stopping: watch::Receiver<bool>,
+    pub clock: Arc<MonitoredClock>,
+}
+
+/// Starts to update the node's readiness. The node is ready once the region's group has registered
+/// this run of the process, every shard of the region is placed, and the node can read every shard
+/// whose in-sync set it is in. Replicas that are still catching up do not count, as other nodes
+/// answer for them. The node is not ready while the cluster is restored from a backup, nor while
+/// the node's clock is wrong.
+pub fn watch(
+    sources: ReadinessSources,
+    background: &mut BackgroundTasks,
+) -> watch::Receiver<Readiness> {
+    let (sender, readiness) = watch::channel(sources.check());
+    background.spawn(async move {
+        let mut is_stopping = sources.is_stopping.clone();
+        loop {
+            let current = sources.check();
+            let interval = match current {
+                Readiness::Ready => READY_CHECK_INTERVAL,
+                Readiness::NotReady(_) => CHECK_INTERVAL,
+            };
+            sender.send_if_modified(|published| {
+                let changed = *published != current;
+                *published = current;
+                changed
+            });
+            // Load balancers must learn at once that the node stops.
+            let stops = is_stopping.wait_for(|is_stopping| *is_stopping);
+            if tokio::time::timeout(interval, stops).await.is_ok() {
+                sender.send_replace(sources.check());
+                return std::future::pending().await;
+            }
+        }
+    });
+    readiness
+}
+
+/// Returns the reason if the region as a whole accepts no traffic.
+fn region_not_ready(region: &Region) -> Option<String> {
+    let name = &region.settings.name;
+    match region.state {
+        RegionState::Active | RegionState::Draining | RegionState::Recovering => None,
+        RegionState::Joining => Some(format!(
+            "region {name} is joining; it accepts traffic once it has the data of the other regions"
+        )),
+        RegionState::Evacuated => Some(format!(
+            "region {name} is evacuated; run `atoll region rejoin {name}` to use it again"
+        )),
+        RegionState::Lost | RegionState::Removed => {
+            Some(format!("region {name} is no longer part of the cluster"))
+        }
+    }
+}
+
+impl ReadinessSources {
+    fn check(&self) -> Readiness {
+        if *self.is_stopping.borrow() {
+            return Readiness::NotReady("the node is stopping".into());
+        }
+        if let Some(fault) = self.clock.fault() {
+            return Readiness::NotReady(fault);
+        }
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        if let Some(progress) = &catalog.registry().restore_progress {
+            return Readiness::NotReady(progress.describe());
+        }
+        let region = catalog.registry().regions.get(&self.region.id());
+        if let Some(reason) = region.and_then(|region| region_not_ready(region)) {
+            return Readiness::NotReady(reason);
+        }
+        let placement = self.region.placement();
+        let Some(policy) = placement.policy else {
+            return Readiness::NotReady("the region has no placement yet".into());
+        };
+        if !is_registered(&placement, self.region.node_id(), self.process_run) {
+            let reason = "the region's Raft group has not registered this node since it started: the group may have no leader; \
+                          start more of its voters, and list their addresses in cluster.seeds if they have changed";
+            return Readiness::NotReady(reason.into());
+        }
+        let missing = (0..policy.shards)
+            .filter(|shard| !placement.shards.contains_key(&ShardId(*shard)))
+            .count();
+        if missing > 0 {
+            return Readiness::NotReady(format!(
+                "{missing} of {} shards have no replicas yet",
+                policy.shards
+            ));
+        }
+        match count_unreadable_shards(&placement, self.region.node_id(), &self.table.read()) {
+            0 => Readiness::Ready,
+            count => {
+                Readiness::NotReady(format!("{count} shards of this node are not readable yet"))
+            }
+        }
+    }
+}
+
+/// Whether the placement has this run of the process. It then had a leader with a majority since the
+/// process started. A later loss of the leader does not matter, because lookups do not need it.
+fn is_registered(placement: &Placement, me: NodeId, process_run: ProcessRunId) -> bool {
+    let registered = placement.nodes.get(&me);
+    registered.is_some_and(|registered| registered.process_run == process_run)
+}
+
+/// Counts the shards whose in-sync set has this node, but that it cannot read. The role does not
+/// matter: a restarted primary waits for its next epoch, which needs a quorum.
+pub fn count_unreadable_shards(
+    placement: &Placement,
+    me: NodeId,
+    statuses: &BTreeMap<ShardId, ReplicaStatus>,
+) -> usize {
+    let shards = placement.shards.iter();
+    let in_sync =
+        shards.filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me));
+    in_sync
+        .filter(|(shard, _)| statuses.get(shard).is_none_or(|status| !status.is_readable))
+        .count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::test_fixtures::region;
+    use replication::ReplicaRole;
+
+    #[test]
+    fn only_the_registered_run_of_the_process_counts_as_registered() {
+        let placement = region(2, &[]);
+        let registered = placement.nodes[&NodeId(1)].process_run;
+        assert!(is_registered(&placement, NodeId(1), registered));
+        let restarted = ProcessRunId(registered.0 + 1);
+        assert!(!is_registered(&placement, NodeId(1), restarted));
+        assert!(!is_registered(&placement, NodeId(3), registered));
+    }
+
+    #[test]
+    fn node_is_ready_once_it_can_read_its_in_sync_shards_in_any_role() {
+        let placement = region(2, &[&[1, 2], &[2, 1], &[2]]);
+        let count_unreadable = |shards: &[(u16, bool)]| {
+            let to_status = |(shard, is_readable): &(u16, bool)| {
+                let status = ReplicaStatus {
+                    role: ReplicaRole::Idle,
+                    is_readable: *is_readable,
+                    complete_as_of: None,
+                    origins: Vec::new(),
+                };
+                (ShardId(*shard), status)
+            };
+            count_unreadable_shards(
+                &placement,
+                NodeId(1),
+                &shards.iter().map(to_status).collect(),
+            )
+        };
+        assert_eq!(count_unreadable(&[]), 2);
+        assert_eq!(count_unreadable(&[(0, true), (1, false)]), 1);
+        assert_eq!(count_unreadable(&[(0, true), (1, true), (2, false)]), 0);
+    }
+}

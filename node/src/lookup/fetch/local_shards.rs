@@ -1,0 +1,375 @@
+//! Reads rows of this node's shards, with the applied positions and the staleness of each shard.
+
+use super::super::store_reader::{KeySelection, ReadWatermark, StoreReader, StoreRows};
+use crate::shard::{self, ReplicaStatus, ShardStatusTable};
+use gateway::lookup::fetch::{FetchRequest, NodeRows};
+use proto::{
+    hlc::Hlc,
+    id::{RegionId, ShardId, StreamId},
+    token::{ConsistencyToken, StreamPosition},
+};
+use raft::{group::BlockingExecutor, registry::Catalog};
+use replication::{
+    streams::StreamHead,
+    token::{TokenCoverage, TokenPosition, check_coverage},
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{sync::watch, time::sleep};
+use transport::components::Clock;
+
+/// How often a read that waits for a token checks the shards again.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The maximum number of attempts to read, if shards are reset meanwhile. After that, the response
+/// has no rows.
+const MAX_READS: usize = 4;
+
+/// The part of a fetch that one node answers: some of the shards, with all of their keys.
+pub struct NodeFetchRequest {
+    /// The complete fetch of the lookup.
+    pub fetch: Arc<FetchRequest>,
+    /// The shards, as indexes into the fetch, in ascending order.
+    pub shard_indexes: Vec<u16>,
+    /// The keys of these shards.
+    pub selection: KeySelection,
+    /// The consistency token that the rows must cover.
+    pub token: ConsistencyToken,
+    /// How long the node may wait until it covers the token.
+    pub token_wait: Duration,
+}
+
+/// A node's response to a fetch.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NodeFetchResponse {
+    pub rows: NodeRows,
+    /// The status of each requested shard.
+    pub shards: Vec<ShardReadStatus>,
+    /// The applied positions of these shards, as a token.
+    pub token: ConsistencyToken,
+}
+
+/// The status of one shard on the answering node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardReadStatus {
+    /// Whether the response has the shard's rows. If not, the node does not hold the shard or
+    /// cannot read it now.
+    pub is_read: bool,
+    /// Whether the rows cover the token.
+    pub coverage: TokenCoverage,
+    /// The staleness relative to the answering region: the rows have every write that this region
+    /// acknowledged longer ago. `None` means unknown.
+    pub staleness: Option<Duration>,
+    /// The staleness relative to each other region. It is unknown for a region that is not listed.
+    pub staleness_by_origin: Vec<(RegionId, Option<Duration>)>,
+}
+
+impl NodeFetchRequest {
+    /// Requests some shards of a fetch.
+    #[must_use]
+    pub fn new(
+        fetch: &Arc<FetchRequest>,
+        shard_indexes: Vec<u16>,
+        token: &ConsistencyToken,
+        token_wait: Duration,
+    ) -> Self {
+        Self {
+            selection: KeySelection::from_shards(fetch, |index| {
+                shard_indexes.binary_search(&index).is_ok()
+            }),
+            token: filter_token(token, fetch, &shard_indexes),
+            fetch: Arc::clone(fetch),
+            shard_indexes,
+            token_wait,
+        }
+    }
+
+    /// Requests all shards of a fetch.
+    #[must_use]
+    pub fn all(fetch: &Arc<FetchRequest>, token: &ConsistencyToken, token_wait: Duration) -> Self {
+        let shard_indexes = (0..).zip(&fetch.shards).map(|(index, _)| index).collect();
+        Self::new(fetch, shard_indexes, token, token_wait)
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let indexes = self.shard_indexes.iter();
+        indexes.map(|index| self.fetch.shards[usize::from(*index)])
+    }
+}
+
+/// Reduces a token to the streams of some shards, because the node does not need the others.
+fn filter_token(
+    token: &ConsistencyToken,
+    fetch: &FetchRequest,
+    shard_indexes: &[u16],
+) -> ConsistencyToken {
+    let mut filtered = ConsistencyToken::default();
+    if token.is_empty() {
+        return filtered;
+    }
+    let shards = shard_indexes
+        .iter()
+        .map(|index| fetch.shards[usize::from(*index)]);
+    let shards: std::collections::BTreeSet<ShardId> = shards.collect();
+    for (stream, position) in token
+        .streams()
+        .filter(|(stream, _)| shards.contains(&stream.shard))
+    {
+        filtered.advance(stream, position, token.hlc());
+    }
+    filtered
+}
+
+/// Shows that a shard was readable before a read. After the read, [`Self::is_unchanged`] tells
+/// whether the rows are complete.
+pub struct ReadableShard {
+    table: ShardStatusTable,
+    reset_count: u64,
+}
+
+impl ReadableShard {
+    /// Whether no shard of this node was reset since. If one was, the rows may be incomplete, and
+    /// the caller must read again.
+    #[must_use]
+    pub fn is_unchanged(&self) -> bool {
+        self.table.reset_count() == self.reset_count
+    }
+}
+
+/// Reads this node's shards. Clones read the same shards.
+#[derive(Clone)]
+pub struct LocalShardReader {
+    reader: Arc<StoreReader>,
+    table: ShardStatusTable,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    clock: Arc<dyn Clock>,
+    blocking: BlockingExecutor,
+}
+
+impl LocalShardReader {
+    /// Reads the shards that are readable according to `table`.
+    #[must_use]
+    pub fn new(
+        reader: StoreReader,
+        table: ShardStatusTable,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        clock: Arc<dyn Clock>,
+        blocking: BlockingExecutor,
+    ) -> Self {
+        Self {
+            reader: Arc::new(reader),
+            table,
+            catalogs,
+            clock,
+            blocking,
+        }
+    }
+
+    /// The current status of the node's replicas.
+    #[must_use]
+    pub fn replica_statuses(&self) -> Arc<BTreeMap<ShardId, ReplicaStatus>> {
+        self.table.read()
+    }
+
+    /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
+    #[must_use]
+    pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
+        let readable = ReadableShard {
+            reset_count: self.table.reset_count(),
+            table: self.table.clone(),
+        };
+        let statuses = self.replica_statuses();
+        let is_readable = statuses
+            .get(&shard)
+            .is_some_and(|status| status.is_readable);
+        is_readable.then_some(readable)
+    }
+
+    /// The newest definitions that this node knows.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalogs.borrow())
+    }
+
+    /// Answers from memory. Returns `None` if a row must be read from the disk, or if a shard was
+    /// reset meanwhile.
+    #[must_use]
+    pub fn fetch_cached(&self, request: &NodeFetchRequest) -> Option<NodeFetchResponse> {
+        let reset_count = self.table.reset_count();
+        // The status is taken before the read, so the rows are at least as new as it says.
+        let status_before_read = self.read_statuses(request);
+        let selection = status_before_read.select_readable(request);
+        let read = self
+            .reader
+            .read_cached(&request.fetch, &selection, &self.catalog())?;
+        let is_complete = self.table.reset_count() == reset_count;
+        is_complete.then(|| self.build_response(request, &status_before_read, read))
+    }
+
+    /// Answers when the shards cover the token, or when the request's waiting time has passed.
+    pub async fn fetch(&self, request: &NodeFetchRequest) -> NodeFetchResponse {
+        self.wait_for_token(request).await;
+        if let Some(response) = self.fetch_cached(request) {
+            return response;
+        }
+        let mut remaining_reads = MAX_READS;
+        loop {
+            let reset_count = self.table.reset_count();
+            let status_before_read = self.read_statuses(request);
+            let selection = match remaining_reads {
+                0 => KeySelection::from_shards(&request.fetch, |_| false),
+                _ => status_before_read.select_readable(request),
+            };
+            let (reader, fetch, catalog) = (
+                Arc::clone(&self.reader),
+                Arc::clone(&request.fetch),
+                self.catalog(),
+            );
+            let read = move || reader.read(&fetch, &selection, &catalog);
+            let read = self.blocking.run(read).await;
+            if remaining_reads == 0 || self.table.reset_count() == reset_count {
+                return self.build_response(request, &status_before_read, read);
+            }
+            remaining_reads -= 1;
+        }
+    }
+
+    async fn wait_for_token(&self, request: &NodeFetchRequest) {
+        let deadline = self.now_micros() + request.token_wait.as_micros() as u64;
+        let is_not_covered =
+            |shard| self.token_coverage(&request.token, shard) == TokenCoverage::NotYet;
+        while request.shards().any(is_not_covered) && self.now_micros() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn now_micros(&self) -> u64 {
+        self.clock.now().monotonic_micros()
+    }
+
+    fn read_statuses(&self, request: &NodeFetchRequest) -> ShardStatusBeforeRead {
+        ShardStatusBeforeRead {
+            statuses: self.table.read(),
+            coverages: request
+                .shards()
+                .map(|shard| self.token_coverage(&request.token, shard))
+                .collect(),
+        }
+    }
+
+    fn build_response(
+        &self,
+        request: &NodeFetchRequest,
+        status_before_read: &ShardStatusBeforeRead,
+        read: StoreRows,
+    ) -> NodeFetchResponse {
+        let now = self.now_micros();
+        let shard = |(index, coverage): (&u16, &TokenCoverage)| {
+            let shard = request.fetch.shards[usize::from(*index)];
+            ShardReadStatus {
+                is_read: read.has_shard[usize::from(*index)],
+                coverage: *coverage,
+                staleness: status_before_read.staleness(shard, now),
+                staleness_by_origin: status_before_read.staleness_by_origin(shard, now),
+            }
+        };
+        let shards = request
+            .shard_indexes
+            .iter()
+            .zip(&status_before_read.coverages)
+            .map(shard);
+        NodeFetchResponse {
+            shards: shards.collect(),
+            token: self.applied_token(&read.watermarks),
+            rows: read.rows,
+        }
+    }
+
+    /// Whether the applied entries of a shard cover a token. The worst result of all its streams
+    /// counts.
+    fn token_coverage(&self, token: &ConsistencyToken, shard: ShardId) -> TokenCoverage {
+        let mut worst = TokenCoverage::Covered;
+        for (stream, stream_position) in token.streams().filter(|(stream, _)| stream.shard == shard)
+        {
+            let position = TokenPosition {
+                incarnation: stream_position.incarnation,
+                sequence: stream_position.sequence,
+            };
+            match check_coverage(self.head(stream).as_ref(), position) {
+                TokenCoverage::Covered => {}
+                TokenCoverage::NotYet => worst = TokenCoverage::NotYet,
+                TokenCoverage::Lost => return TokenCoverage::Lost,
+            }
+        }
+        worst
+    }
+
+    fn head(&self, stream: StreamId) -> Option<StreamHead> {
+        let (store, origin_and_residency) =
+            (self.reader.store(), (stream.origin, stream.residency));
+        let watermark = store.applied_watermark(stream.shard, origin_and_residency)?;
+        let start = store.stream_start(stream.shard, origin_and_residency);
+        Some(shard::stream_head(&watermark, start.as_deref()))
+    }
+
+    /// The token of a response whose rows reflect the streams up to these watermarks.
+    fn applied_token(&self, watermarks: &[ReadWatermark]) -> ConsistencyToken {
+        let mut token = ConsistencyToken::default();
+        // A log that is far ahead of the clock must not move the clocks of other nodes.
+        let adoptable_millis =
+            self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
+        for ReadWatermark {
+            shard,
+            stream: (origin, residency),
+            watermark,
+        } in watermarks
+        {
+            let stream = StreamId {
+                origin: *origin,
+                shard: *shard,
+                residency: *residency,
+            };
+            let position = StreamPosition {
+                incarnation: watermark.incarnation,
+                sequence: watermark.sequence,
+            };
+            let hlc = watermark.hlc.min(Hlc::from_millis(adoptable_millis));
+            token.advance(stream, position, hlc);
+        }
+        token
+    }
+}
+
+/// The status of the shards before they were read.
+struct ShardStatusBeforeRead {
+    statuses: Arc<BTreeMap<ShardId, ReplicaStatus>>,
+    coverages: Vec<TokenCoverage>,
+}
+
+impl ShardStatusBeforeRead {
+    /// Selects the keys of the requested shards that are readable.
+    fn select_readable(&self, request: &NodeFetchRequest) -> KeySelection {
+        KeySelection::from_shards(&request.fetch, |index| {
+            let shard = request.fetch.shards[usize::from(index)];
+            let status = self.statuses.get(&shard);
+            request.shard_indexes.binary_search(&index).is_ok()
+                && status.is_some_and(|status| status.is_readable)
+        })
+    }
+
+    fn staleness(&self, shard: ShardId, now_micros: u64) -> Option<Duration> {
+        self.statuses.get(&shard)?.staleness(now_micros)
+    }
+
+    fn staleness_by_origin(
+        &self,
+        shard: ShardId,
+        now_micros: u64,
+    ) -> Vec<(RegionId, Option<Duration>)> {
+        let status = self.statuses.get(&shard);
+        status.map_or_else(Vec::new, |status| {
+            status.staleness_by_region(now_micros).collect()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,194 @@
+//! Answers consistency check requests of other nodes, and sends requests to them.
+
+use super::{
+    ConsistencyChecker, ReplicaNode,
+    codec::{
+        ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest, decode_request,
+        decode_response, encode_request, encode_response,
+    },
+    local_digests::{DigestCache, LocalRows},
+};
+use crate::{
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::join_all;
+use proto::id::{NodeId, ResidencyId, ShardId};
+use std::{sync::Arc, time::Duration};
+use store::HashRangeSet;
+use tokio::sync::oneshot;
+use transport::peer::{PeerHandlerError, TrafficClass};
+
+/// How long a node may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl ConsistencyChecker {
+    /// Sends a request to several replicas concurrently.
+    pub(super) async fn request_all(
+        &self,
+        shard: ShardId,
+        replicas: &[ReplicaNode],
+        request: &ConsistencyRequest,
+    ) -> Vec<(ReplicaNode, ConsistencyResponse)> {
+        let responses = replicas.iter().map(|replica| async move {
+            let response = self.request(replica.node, shard, request).await;
+            (replica.clone(), response)
+        });
+        join_all(responses).await
+    }
+
+    pub(super) async fn request(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        consistency_request: &ConsistencyRequest,
+    ) -> ConsistencyResponse {
+        if node == self.region.node_id() {
+            return self.handle(shard, consistency_request.clone()).await;
+        }
+        let (call, payload) = (
+            PeerCall::Digest as u8,
+            encode_request(shard, consistency_request),
+        );
+        let response = self
+            .mesh
+            .call(node, TrafficClass::Bulk, call, payload, RESPONSE_TIMEOUT);
+        let response = response.await.map_err(|error| error.to_string());
+        let response = response
+            .and_then(|response| decode_response(&response).map_err(|error| error.to_string()));
+        response.unwrap_or_else(ConsistencyResponse::Failed)
+    }
+
+    async fn handle(&self, shard: ShardId, request: ConsistencyRequest) -> ConsistencyResponse {
+        let Some(readable) = self.reader.begin_read(shard) else {
+            self.caches.lock().remove(&shard);
+            return ConsistencyResponse::NoReadableReplica;
+        };
+        let response = match request {
+            ConsistencyRequest::Digests { ignore_cache } => self
+                .digests(shard, ignore_cache)
+                .await
+                .map(ConsistencyResponse::Digests),
+            ConsistencyRequest::Rows {
+                residency,
+                hash_ranges,
+            } => self
+                .rows(shard, residency, hash_ranges)
+                .await
+                .map(ConsistencyResponse::Rows),
+            ConsistencyRequest::Records { residency, hashes } => {
+                let hashes = hashes.into_iter().collect();
+                let read_records = move |rows: &LocalRows| rows.records(residency, &hashes);
+                self.read(shard, read_records)
+                    .await
+                    .map(ConsistencyResponse::Records)
+            }
+            ConsistencyRequest::Repair {
+                residency,
+                complete_through,
+                records,
+            } => {
+                let to_event = |done| {
+                    RegionLinkEvent::RepairRows(RowRepairCommand {
+                        shard,
+                        residency,
+                        through: complete_through,
+                        records,
+                        reply: done,
+                    })
+                };
+                let repaired = self.send_event(to_event).await;
+                repaired
+                    .and_then(|merged| merged)
+                    .map(|()| ConsistencyResponse::Repaired)
+            }
+        };
+        if !readable.is_unchanged() {
+            self.caches.lock().remove(&shard);
+            return ConsistencyResponse::Failed(format!(
+                "the replica of shard {shard} was removed or reset during the check"
+            ));
+        }
+        response.unwrap_or_else(ConsistencyResponse::Failed)
+    }
+
+    /// Returns the digests of this node's replica, and the shard's in-sync set in this region.
+    async fn digests(&self, shard: ShardId, ignore_cache: bool) -> Result<ShardDigest, String> {
+        let cache = Arc::clone(self.caches.lock().entry(shard).or_default());
+        let read_digests = move |rows: &LocalRows| {
+            let mut cache = cache.lock();
+            if ignore_cache {
+                *cache = DigestCache::default();
+            }
+            rows.digests(&mut cache)
+        };
+        let digest = self.read(shard, read_digests).await?;
+        let placement = self.region.placement();
+        let config = placement.shards.get(&shard).into_iter();
+        let replicas = config.flat_map(|config| &config.in_sync);
+        let in_sync = replicas.map(|replica| replica.node).collect();
+        Ok(ShardDigest { in_sync, ..digest })
+    }
+
+    async fn rows(
+        &self,
+        shard: ShardId,
+        residency: ResidencyId,
+        hash_ranges: HashRangeSet,
+    ) -> Result<RowListing, String> {
+        // This is determined before the first row is read, so the rows contain all of these writes.
+        let complete = self
+            .send_event(|reply| RegionLinkEvent::GetCompletePosition { shard, reply })
+            .await?;
+        let list_rows = move |rows: &LocalRows| rows.rows(residency, hash_ranges);
+        let listing = self.read(shard, list_rows).await?;
+        // With newer definitions, rows below a raised expiry watermark may already be missing.
+        if self.reader.catalog().revision() != listing.revision {
+            return Err("the definitions changed during the check; try again".into());
+        }
+        Ok(RowListing {
+            complete,
+            ..listing
+        })
+    }
+
+    /// Runs `read` on this node's rows of a shard, on a thread for blocking work.
+    async fn read<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        read: impl FnOnce(&LocalRows) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let rows = LocalRows {
+            store: Arc::clone(&self.store),
+            catalog: self.reader.catalog(),
+            shard,
+        };
+        self.blocking.run(move || read(&rows)).await
+    }
+
+    /// Sends an event to the shard driver, and returns its reply.
+    async fn send_event<T>(
+        &self,
+        to_event: impl FnOnce(oneshot::Sender<T>) -> RegionLinkEvent,
+    ) -> Result<T, String> {
+        let (reply, response) = oneshot::channel();
+        let sent = self
+            .shard_events
+            .send(ShardDriverEvent::Link(to_event(reply)))
+            .await;
+        let stopped = || "the node stops".to_owned();
+        sent.map_err(|_| stopped())?;
+        response.await.map_err(|_| stopped())
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for ConsistencyChecker {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let request =
+            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(encode_response(&self.handle(request.0, request.1).await))
+    }
+}

@@ -1,0 +1,135 @@
+//! Finds the voters of a metadata group again after their addresses have changed.
+//!
+//! Raft and the placement record the addresses of nodes, but to change a record takes a majority.
+//! If most voters move at once, for example to another subnet, there is none. So a member without a
+//! leader tells its own address to its seeds and to the voters that it reaches. They respond with the
+//! addresses that they were told.
+//!
+//! An address only says where to look for a node. In a secure cluster, whoever answers there has to
+//! present the certificate of that node, and only a member can tell its address.
+
+use crate::{
+    config::NodeConfig,
+    peer::{
+        dispatcher::{LocalRaftGroups, PeerCallHandler},
+        methods::PeerCall,
+    },
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use parking_lot::Mutex;
+use proto::id::NodeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::sleep;
+use transport::{
+    components::Network,
+    peer::{Mesh, PeerHandlerError, TrafficClass, call_address},
+};
+
+/// How often a member without a leader calls the others.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long another node may take to respond.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many nodes are remembered with their address.
+const MAX_NODES: usize = 256;
+/// The longest host name, a colon and a port.
+const MAX_ADDRESS_BYTES: usize = 253 + 6;
+
+/// Exchanges the addresses of voters.
+pub struct AddressExchange {
+    mesh: Arc<Mesh>,
+    network: Arc<dyn Network>,
+    seeds: Vec<String>,
+    own_address: String,
+    /// The addresses that other nodes have told about themselves.
+    told_addresses: Mutex<BTreeMap<NodeId, String>>,
+}
+
+impl AddressExchange {
+    /// Creates the exchange of the node with these settings.
+    #[must_use]
+    pub fn new(settings: &NodeConfig, network: Arc<dyn Network>, mesh: Arc<Mesh>) -> Self {
+        Self {
+            mesh,
+            network,
+            seeds: settings.cluster.seeds.clone(),
+            own_address: settings.peer_address(),
+            told_addresses: Mutex::default(),
+        }
+    }
+
+    /// Calls the seeds and the other voters while a group of this node has no leader.
+    pub async fn run(self: Arc<Self>, groups: Arc<LocalRaftGroups>) {
+        loop {
+            sleep(EXCHANGE_INTERVAL).await;
+            if let Some(voters) = groups.voters_without_leader() {
+                self.call_all(voters).await;
+            }
+        }
+    }
+
+    async fn call_all(&self, voters: BTreeSet<NodeId>) {
+        let request = Bytes::from(self.own_address.clone());
+        let method = PeerCall::ExchangeAddresses as u8;
+        let seed_calls = self.seeds.iter().map(|seed| {
+            let (network, local_node) = (&*self.network, self.mesh.local_node());
+            let request = request.clone();
+            async move {
+                let call = call_address(network, local_node, seed, method, request, CALL_TIMEOUT);
+                let response = call.await.map(|(_, response)| response);
+                self.handle_response(seed, response.map_err(|error| error.to_string()));
+            }
+        });
+        let voter_calls = voters.into_iter().map(|node| {
+            let class = TrafficClass::Metadata;
+            let call = self
+                .mesh
+                .call(node, class, method, request.clone(), CALL_TIMEOUT);
+            async move {
+                let response = call.await.map_err(|error| error.to_string());
+                self.handle_response(&node.to_string(), response);
+            }
+        });
+        join(join_all(seed_calls), join_all(voter_calls)).await;
+    }
+
+    fn handle_response(&self, callee: &str, response: Result<Bytes, String>) {
+        let addresses = response.and_then(|response| {
+            let addresses = serde_json::from_slice::<BTreeMap<NodeId, String>>(&response);
+            addresses.map_err(|error| error.to_string())
+        });
+        match addresses {
+            Ok(addresses) => {
+                let own_node = self.mesh.local_node().node;
+                let others = addresses.iter().filter(|(node, _)| **node != own_node);
+                others.for_each(|(node, address)| self.mesh.suggest_address(*node, address));
+            }
+            Err(reason) => {
+                tracing::debug!(%callee, %reason, "a node did not send the addresses of voters");
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for AddressExchange {
+    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let address = String::from_utf8(payload.into()).ok();
+        let address = address.filter(|address| address.len() <= MAX_ADDRESS_BYTES);
+        let address = address.ok_or_else(|| PeerHandlerError("this is no address".into()))?;
+        self.mesh.suggest_address(from, &address);
+        let mut told_addresses = self.told_addresses.lock();
+        if told_addresses.len() < MAX_NODES || told_addresses.contains_key(&from) {
+            told_addresses.insert(from, address);
+        }
+        let mut response = told_addresses.clone();
+        response.insert(self.mesh.local_node().node, self.own_address.clone());
+        let json = serde_json::to_vec(&response).expect("addresses are plain data");
+        Ok(json.into())
+    }
+}

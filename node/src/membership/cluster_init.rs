@@ -1,0 +1,458 @@
+//! Initializes a cluster at an empty node: the call of `atoll init`, its handler, and the checks of
+//! the settings.
+
+use crate::{
+    config::{
+        ClusterConfig, DurabilitySetting, KafkaSection, LinkTransportSetting, NodeConfig, NodeRole,
+        ObjectStoreSection, RegionSection, TlsSection,
+    },
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use proto::{
+    id::{ClusterId, NodeId, ProcessRunId},
+    shard::{ShardHashAlgorithm, Sharding},
+};
+use raft::registry::{
+    Registry, RegistryRequest, access::ClusterSecurity, region, restore::RestoreSource,
+};
+use serde::{Deserialize, Serialize};
+use std::{io, path::PathBuf, time::Duration};
+use tokio::sync::{
+    mpsc::{self, error::TrySendError},
+    oneshot,
+};
+use transport::{
+    components::{Entropy, Network},
+    peer::{
+        ClusterMembership, LocalNode, PeerCallError, PeerHandlerError, SingleCallError,
+        call_address,
+    },
+};
+
+/// The cluster to initialize.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct InitOptions {
+    pub config: ClusterConfig,
+    /// The backup that will be restored into the cluster, if there is one. The cluster accepts no
+    /// clients before that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreSource>,
+}
+
+/// An initialized cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitializedCluster {
+    pub cluster: ClusterId,
+    /// The node that initialized it.
+    pub node: NodeId,
+    /// The address of that node for clients, with `https://` in front if it uses TLS.
+    pub gateway: String,
+    /// The file on that node with the first access token, if the cluster is secured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_token: Option<PathBuf>,
+}
+
+/// Why a cluster was not initialized.
+#[derive(Debug, thiserror::Error)]
+pub enum InitError {
+    /// The cluster's settings are invalid.
+    #[error("{0}")]
+    Settings(String),
+    /// No node answers at the address.
+    #[error(
+        "no node answers at {address}: {reason}; start one with `atoll serve --config FILE` and use its listen.peer address"
+    )]
+    Unreachable {
+        address: String,
+        /// Why the connection failed.
+        reason: String,
+    },
+    /// The node already belongs to a secure cluster.
+    #[error("the node at {address} already belongs to a secure cluster")]
+    Secured { address: String },
+    /// The node refused the request.
+    #[error("the node at {address} refused: {reason}")]
+    Refused {
+        address: String,
+        /// Why the node refused.
+        reason: String,
+    },
+    /// The node did not answer in time, so the cluster may or may not be initialized.
+    #[error(
+        "the node at {address} did not answer in time; run `atoll status` to see whether the cluster was initialized"
+    )]
+    Unknown { address: String },
+}
+
+/// Initializes a cluster at the empty node with the peer address `address`.
+pub async fn init(
+    network: &dyn Network,
+    entropy: &dyn Entropy,
+    address: &str,
+    options: &InitOptions,
+    timeout: Duration,
+) -> Result<InitializedCluster, InitError> {
+    options.config.check().map_err(InitError::Settings)?;
+    let me = LocalNode {
+        cluster: ClusterMembership::default(),
+        node: NodeId(entropy.id()),
+        process_run: ProcessRunId(entropy.id()),
+        security: transport::security::PeerSecurity::default(),
+    };
+    let payload = serde_json::to_vec(options).expect("settings are plain data");
+    let result = call_address(
+        network,
+        &me,
+        address,
+        PeerCall::Init as u8,
+        payload.into(),
+        timeout,
+    )
+    .await;
+    let address = address.to_owned();
+    match result {
+        Ok((_, response)) => {
+            serde_json::from_slice(&response).map_err(|error| InitError::Refused {
+                address,
+                reason: format!("its response cannot be read: {error}"),
+            })
+        }
+        // Only a node that requires TLS refuses the connection itself.
+        Err(SingleCallError::Unreachable(error))
+            if error.kind() == io::ErrorKind::PermissionDenied =>
+        {
+            Err(InitError::Secured { address })
+        }
+        Err(SingleCallError::Unreachable(error)) => Err(InitError::Unreachable {
+            address,
+            reason: error.to_string(),
+        }),
+        Err(SingleCallError::Call(PeerCallError::Failed(peer_handler_error))) => {
+            Err(InitError::Refused {
+                address,
+                reason: peer_handler_error.0,
+            })
+        }
+        Err(SingleCallError::Call(_)) => Err(InitError::Unknown { address }),
+    }
+}
+
+/// A request to initialize a cluster at this node.
+pub struct InitRequest {
+    pub options: InitOptions,
+    /// Receives the new cluster, or why the node refused.
+    pub reply: oneshot::Sender<Result<InitializedCluster, String>>,
+}
+
+/// Handles the calls of `atoll init`. It passes them on to the node's start, which initializes the
+/// cluster.
+pub struct InitHandler {
+    /// Passes requests to the node's start, which receives them until the node belongs to a
+    /// cluster.
+    pub requests: mpsc::Sender<InitRequest>,
+    pub me: LocalNode,
+}
+
+#[async_trait]
+impl PeerCallHandler for InitHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let options: InitOptions = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        let (reply, response) = oneshot::channel();
+        match self.requests.try_send(InitRequest { options, reply }) {
+            Ok(()) => {}
+            Err(TrySendError::Full(_)) => {
+                let reason =
+                    "another `atoll init` is in progress; run `atoll status` to see its result";
+                return Err(PeerHandlerError(reason.into()));
+            }
+            Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
+        }
+        let cluster = response
+            .await
+            .map_err(|_| self.closed_error())?
+            .map_err(PeerHandlerError)?;
+        let json =
+            serde_json::to_vec(&cluster).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(json.into())
+    }
+}
+
+impl InitHandler {
+    fn closed_error(&self) -> PeerHandlerError {
+        let reason = match self.me.cluster.cluster() {
+            Some(cluster) => format!(
+                "it already belongs to cluster {cluster}; a cluster can be initialized only once, at a node with an empty data directory"
+            ),
+            None => "the node is stopping".into(),
+        };
+        PeerHandlerError(reason)
+    }
+}
+
+/// Checks whether this node can initialize a cluster with these settings. The error says what to
+/// change.
+pub fn check_can_init(settings: &NodeConfig, config: &ClusterConfig) -> Result<(), String> {
+    config.check()?;
+    let region = &settings.node.region;
+    if config.regions.iter().all(|section| section.name != *region) {
+        return Err(format!(
+            "the node is in region {region}, which the cluster's settings do not define; add a [[region]] for it, or use a node in one of the defined regions"
+        ));
+    }
+    let name = &settings.cluster.name;
+    if !name.is_empty() && *name != config.cluster.name {
+        return Err(format!(
+            "the node belongs to a cluster named {name:?} (cluster.name in its settings), not {:?}",
+            config.cluster.name
+        ));
+    }
+    if config.cluster.secure == Some(false) {
+        check_security_settings(settings)?;
+    }
+    let has_no_files = |tls: &TlsSection| tls.certificate_file.is_none();
+    if !is_secured(settings, config) && settings.tls.as_ref().is_some_and(has_no_files) {
+        return Err(
+            "the node's [tls] names no files, and an open cluster has no authority that could sign a certificate; set tls.certificate_file and tls.key_file there, or initialize the cluster with cluster.secure = true".into(),
+        );
+    }
+    if !settings.node.roles.contains(&NodeRole::Voter) {
+        return Err("the node does not have the role voter; use a node that has it".into());
+    }
+    check_copies(settings, config)?;
+    Ok(())
+}
+
+/// Replicated durability counts copies in memory, so every region needs several of them.
+fn check_copies(settings: &NodeConfig, config: &ClusterConfig) -> Result<(), String> {
+    if settings.store.durability == DurabilitySetting::Fsync {
+        return Ok(());
+    }
+    let mut regions = config.regions.iter();
+    match regions.find(|region| region.copies < 2) {
+        Some(region) => Err(format!(
+            "store.durability is \"replicated\", which relies on copies in the memory of several nodes, but region {} has copies = {}; set copies to 2 or more, or store.durability to \"fsync\"",
+            region.name, region.copies
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Checks whether the node may belong to an open cluster. The error says what to change.
+pub fn check_security_settings(settings: &NodeConfig) -> Result<(), String> {
+    match settings.listen.unsecured_address() {
+        Some((key, address)) if !settings.listen.allow_insecure => Err(format!(
+            "listen.{key} is {address}, which other machines can reach, and the cluster is open: it requires no \
+             certificates and no tokens; initialize it with cluster.secure = true, listen on loopback, or \
+             set listen.allow_insecure = true if only trusted machines are in the network"
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks whether the node's region still belongs to the cluster. The error says what to change.
+pub fn check_region(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+    let region = registry.region(settings.node.region.as_str());
+    match region.filter(|region| region.state.is_lost_or_removed()) {
+        None => Ok(()),
+        Some(region) => Err(removed_region_message(region)),
+    }
+}
+
+/// The error for a node whose region is lost or removed.
+pub fn removed_region_message(region: &region::Region) -> String {
+    format!(
+        "region {} is {}: its nodes can no longer join; add a new region with `atoll region add`, and start the node \
+         there with an empty node.data_dir",
+        region.settings.name,
+        region.state.name()
+    )
+}
+
+/// Checks whether the node has the same durability setting as its region. The error says what to
+/// change. The in-sync set counts durable copies, so all nodes of a region must agree on what
+/// "durable" means.
+pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+    let name = &settings.node.region;
+    let mut regions = registry.regions.values();
+    let region = regions.find(|region| region.settings.name == *name);
+    let node_durability = durability(settings);
+    match region.map(|region| region.settings.durability) {
+        Some(region_durability)
+            if region_durability != node_durability
+                && settings.node.roles.contains(&NodeRole::Node) =>
+        {
+            let text = |durability| match durability {
+                region::Durability::Fsync => "fsync",
+                region::Durability::Replicated => "replicated",
+            };
+            Err(format!(
+                "store.durability is \"{}\" here, but region {name} was initialized with \"{}\", which cannot change; use that value in this node's settings",
+                text(node_durability),
+                text(region_durability)
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn durability(settings: &NodeConfig) -> region::Durability {
+    match settings.store.durability {
+        DurabilitySetting::Fsync => region::Durability::Fsync,
+        DurabilitySetting::Replicated => region::Durability::Replicated,
+    }
+}
+
+/// Checks whether the node has a certificate if its cluster is secured. The error says what to
+/// change.
+pub fn check_security(
+    settings: &NodeConfig,
+    registry: &Registry,
+    me: &LocalNode,
+) -> Result<(), String> {
+    match (
+        registry.access.authority.is_some(),
+        me.security.has_certificate(),
+    ) {
+        (true, false) => Err(format!(
+            "the cluster is secured, but secrets/ in {} has no certificate for this node; put a join token in \
+             cluster.join_token_file",
+            settings.node.data_dir.display()
+        )),
+        (false, _) => check_security_settings(settings),
+        (true, true) => Ok(()),
+    }
+}
+
+/// Whether the new cluster is to be secured. By default it is if another machine can reach the
+/// node.
+#[must_use]
+pub fn is_secured(settings: &NodeConfig, config: &ClusterConfig) -> bool {
+    let is_reachable =
+        settings.listen.unsecured_address().is_some() && !settings.listen.allow_insecure;
+    config.cluster.secure.unwrap_or(is_reachable)
+}
+
+/// Checks whether the node's data belongs to the cluster that its settings name. The error says
+/// what to change.
+pub fn check_name(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+    let name = &settings.cluster.name;
+    match &registry.cluster_settings {
+        Some(founding) if !name.is_empty() && *name != founding.name => Err(format!(
+            "data directory {} belongs to a cluster named {:?}, not {name:?}; correct cluster.name, or choose another node.data_dir",
+            settings.node.data_dir.display(),
+            founding.name
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Builds the request that records the new cluster in the registry.
+#[must_use]
+pub fn init_request(
+    config: &ClusterConfig,
+    settings: &NodeConfig,
+    cluster_id: ClusterId,
+    security: Option<ClusterSecurity>,
+    entropy: &dyn Entropy,
+) -> RegistryRequest {
+    let cluster = &config.cluster;
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    RegistryRequest::CreateCluster {
+        settings: region::ClusterSettings {
+            id: cluster_id,
+            name: cluster.name.clone(),
+            sharding: Sharding {
+                shards: cluster.shards,
+                seed: entropy.id(),
+                algorithm: ShardHashAlgorithm::Xxh3Multiply,
+            },
+            transport: match cluster.transport {
+                LinkTransportSetting::Direct => region::LinkTransport::Direct,
+                LinkTransportSetting::Kafka => region::LinkTransport::Kafka,
+            },
+            max_offset_millis: millis(cluster.max_offset.0),
+            max_future_millis: millis(cluster.max_future.0),
+        },
+        regions: config
+            .regions
+            .iter()
+            .map(|region| region_settings(region, durability(settings)))
+            .collect(),
+        security,
+    }
+}
+
+/// Converts a region's settings to the form in the registry.
+pub fn region_settings(
+    region: &RegionSection,
+    durability: region::Durability,
+) -> region::RegionConfig {
+    region::RegionConfig {
+        name: region.name.clone(),
+        copies: region.copies,
+        min_in_sync: region.min_in_sync,
+        durability,
+        kafka: region.kafka.as_ref().map(KafkaSection::to_registry),
+        objects: region
+            .object_store
+            .as_ref()
+            .map(ObjectStoreSection::to_registry),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicated_durability_needs_two_copies_in_every_region() {
+        let (mut node, mut config) =
+            crate::start::single::config(std::path::Path::new("/tmp/x"), 6570);
+        config.regions[0].copies = 2;
+        node.store.durability = DurabilitySetting::Replicated;
+        assert_eq!(check_can_init(&node, &config), Ok(()));
+        let mut other = config.regions[0].clone();
+        other.name = proto::name::Name::new("other").unwrap();
+        config.regions.push(other);
+        assert_eq!(check_can_init(&node, &config), Ok(()));
+        config.regions[1].copies = 1;
+        let reason = check_can_init(&node, &config).unwrap_err();
+        assert!(reason.contains("region other has copies = 1"), "{reason}");
+        node.store.durability = DurabilitySetting::Fsync;
+        assert_eq!(check_can_init(&node, &config), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn second_init_is_refused_during_and_after_the_first() {
+        let (requests, mut received) = mpsc::channel(1);
+        let me = LocalNode {
+            cluster: ClusterMembership::default(),
+            node: NodeId(1),
+            process_run: ProcessRunId(1),
+            security: transport::security::PeerSecurity::default(),
+        };
+        let handler = InitHandler {
+            requests,
+            me: me.clone(),
+        };
+        let options = InitOptions {
+            config: ClusterConfig::single(),
+            restore: None,
+        };
+        let payload = || Bytes::from(serde_json::to_vec(&options).unwrap());
+        let call = async || handler.call(NodeId(2), payload()).await.unwrap_err().0;
+        let initializer = async {
+            let first = received.recv().await.unwrap();
+            me.cluster.join(ClusterId(7));
+            drop(first);
+        };
+        let (during, ()) = tokio::join!(call(), initializer);
+        assert!(during.contains("belongs to cluster"), "{during}");
+        drop(received);
+        let after = call().await;
+        assert!(after.contains("initialized only once"), "{after}");
+    }
+}

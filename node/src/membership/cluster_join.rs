@@ -1,0 +1,182 @@
+//! Finds the cluster's metadata groups through seed nodes, for a node that is empty or that no
+//! longer reaches any voter of its groups.
+
+use super::cluster_init::removed_region_message;
+use crate::{
+    config::NodeConfig,
+    metadata::{
+        group::{GroupInfo, MetadataGroup},
+        region_directory::RegionDirectory,
+    },
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use proto::id::{ClusterId, NodeId};
+use raft::{group::PeerAddress, placement::Placement, registry::Registry};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, time::Duration};
+use transport::{
+    components::Components,
+    peer::{LocalNode, PeerHandlerError, call_address},
+};
+
+/// How long a seed may take to answer before the next one is tried.
+const SEED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The request to a seed.
+#[derive(Debug, Serialize, Deserialize)]
+struct JoinRequest {
+    /// The cluster's name in the node's settings; empty if they have none.
+    cluster_name: String,
+    /// The region of the calling node.
+    region: String,
+}
+
+/// The peers through which a node reaches the cluster's metadata groups.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct JoinResponse {
+    pub cluster: ClusterId,
+    /// How many regions the cluster has.
+    #[serde(default)]
+    pub regions: usize,
+    global: BTreeMap<NodeId, PeerAddress>,
+    /// Nodes in the seed's region, which have the same registry as the seed.
+    #[serde(default)]
+    nodes_with_registry: BTreeMap<NodeId, PeerAddress>,
+    /// Nodes that know the voters of the region's placement group; empty if the seed knows none.
+    regional: BTreeMap<NodeId, PeerAddress>,
+}
+
+impl JoinResponse {
+    /// The voters of the global group.
+    #[must_use]
+    pub fn global(&self) -> GroupInfo {
+        group_info(&self.global)
+    }
+
+    /// The nodes that can send the registry if none of its voters answers.
+    #[must_use]
+    pub fn nodes_with_registry(&self) -> &BTreeMap<NodeId, PeerAddress> {
+        &self.nodes_with_registry
+    }
+
+    /// The nodes that know the region's placement group: its voters, or some of the region's nodes.
+    #[must_use]
+    pub fn regional(&self) -> GroupInfo {
+        group_info(&self.regional)
+    }
+}
+
+fn group_info(voters: &BTreeMap<NodeId, PeerAddress>) -> GroupInfo {
+    GroupInfo {
+        voters: voters.clone(),
+        ..GroupInfo::default()
+    }
+}
+
+/// Calls the seeds one after the other, until one answers with the peers of the groups. The error
+/// says why each seed failed.
+pub async fn find_groups_through_seeds(
+    settings: &NodeConfig,
+    components: &Components,
+    me: &LocalNode,
+) -> Result<JoinResponse, String> {
+    let request = JoinRequest {
+        cluster_name: settings.cluster.name.clone(),
+        region: settings.node.region.to_string(),
+    };
+    let payload: Bytes = serde_json::to_vec(&request)
+        .expect("a join request is plain data")
+        .into();
+    let mut errors = Vec::new();
+    for seed in &settings.cluster.seeds {
+        let network = &*components.network;
+        let call = call_address(
+            network,
+            me,
+            seed,
+            PeerCall::Join as u8,
+            payload.clone(),
+            SEED_TIMEOUT,
+        );
+        match call.await {
+            Ok((_, response)) => match serde_json::from_slice(&response) {
+                Ok(join_response) => return Ok(join_response),
+                Err(error) => errors.push(format!("{seed}: its response cannot be read: {error}")),
+            },
+            Err(error) => errors.push(format!("{seed}: {error}")),
+        }
+    }
+    Err(errors.join("; "))
+}
+
+/// Tells a joining node through which peers it reaches the cluster's groups.
+pub struct JoinHandler {
+    pub me: LocalNode,
+    pub global: MetadataGroup<Registry>,
+    pub regional: MetadataGroup<Placement>,
+    /// The name of this node's region.
+    pub region: String,
+    pub region_directory: RegionDirectory,
+}
+
+#[async_trait]
+impl PeerCallHandler for JoinHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let request: JoinRequest = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        let response = self.find_groups(&request).map_err(PeerHandlerError)?;
+        let json =
+            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(json.into())
+    }
+}
+
+impl JoinHandler {
+    fn find_groups(&self, request: &JoinRequest) -> Result<JoinResponse, String> {
+        let registry = self.global.latest();
+        let (Some(cluster), Some(founding)) =
+            (self.me.cluster.cluster(), &registry.cluster_settings)
+        else {
+            return Err("this node belongs to no cluster yet".into());
+        };
+        if !request.cluster_name.is_empty() && request.cluster_name != founding.name {
+            return Err(format!(
+                "the cluster is named {:?}, not {:?}; correct cluster.name or cluster.seeds",
+                founding.name, request.cluster_name
+            ));
+        }
+        let Some(region) = registry.region(&request.region) else {
+            let known = registry.regions.values();
+            let known: Vec<_> = known
+                .map(|region| region.settings.name.to_string())
+                .collect();
+            return Err(format!(
+                "the cluster has no region {:?}, only {}; correct node.region",
+                request.region,
+                known.join(", ")
+            ));
+        };
+        if region.state.is_lost_or_removed() {
+            return Err(removed_region_message(region));
+        }
+        let regional = match request.region == self.region {
+            true => self.regional.voters(),
+            // The peers of another region know the voters there.
+            false => {
+                let region_members = self.region_directory.members_of(region.id);
+                region_members
+                    .map(|region_members| region_members.contact_peers())
+                    .unwrap_or_default()
+            }
+        };
+        Ok(JoinResponse {
+            cluster,
+            regions: registry.regions.len(),
+            global: self.global.voters(),
+            nodes_with_registry: self.region_directory.own_region_peers(self.me.node),
+            regional,
+        })
+    }
+}

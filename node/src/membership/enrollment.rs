@@ -1,0 +1,332 @@
+//! Issues certificates to the nodes of a secured cluster.
+//!
+//! A node that joins sends a join token to a seed. A node with the key of the certificate authority
+//! checks the token, has the global group bind it to that one node, and signs the certificate.
+//! Members renew their certificates with the certificate that they have. The voters of the global
+//! group all have the authority's key, so that the cluster survives the loss of one.
+
+mod client;
+mod renewal;
+
+pub use client::{certificate_request, load_credentials, request_credentials};
+
+use crate::{
+    metadata::{group::MetadataGroup, region_directory::RegionDirectory},
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use gateway::access::TokenSecret;
+use parking_lot::RwLock;
+use proto::id::{ClusterId, NodeId};
+use raft::{
+    placement::Placement,
+    registry::{
+        Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
+        access::{JoinedNode, TokenPurpose},
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+use transport::{
+    components::{Clock, NodeStorage},
+    peer::{LocalNode, Mesh, PeerHandlerError, TrafficClass},
+    security::{
+        CertificateAuthority, CertificateRequest, NodeCredentials, PreviousCertificate,
+        load_authority, public_key_bytes,
+    },
+};
+
+/// How long a voter may take to answer a forwarded request. Several voters may be called in turn.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the binding of a join token to a node waits for a quorum.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The request of a node that joins.
+#[derive(Debug, Serialize, Deserialize)]
+struct EnrollmentRequest {
+    token: String,
+    /// The certificate that the node requests.
+    asks: CertificateRequest,
+    /// The last certificate of a member that rejoins, and when it was signed.
+    #[serde(default)]
+    earlier: Option<(String, u64)>,
+}
+
+/// The key that this node signs certificates with, if it has the key. Clones share it.
+#[derive(Clone, Default)]
+pub struct SigningAuthority(Arc<RwLock<Option<Arc<CertificateAuthority>>>>);
+
+impl SigningAuthority {
+    /// Loads the authority's key from `storage`, if it is there.
+    pub fn load(storage: &dyn NodeStorage) -> Result<Self, String> {
+        let authority = load_authority(storage).map_err(|error| error.to_string())?;
+        let signing = Self::default();
+        *signing.0.write() = authority.map(Arc::new);
+        Ok(signing)
+    }
+
+    fn authority(&self) -> Option<Arc<CertificateAuthority>> {
+        self.0.read().clone()
+    }
+}
+
+/// Signs certificates, or forwards the request to a node that can.
+#[derive(Clone)]
+pub struct CertificateIssuer {
+    pub me: LocalNode,
+    /// The registry, which has the join tokens.
+    pub global: MetadataGroup<Registry>,
+    /// The members of this region.
+    pub regional: MetadataGroup<Placement>,
+    /// The members of other regions.
+    pub region_directory: RegionDirectory,
+    /// The connections to the nodes that can sign.
+    pub mesh: Arc<Mesh>,
+    pub clock: Arc<dyn Clock>,
+    /// The authority's key.
+    pub signing: SigningAuthority,
+}
+
+/// Issues certificates to nodes that join.
+pub struct EnrollmentHandler(pub CertificateIssuer);
+/// Renews the certificates of members.
+pub struct RenewalHandler(pub CertificateIssuer);
+/// Sends the authority's key to voters.
+pub struct AuthorityKeyHandler(pub CertificateIssuer);
+
+#[async_trait]
+impl PeerCallHandler for EnrollmentHandler {
+    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let Some(authority) = self.0.signing.authority() else {
+            return self
+                .0
+                .forward_to_voters(from, PeerCall::Enroll, payload)
+                .await;
+        };
+        let enrollment: EnrollmentRequest = parse(&payload)?;
+        self.0
+            .use_join_token(&enrollment)
+            .await
+            .map_err(PeerHandlerError)?;
+        self.0.sign(&authority, &enrollment.asks)
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for RenewalHandler {
+    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let Some(authority) = self.0.signing.authority() else {
+            return Err(PeerHandlerError(
+                "this node cannot sign certificates; try another voter".into(),
+            ));
+        };
+        let request: CertificateRequest = parse(&payload)?;
+        if request.node != from {
+            return Err(PeerHandlerError(format!(
+                "node {from} requested a certificate for node {}",
+                request.node
+            )));
+        }
+        if self.0.is_removed(from) {
+            return Err(PeerHandlerError(format!(
+                "node {from} is no longer a member"
+            )));
+        }
+        self.0.sign(&authority, &request)
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for AuthorityKeyHandler {
+    async fn call(&self, from: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
+        if !self.0.me.security.has_certificate() || !self.0.global.voters().contains_key(&from) {
+            return Err(PeerHandlerError(
+                "only voters of the global group receive the authority's key".into(),
+            ));
+        }
+        let authority = self.0.signing.authority();
+        let authority = authority.ok_or_else(|| {
+            PeerHandlerError("this node does not have the authority's key".into())
+        })?;
+        Ok(authority.key_pem().into_bytes().into())
+    }
+}
+
+fn parse<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Result<T, PeerHandlerError> {
+    serde_json::from_slice(payload).map_err(|error| PeerHandlerError(error.to_string()))
+}
+
+impl CertificateIssuer {
+    fn sign(
+        &self,
+        authority: &CertificateAuthority,
+        request: &CertificateRequest,
+    ) -> Result<Bytes, PeerHandlerError> {
+        let credentials = self
+            .issue_credentials(authority, request)
+            .map_err(PeerHandlerError)?;
+        let json = serde_json::to_vec(&credentials)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        tracing::info!(node = %request.node, "signed a node's certificate");
+        Ok(json.into())
+    }
+
+    fn issue_credentials(
+        &self,
+        authority: &CertificateAuthority,
+        request: &CertificateRequest,
+    ) -> Result<NodeCredentials, String> {
+        let cluster = self
+            .me
+            .cluster
+            .cluster()
+            .ok_or("this node belongs to no cluster yet")?;
+        let now = self.clock.now().wall_millis();
+        let credentials = authority.issue_credentials(cluster, request, now);
+        let credentials = credentials.map_err(|error| error.to_string())?;
+        Ok(credentials.with_authority(self.global.latest().access.authority.as_deref()))
+    }
+
+    /// Forwards a request to the nodes that can sign. They see this node as the caller, which is a
+    /// member, so they do not forward the request again.
+    async fn forward_to_voters(
+        &self,
+        from: NodeId,
+        call: PeerCall,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerHandlerError> {
+        let voters = self.global.voters();
+        if voters.contains_key(&from) {
+            return Err(PeerHandlerError(
+                "this node cannot sign certificates".into(),
+            ));
+        }
+        let others = voters.iter().filter(|(node, _)| **node != self.me.node);
+        let mut last_error =
+            PeerHandlerError("this node knows no other node that can sign certificates yet".into());
+        for (node, peer) in others {
+            self.mesh.suggest_address(*node, &peer.address);
+            let response = self.mesh.call(
+                *node,
+                TrafficClass::Metadata,
+                call as u8,
+                payload.clone(),
+                FORWARD_TIMEOUT,
+            );
+            match response.await {
+                Ok(response) => return Ok(response),
+                Err(error) => last_error = PeerHandlerError(error.to_string()),
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Whether a joining node may use its node id. A join token admits a new node. It must not let
+    /// the node take the id of an existing one, which may be a voter with more access.
+    fn may_use_node_id(
+        &self,
+        registry: &Registry,
+        cluster: ClusterId,
+        enrollment: &EnrollmentRequest,
+    ) -> bool {
+        let request = &enrollment.asks;
+        let tokens = registry.access.tokens.values();
+        let joined_nodes = tokens.filter_map(|token| token.joined_node());
+        let mut same_id = joined_nodes.filter(|joined| joined.node == request.node);
+        if let Some(joined) = same_id.next() {
+            return joined.public_key == request.public_key;
+        }
+        let is_member = self.global.voters().contains_key(&request.node)
+            || self.regional.latest().nodes.contains_key(&request.node)
+            || self
+                .region_directory
+                .find_remote_node(request.node)
+                .is_some()
+            || request.node == self.me.node;
+        !is_member
+            || has_valid_previous_certificate(
+                registry,
+                cluster,
+                request,
+                enrollment.earlier.as_ref(),
+            )
+    }
+
+    /// Whether a node was removed from the cluster. If the members of some region are unknown, the
+    /// node may be one of them, so it does not count as removed.
+    fn is_removed(&self, node: NodeId) -> bool {
+        let is_in_this_region = self.regional.latest().nodes.contains_key(&node);
+        self.region_directory.is_complete()
+            && !is_in_this_region
+            && self.region_directory.find_remote_node(node).is_none()
+    }
+
+    /// Checks the join token of a node, and binds the token to that node in the registry.
+    async fn use_join_token(&self, enrollment: &EnrollmentRequest) -> Result<(), String> {
+        let cluster = self
+            .me
+            .cluster
+            .cluster()
+            .ok_or("this node belongs to no cluster yet")?;
+        let secret = TokenSecret::parse(&enrollment.token).map_err(|error| error.to_string())?;
+        let registry = self.global.latest();
+        let token = registry.access.tokens.get(&secret.id());
+        let token = token.filter(|token| secret.matches(&token.hash, cluster));
+        let token = token.filter(|token| matches!(token.purpose, TokenPurpose::Join { .. }));
+        let unknown = "the join token is unknown or revoked; create another one";
+        let id = token.ok_or(unknown)?.id;
+        if !self.may_use_node_id(&registry, cluster, enrollment) {
+            return Err(format!(
+                "node {} is already a member, and the caller has neither its key nor its last certificate; empty the caller's \
+                 data directory, so that it joins as a new node",
+                enrollment.asks.node
+            ));
+        }
+        let joined_node = JoinedNode {
+            node: enrollment.asks.node,
+            public_key: enrollment.asks.public_key.clone(),
+        };
+        let command = RegistryCommand {
+            idempotency_key: None,
+            author: format!("node {}", enrollment.asks.node),
+            at_millis: self.clock.now().wall_millis(),
+            request: RegistryRequest::UseJoinToken {
+                id,
+                node: joined_node,
+            },
+        };
+        let applied = self.global.propose(&command, PROPOSE_TIMEOUT).await;
+        match applied.map_err(|error| error.to_string())?.outcome {
+            RegistryOutcome::Done { .. } => Ok(()),
+            RegistryOutcome::Refused { refusals, .. } => {
+                let reasons: Vec<_> = refusals
+                    .iter()
+                    .map(|request_error| request_error.message.as_str())
+                    .collect();
+                Err(reasons.join("; "))
+            }
+        }
+    }
+}
+
+/// Whether `previous` is a certificate that the authority signed for the same node and key.
+/// `previous` has the certificate and the time of its signature.
+fn has_valid_previous_certificate(
+    registry: &Registry,
+    cluster: ClusterId,
+    request: &CertificateRequest,
+    previous: Option<&(String, u64)>,
+) -> bool {
+    let check = || {
+        let (certificate, at_millis) = previous?;
+        let key = public_key_bytes(&request.public_key)?;
+        let authority = registry.access.authority.as_deref()?;
+        let previous = PreviousCertificate {
+            certificate,
+            at_millis: *at_millis,
+        };
+        Some(previous.is_signed_by(authority, (cluster, request.node), &key))
+    };
+    check().unwrap_or(false)
+}

@@ -1,0 +1,172 @@
+//! Obtains the credentials of this node: loads them from its storage, or requests them from a seed
+//! with a join token.
+
+use super::EnrollmentRequest;
+use crate::{config::NodeConfig, peer::methods::PeerCall, start::StartError};
+use bytes::Bytes;
+use proto::id::NodeId;
+use std::{io, path::Path, sync::Arc, time::Duration};
+use tokio::time::sleep;
+use transport::{
+    components::{Clock, Components, NodeStorage},
+    peer::{LocalNode, call_address},
+    security::{
+        CertificateRequest, JoinToken, NodeCredentials, NodeIdentity, NodeKey, PeerSecurity,
+        load_authority_certificate,
+    },
+};
+
+/// How long a seed may take. It may have to call another node and the global group.
+const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before the seeds are called again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Uses the credentials in `storage`. A member of a secured cluster whose credentials have expired
+/// or are missing trusts only the authority until it has new ones.
+pub fn load_credentials(
+    security: &PeerSecurity,
+    storage: &dyn NodeStorage,
+    clock: &Arc<dyn Clock>,
+) -> Result<(), StartError> {
+    let cluster = storage.cluster()?;
+    let Some(identity) = NodeIdentity::load(storage)? else {
+        if let (Some(cluster), Some(authority)) = (cluster, load_authority_certificate(storage)?) {
+            security.trust_authority_pem(cluster, &authority, clock)?;
+        }
+        return Ok(());
+    };
+    let credentials = &identity.credentials;
+    if cluster.is_some_and(|cluster| cluster != credentials.cluster) {
+        return Err(StartError::Setting(format!(
+            "secrets/identity.json belongs to cluster {}, but the data directory belongs to another one; restore both from the same node",
+            credentials.cluster
+        )));
+    }
+    if credentials.is_expired(clock.now().wall_millis()) {
+        security.trust_authority_pem(credentials.cluster, &credentials.authority, clock)?;
+    } else {
+        security.use_identity(&identity, clock)?;
+    }
+    Ok(())
+}
+
+/// Builds the request for a certificate. It names the addresses where clients reach this node:
+/// those that it listens on and those that it advertises.
+pub fn certificate_request(
+    storage: &dyn NodeStorage,
+    node: NodeId,
+    settings: &NodeConfig,
+) -> Result<CertificateRequest, String> {
+    let key = NodeKey::load_or_create(storage).map_err(|error| error.to_string())?;
+    let (listen, advertise) = (&settings.listen, &settings.advertise);
+    let host = |address: &String| {
+        let host = address
+            .rsplit_once(':')
+            .map_or(address.as_str(), |(host, _)| host);
+        host.trim_matches(['[', ']']).to_owned()
+    };
+    let advertised = [&advertise.grpc, &advertise.http, &advertise.peer];
+    let advertised = advertised.into_iter().flatten().map(host);
+    let listening = [listen.grpc, listen.http].map(|address| address.ip());
+    let listening = listening.iter().filter(|ip| !ip.is_unspecified());
+    let mut names: Vec<String> = listening
+        .map(ToString::to_string)
+        .chain(advertised)
+        .collect();
+    names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
+    names.sort();
+    names.dedup();
+    Ok(CertificateRequest {
+        node,
+        public_key: key.public_key_hex(),
+        names,
+    })
+}
+
+/// Requests credentials from the seeds with the join token of the settings, until one issues them.
+/// Passes reasons for waiting to `report`.
+pub async fn request_credentials(
+    settings: &NodeConfig,
+    components: &Components,
+    me: &LocalNode,
+    storage: &dyn NodeStorage,
+    report: impl Fn(String),
+) -> Result<(), String> {
+    let file = settings.cluster.join_token_file.as_ref();
+    let file = file.ok_or("cluster.join_token_file is not set")?;
+    let request = certificate_request(storage, me.node, settings)?;
+    let previous = NodeIdentity::load(storage).map_err(|error| error.to_string())?;
+    let previous = previous.map(|identity| {
+        (
+            identity.credentials.certificate,
+            identity.credentials.signed_at_millis,
+        )
+    });
+    loop {
+        if let Some(token) = read_token(file, &report)? {
+            let trust =
+                me.security
+                    .trust_authority(token.cluster, &token.authority, &components.clock);
+            trust.map_err(|error| error.to_string())?;
+            let enrollment = EnrollmentRequest {
+                token: token.secret.text(),
+                asks: request.clone(),
+                earlier: previous.clone(),
+            };
+            match request_from_seeds(settings, components, me, &token, &enrollment).await {
+                Ok(credentials) => {
+                    let identity = NodeIdentity::save(storage, credentials)
+                        .map_err(|error| error.to_string())?;
+                    let result = me.security.use_identity(&identity, &components.clock);
+                    return result.map_err(|error| error.to_string());
+                }
+                Err(reasons) => report(reasons),
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Reads the join token; `None` if the file does not exist yet.
+fn read_token(file: &Path, report: &impl Fn(String)) -> Result<Option<JoinToken>, String> {
+    let with_file =
+        |reason: String| format!("cluster.join_token_file {}: {reason}", file.display());
+    match std::fs::read_to_string(file) {
+        Ok(text) => {
+            let token = JoinToken::parse(&text);
+            token
+                .map(Some)
+                .map_err(|error| with_file(error.to_string()))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            report(with_file("the file does not exist".into()));
+            Ok(None)
+        }
+        Err(error) => Err(with_file(error.to_string())),
+    }
+}
+
+/// Calls each seed once. The error says why each seed issued no credentials.
+async fn request_from_seeds(
+    settings: &NodeConfig,
+    components: &Components,
+    me: &LocalNode,
+    token: &JoinToken,
+    enrollment: &EnrollmentRequest,
+) -> Result<NodeCredentials, String> {
+    let json = serde_json::to_vec(enrollment).expect("an enrollment request is plain data");
+    let payload = Bytes::from(json);
+    let mut errors = Vec::new();
+    for seed in &settings.cluster.seeds {
+        let (network, call) = (&*components.network, PeerCall::Enroll as u8);
+        match call_address(network, me, seed, call, payload.clone(), ENROLLMENT_TIMEOUT).await {
+            Ok((_, response)) => match serde_json::from_slice::<NodeCredentials>(&response) {
+                Ok(credentials) if token.trusts_issuer_of(&credentials) => return Ok(credentials),
+                Ok(_) => errors.push(format!("{seed}: its credentials belong to another cluster")),
+                Err(error) => errors.push(format!("{seed}: its response cannot be read: {error}")),
+            },
+            Err(error) => errors.push(format!("{seed}: {error}")),
+        }
+    }
+    Err(errors.join("; "))
+}

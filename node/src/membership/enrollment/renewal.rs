@@ -1,0 +1,102 @@
+//! Renews a member's credentials before they expire or when its addresses change, and fetches the
+//! authority's key once the node is a voter.
+
+use super::{CertificateIssuer, certificate_request};
+use crate::{config::NodeConfig, peer::methods::PeerCall};
+use bytes::Bytes;
+use proto::id::NodeId;
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::time::sleep;
+use transport::{
+    components::NodeStorage,
+    security::{
+        CertificateAuthority, CertificateRequest, NodeCredentials, NodeIdentity, save_authority,
+    },
+};
+
+/// How often the node checks whether it needs new credentials and whether it needs the
+/// authority's key.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+impl CertificateIssuer {
+    /// Renews the node's credentials for as long as it runs, and fetches the authority's key if the
+    /// node is a voter.
+    pub async fn run_renewal(self, storage: Weak<dyn NodeStorage>, settings: NodeConfig) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let Some(storage) = storage.upgrade() else {
+                return;
+            };
+            if let Err(reason) = self.renew_if_needed(&*storage, &settings).await {
+                tracing::warn!(%reason, "the node's certificate could not be renewed; retrying");
+            }
+        }
+    }
+
+    async fn renew_if_needed(
+        &self,
+        storage: &dyn NodeStorage,
+        settings: &NodeConfig,
+    ) -> Result<(), String> {
+        let identity = NodeIdentity::load(storage).map_err(|error| error.to_string())?;
+        let Some(identity) = identity else {
+            return Ok(());
+        };
+        if self.signing.authority().is_none() && self.global.voters().contains_key(&self.me.node) {
+            self.fetch_authority(storage, &identity).await;
+        }
+        let now = self.clock.now().wall_millis();
+        let request = certificate_request(storage, self.me.node, settings)?;
+        // After a change of addresses in the settings, clients need a certificate for the new ones.
+        if !identity.credentials.needs_renewal(now) && identity.credentials.names == request.names {
+            return Ok(());
+        }
+        let credentials = self.renew(&request).await?;
+        let renewed =
+            NodeIdentity::save(storage, credentials).map_err(|error| error.to_string())?;
+        let result = self.me.security.use_identity(&renewed, &self.clock);
+        tracing::info!("the node's certificate was renewed");
+        result.map_err(|error| error.to_string())
+    }
+
+    async fn renew(&self, request: &CertificateRequest) -> Result<NodeCredentials, String> {
+        if let Some(authority) = self.signing.authority() {
+            return self.issue_credentials(&authority, request);
+        }
+        let payload = serde_json::to_vec(request).expect("a certificate request is plain data");
+        // Node 0 stands for no caller, so the request is forwarded even if this node is a voter.
+        let response = self
+            .forward_to_voters(NodeId(0), PeerCall::Renew, payload.into())
+            .await;
+        let response = response.map_err(|error| error.0)?;
+        serde_json::from_slice(&response).map_err(|error| error.to_string())
+    }
+
+    /// Fetches the authority's key from another voter. Refuses the key if it did not sign this
+    /// node's credentials.
+    async fn fetch_authority(&self, storage: &dyn NodeStorage, identity: &NodeIdentity) {
+        let response = self
+            .forward_to_voters(NodeId(0), PeerCall::Authority, Bytes::new())
+            .await;
+        let fetched = response.map_err(|error| error.0).and_then(|pem| {
+            let pem = String::from_utf8_lossy(&pem);
+            let authority =
+                CertificateAuthority::from_key_pem(&pem).map_err(|error| error.to_string())?;
+            if !authority.has_signed(&identity.credentials) {
+                return Err("the key belongs to another authority".into());
+            }
+            save_authority(storage, &authority).map_err(|error| error.to_string())?;
+            *self.signing.0.write() = Some(Arc::new(authority));
+            Ok(())
+        });
+        match fetched {
+            Ok(()) => tracing::info!("this node is a voter and has received the authority's key"),
+            Err(reason) => {
+                tracing::debug!(%reason, "the authority's key could not be fetched; retrying");
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Registers this node in its region's placement, and passes the addresses of the region's nodes to
+//! the mesh.
+
+use super::cluster_join::find_groups_through_seeds;
+use crate::{
+    config::{NodeConfig, NodeRole},
+    metadata::group::MetadataGroup,
+};
+use proto::id::StoreId;
+use raft::{
+    placement::{
+        Placement, PlacementCommand, PlacementOutcome,
+        command::PlacementError,
+        state::{NodeAddresses, RegisteredNode},
+    },
+    registry::Registry,
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use transport::{
+    components::Components,
+    peer::{LocalNode, Mesh},
+};
+
+/// How long one attempt to register waits for a quorum.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed attempt.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the registration is checked if the placement does not change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the seeds are called while this node knows no peer of a metadata group.
+const SEED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This node's entry in the region's placement.
+#[must_use]
+pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> RegisteredNode {
+    let (listen, advertise) = (&settings.listen, settings.advertise.clone());
+    let advertised_or_listen = |advertised: Option<String>, listen: std::net::SocketAddr| {
+        advertised.unwrap_or_else(|| listen.to_string())
+    };
+    let has_role = |role| settings.node.roles.contains(&role);
+    RegisteredNode {
+        node: me.node,
+        name: settings.node.name.clone(),
+        process_run: me.process_run,
+        store: has_role(NodeRole::Node).then_some(store),
+        zone: settings.node.zone.clone(),
+        can_vote: has_role(NodeRole::Voter),
+        is_gateway: has_role(NodeRole::Gateway),
+        addresses: NodeAddresses {
+            grpc: settings.grpc_address(),
+            http: advertised_or_listen(advertise.http, listen.http),
+            peer: settings.peer_address(),
+            link: advertised_or_listen(advertise.link, listen.link),
+            gossip: advertised_or_listen(advertise.gossip, listen.gossip),
+        },
+        draining: false,
+        fewer_copies: false,
+    }
+}
+
+/// Registers the node whenever the placement has no current entry for it. If the node's store was
+/// retired, the node has to stop; `failure` then receives the reason.
+pub async fn maintain_registration(
+    regional: MetadataGroup<Placement>,
+    own_node: RegisteredNode,
+    failure: watch::Sender<Option<String>>,
+) {
+    let mut states = regional.watch();
+    let command = PlacementCommand::Register(own_node.clone());
+    loop {
+        let is_registered = is_current(&states.borrow_and_update(), &own_node);
+        if is_registered {
+            // Checks again after a change or after the interval.
+            let _ = timeout(CHECK_INTERVAL, states.changed()).await;
+            continue;
+        }
+        match regional.propose(&command, PROPOSE_TIMEOUT).await {
+            Ok(applied) => match applied.outcome {
+                PlacementOutcome::Done { .. } => {
+                    let registered = states.wait_for(|placement| is_current(placement, &own_node));
+                    if let Ok(Ok(_)) = timeout(PROPOSE_TIMEOUT, registered).await {
+                        tracing::info!(node = %own_node.node, "this node is registered in its region");
+                    }
+                }
+                PlacementOutcome::Refused {
+                    refusal: refusal @ PlacementError::StoreRetired(_),
+                    ..
+                } => {
+                    failure.send_replace(Some(refusal.to_string()));
+                    return;
+                }
+                PlacementOutcome::Refused { refusal, .. } => {
+                    tracing::info!(%refusal, "the registration of this node was refused; retrying");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            },
+            Err(error) => {
+                tracing::info!(%error, "this node could not be registered yet; retrying");
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Whether the placement has a current entry for the node. Operators control draining, so those
+/// fields are ignored.
+fn is_current(placement: &Placement, own_node: &RegisteredNode) -> bool {
+    placement
+        .nodes
+        .get(&own_node.node)
+        .is_some_and(|registered| {
+            let own_node = RegisteredNode {
+                draining: registered.draining,
+                fewer_copies: registered.fewer_copies,
+                ..own_node.clone()
+            };
+            **registered == own_node
+        })
+}
+
+/// Passes the addresses of the region's nodes to the mesh, and follows their changes.
+pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc<Mesh>) {
+    let mut states = regional.watch();
+    let me = mesh.local_node().node;
+    loop {
+        let placement = Arc::clone(&states.borrow_and_update());
+        let others = placement.nodes.values().filter(|member| member.node != me);
+        mesh.set_addresses(
+            others
+                .map(|member| (member.node, member.addresses.peer.clone()))
+                .collect(),
+        );
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Calls the seeds while this node knows no peer of a metadata group.
+pub async fn run_group_discovery(
+    settings: NodeConfig,
+    components: Components,
+    me: LocalNode,
+    global: MetadataGroup<Registry>,
+    regional: MetadataGroup<Placement>,
+) {
+    loop {
+        sleep(SEED_RETRY_INTERVAL).await;
+        if global.is_reachable() && regional.is_reachable() {
+            continue;
+        }
+        match find_groups_through_seeds(&settings, &components, &me).await {
+            Ok(join_response) => {
+                global.set_nodes_with_state(join_response.nodes_with_registry());
+                global.update_info(join_response.global());
+                regional.update_info(join_response.regional());
+            }
+            Err(reason) => {
+                tracing::debug!(%reason, "no seed returned peers of the metadata groups");
+            }
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Starts a node's metadata: the node joins or initializes a cluster, connects to the global group
+//! and the group of its region, and initializes the regional group if it is the first voter there.
+//!
+//! A node that restarts begins with the state on its disk and waits for no quorum.
+
+mod cluster_membership;
+pub mod group;
+mod group_timing;
+pub mod placement_driver;
+pub mod region_activation;
+pub mod region_directory;
+pub mod region_operations;
+pub mod region_view;
+pub mod registry_client;
+pub mod state_feed;
+pub mod voter_manager;
+
+use crate::{
+    config::{ClusterConfig, NodeConfig, NodeRole},
+    membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
+    metadata::group::MetadataGroup,
+    peer::dispatcher::{LocalRaftGroups, MeshRaftNetwork},
+    start::{io, running_node::BackgroundTasks},
+};
+use cluster_membership::GroupStartup;
+use gateway::Readiness;
+use proto::{
+    id::{NodeId, RegionId},
+    limits::REFERENCE_SHARDS,
+};
+use raft::{
+    group::{
+        PeerAddress, ProposeError, RaftGroup, RaftGroupConfig, RaftGroupError, RaftGroupId,
+        RaftGroupStorage, RaftTiming,
+    },
+    placement::{Placement, PlacementCommand, PlacementOutcome, state::PlacementPolicy},
+    registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest, region},
+    state_machine::StateMachine,
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use store::disk::Disk;
+use tokio::{
+    sync::{mpsc, watch},
+    time::{sleep, timeout},
+};
+use transport::{
+    components::{Components, NodeStorage},
+    data_dir::DataDirError,
+    peer::{LocalNode, Mesh},
+    security::CredentialsError,
+};
+
+/// How long each step waits for a group that is being initialized, which has one voter.
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The readiness message of a node that belongs to no cluster.
+const NO_CLUSTER_MESSAGE: &str = "no cluster yet: run `atoll init`, or set cluster.seeds";
+/// How often seeds are called, and how often the node checks for groups that other nodes
+/// initialize.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often seeds are called again while no known node sends the registry.
+const SEED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why metadata could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataError {
+    /// A Raft group failed.
+    #[error("a metadata group failed: {0}")]
+    Group(#[from] RaftGroupError),
+    /// The outcome of a command is unknown.
+    #[error("could not {operation}: {source}")]
+    Propose {
+        /// The step that failed, as a verb phrase.
+        operation: &'static str,
+        source: ProposeError,
+    },
+    /// A command or request was refused.
+    #[error("could not {operation}: {reason}")]
+    Refused {
+        /// The step that failed, as a verb phrase.
+        operation: &'static str,
+        /// Why it was refused.
+        reason: String,
+    },
+    /// The cluster has no such region.
+    #[error("the cluster has no region {0}; set node.region to one of its regions")]
+    NoRegion(String),
+    /// The node knows no peers to connect to.
+    #[error(
+        "the data directory belongs to a cluster, but this node is no voter and knows no other node; set cluster.seeds to the addresses of other nodes"
+    )]
+    NoSeeds,
+    /// A file operation failed.
+    #[error("{0}")]
+    Disk(String),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// A key or certificate cannot be used.
+    #[error(transparent)]
+    Security(#[from] CredentialsError),
+    /// The node is stopping.
+    #[error("the node stopped before it joined a cluster")]
+    Stopped,
+}
+
+/// The metadata groups of a node.
+pub struct MetadataGroups {
+    /// The global group with the registry.
+    pub global: MetadataGroup<Registry>,
+    /// The regional group with the placement.
+    pub regional: MetadataGroup<Placement>,
+    /// The node's region.
+    pub region: RegionId,
+}
+
+/// The inputs for starting metadata.
+pub struct MetadataStartup<'a> {
+    pub settings: &'a NodeConfig,
+    /// The cluster's settings, if this node is to initialize the cluster without `atoll init`.
+    pub cluster_config: Option<&'a ClusterConfig>,
+    /// The clock, randomness and other system components.
+    pub components: &'a Components,
+    /// The disk with the Raft logs and snapshots.
+    pub disk: Arc<dyn Disk>,
+    /// The storage of the applied state.
+    pub storage: &'a dyn NodeStorage,
+    /// The connections to the other nodes.
+    pub mesh: &'a Arc<Mesh>,
+    pub me: &'a LocalNode,
+    /// Reports why the node is not ready, until it is.
+    pub readiness: &'a watch::Sender<Readiness>,
+}
+
+impl MetadataStartup<'_> {
+    /// Starts both groups once the node belongs to a cluster.
+    pub async fn start_groups(
+        &self,
+        groups: &LocalRaftGroups,
+        init_requests: &mut mpsc::Receiver<InitRequest>,
+        background: &mut BackgroundTasks,
+    ) -> Result<MetadataGroups, MetadataError> {
+        let global = self
+            .join_or_init_cluster(GroupStartup { groups, background }, init_requests)
+            .await?;
+        self.connect_to_global_group(&global).await?;
+        let registry = self.wait_for_registry(&global).await;
+        let (region, number) = self.wait_for_regional_group(&global, &registry).await?;
+        let regional = self
+            .start_group(
+                RaftGroupId::Regional { region, number },
+                RaftTiming::within_a_region(),
+                background,
+            )
+            .await?;
+        groups.set_regional(regional.member().cloned());
+        self.init_regional_group(&global, &regional, region).await?;
+        self.connect_to_regional_group(&global, &regional).await?;
+        Ok(MetadataGroups {
+            global,
+            regional,
+            region,
+        })
+    }
+
+    fn can_vote(&self) -> bool {
+        self.settings.node.roles.contains(&NodeRole::Voter)
+    }
+
+    fn report_waiting(&self, reason: String) {
+        self.readiness.send_replace(Readiness::NotReady(reason));
+    }
+
+    /// Starts the global group. `regions` is the number of regions in the cluster, if it is known:
+    /// the Raft timeouts depend on it.
+    async fn start_global_group(
+        &self,
+        regions: Option<usize>,
+        startup: &mut GroupStartup<'_>,
+    ) -> Result<MetadataGroup<Registry>, MetadataError> {
+        let timing = group_timing::load_or_choose(&*self.disk, regions).map_err(|error| {
+            MetadataError::Disk(io("store the timing of the global group")(error).to_string())
+        })?;
+        let global = self
+            .start_group(RaftGroupId::Global, timing, startup.background)
+            .await?;
+        startup.groups.set_global(global.member().cloned());
+        Ok(global)
+    }
+
+    /// Starts a group. If this node may vote, it runs a Raft member.
+    async fn start_group<S: StateMachine>(
+        &self,
+        id: RaftGroupId,
+        timing: RaftTiming,
+        background: &mut BackgroundTasks,
+    ) -> Result<MetadataGroup<S>, MetadataError> {
+        let member = if self.can_vote() {
+            Some(self.start_raft_member(id, timing).await?)
+        } else {
+            None
+        };
+        Ok(MetadataGroup::start(id, member, self.mesh, background))
+    }
+
+    async fn start_raft_member<S: StateMachine>(
+        &self,
+        id: RaftGroupId,
+        timing: RaftTiming,
+    ) -> Result<RaftGroup<S>, MetadataError> {
+        let applied = self
+            .storage
+            .applied_state(&id.to_string())
+            .map_err(|error| {
+                MetadataError::Disk(io("open the applied state of the metadata")(error).to_string())
+            })?;
+        let files = RaftGroupStorage {
+            disk: Arc::clone(&self.disk),
+            directory: format!("raft/{id}"),
+            applied,
+            blocking: self.components.blocking,
+        };
+        let settings = RaftGroupConfig {
+            timing,
+            ..RaftGroupConfig::default()
+        };
+        let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));
+        Ok(RaftGroup::start(id, self.me.node, files, settings, network).await?)
+    }
+
+    fn self_as_only_voter(&self) -> BTreeMap<NodeId, PeerAddress> {
+        let peer = PeerAddress {
+            address: self.settings.peer_address(),
+            location: self.settings.node.region.to_string(),
+        };
+        BTreeMap::from([(self.me.node, peer)])
+    }
+
+    /// Connects to the global group through the seeds, if this node does not know its voters.
+    async fn connect_to_global_group(
+        &self,
+        global: &MetadataGroup<Registry>,
+    ) -> Result<(), MetadataError> {
+        if knows_members(global).await? || global.is_reachable() {
+            return Ok(());
+        }
+        if self.settings.cluster.seeds.is_empty() {
+            return Err(MetadataError::NoSeeds);
+        }
+        let join_response = self.call_seeds_until_joined().await;
+        global.set_nodes_with_state(join_response.nodes_with_registry());
+        global.update_info(join_response.global());
+        Ok(())
+    }
+
+    /// Waits until the node has the registry of an initialized cluster.
+    async fn wait_for_registry(&self, global: &MetadataGroup<Registry>) -> Arc<Registry> {
+        let mut states = global.watch();
+        if states.borrow().cluster_settings.is_none() {
+            self.report_waiting("the cluster's metadata has not reached this node yet".into());
+        }
+        loop {
+            let initialized = states.wait_for(|registry| registry.cluster_settings.is_some());
+            if let Ok(registry) = timeout(SEED_RETRY_INTERVAL, initialized).await {
+                return Arc::clone(&registry.expect("the group owns the sender and is alive"));
+            }
+            // The known nodes may have been removed meanwhile.
+            if !global.is_reachable()
+                && let Ok(join_response) =
+                    find_groups_through_seeds(self.settings, self.components, self.me).await
+            {
+                global.set_nodes_with_state(join_response.nodes_with_registry());
+                global.update_info(join_response.global());
+            }
+        }
+    }
+
+    /// Returns this node's region and the number of its regional group. If the region has no group
+    /// yet and this node may vote, it registers itself as the node that initializes the group.
+    async fn wait_for_regional_group(
+        &self,
+        global: &MetadataGroup<Registry>,
+        registry: &Registry,
+    ) -> Result<(RegionId, u32), MetadataError> {
+        let name = self.settings.node.region.as_str();
+        let no_region = || MetadataError::NoRegion(name.to_owned());
+        let region_id = registry.region(name).ok_or_else(no_region)?.id;
+        loop {
+            let registry = global.latest();
+            let region = registry.regions.get(&region_id).ok_or_else(no_region)?;
+            if let Some(group) = region.group {
+                return Ok((region_id, group.number));
+            }
+            self.report_waiting(format!("region {name} has no group yet"));
+            if self.can_vote() {
+                let request = RegistryRequest::CreateRegionalGroup {
+                    region: region_id,
+                    expected_number: None,
+                    created_by: self.me.node,
+                };
+                match self
+                    .propose_change(global, "create the region's group", request)
+                    .await
+                {
+                    // If another node was first, its group appears in the registry shortly.
+                    Ok(()) | Err(MetadataError::Refused { .. }) => {}
+                    Err(error) => {
+                        tracing::info!(%error, "the region's group could not be created; retrying");
+                    }
+                }
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Initializes the regional group if the registry names this node as its founder.
+    async fn init_regional_group(
+        &self,
+        global: &MetadataGroup<Registry>,
+        regional: &MetadataGroup<Placement>,
+        region_id: RegionId,
+    ) -> Result<(), MetadataError> {
+        let registry = global.latest();
+        let region = registry.regions.get(&region_id);
+        let group = region.and_then(|region| region.group);
+        let Some(member) = regional
+            .member()
+            .filter(|_| group.is_some_and(|group| group.created_by == self.me.node))
+        else {
+            return Ok(());
+        };
+        if !member.is_initialized().await? {
+            member.initialize(self.self_as_only_voter()).await?;
+        }
+        if regional.latest().policy.is_some() {
+            return Ok(());
+        }
+        let Some(policy) = placement_policy(&registry, region_id) else {
+            return Ok(());
+        };
+        let operation = "initialize the region's placement";
+        let command = PlacementCommand::SetPolicy(policy);
+        let applied = regional.propose(&command, INIT_TIMEOUT).await;
+        match applied
+            .map_err(|source| MetadataError::Propose { operation, source })?
+            .outcome
+        {
+            PlacementOutcome::Done { .. } => Ok(()),
+            PlacementOutcome::Refused { refusal, .. } => Err(MetadataError::Refused {
+                operation,
+                reason: refusal.to_string(),
+            }),
+        }
+    }
+
+    /// Connects to the regional group through the seeds, if this node does not know its voters.
+    async fn connect_to_regional_group(
+        &self,
+        global: &MetadataGroup<Registry>,
+        regional: &MetadataGroup<Placement>,
+    ) -> Result<(), MetadataError> {
+        while !knows_members(regional).await? && !regional.is_reachable() {
+            self.report_waiting("no seed knows the region's group yet".into());
+            if let Ok(join_response) =
+                find_groups_through_seeds(self.settings, self.components, self.me).await
+            {
+                global.update_info(join_response.global());
+                regional.update_info(join_response.regional());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn propose_change(
+        &self,
+        global: &MetadataGroup<Registry>,
+        operation: &'static str,
+        request: RegistryRequest,
+    ) -> Result<(), MetadataError> {
+        let at_millis = self.components.clock.now().wall_millis();
+        let command = RegistryCommand {
+            idempotency_key: None,
+            author: "atoll".into(),
+            at_millis,
+            request,
+        };
+        let applied = global.propose(&command, INIT_TIMEOUT).await;
+        let outcome = applied
+            .map_err(|source| MetadataError::Propose { operation, source })?
+            .outcome;
+        let RegistryOutcome::Refused { refusals, .. } = outcome else {
+            return Ok(());
+        };
+        let reasons: Vec<_> = refusals
+            .iter()
+            .map(|error| error.message.as_str())
+            .collect();
+        let reason = reasons.join("; ");
+        Err(MetadataError::Refused { operation, reason })
+    }
+}
+
+/// Whether this node's Raft member has joined the group, so that it knows the voters.
+async fn knows_members<S: StateMachine>(group: &MetadataGroup<S>) -> Result<bool, MetadataError> {
+    match group.member() {
+        Some(member) => Ok(member.is_initialized().await?),
+        None => Ok(false),
+    }
+}
+
+/// The placement policy of a region, derived from the registry; `None` until the region has a
+/// group.
+#[must_use]
+pub fn placement_policy(registry: &Registry, region_id: RegionId) -> Option<PlacementPolicy> {
+    let founding = registry.cluster_settings.as_ref()?;
+    let region = registry.regions.get(&region_id)?;
+    let settings = &region.settings;
+    Some(PlacementPolicy {
+        region: region_id,
+        group_number: region.group?.number,
+        shards: founding.sharding.shards + REFERENCE_SHARDS,
+        copies: settings.copies,
+        min_in_sync: settings.min_in_sync,
+        identified_by_process_run: settings.durability == region::Durability::Replicated,
+    })
+}

@@ -1,0 +1,288 @@
+//! Makes a node part of a cluster: the one in its data directory, a new one, or that of its seeds.
+
+use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataError, MetadataStartup, NO_CLUSTER_MESSAGE};
+use crate::{
+    config::ClusterConfig,
+    membership::{
+        cluster_init::{self, InitOptions, InitRequest, InitializedCluster},
+        cluster_join::{JoinResponse, find_groups_through_seeds},
+        enrollment,
+    },
+    metadata::group::MetadataGroup,
+    peer::dispatcher::LocalRaftGroups,
+    start::running_node::BackgroundTasks,
+};
+use proto::id::ClusterId;
+use raft::registry::{Registry, RegistryRequest, access::ClusterSecurity};
+use tokio::{sync::mpsc, time::sleep};
+use transport::security::{self, FIRST_TOKEN, NodeIdentity};
+
+/// The inputs for starting the global group.
+pub(super) struct GroupStartup<'a> {
+    /// Receives the group once it has started.
+    pub(super) groups: &'a LocalRaftGroups,
+    pub(super) background: &'a mut BackgroundTasks,
+}
+
+/// The global group, if it was already started in order to initialize a cluster.
+type StartedGlobalGroup = Option<MetadataGroup<Registry>>;
+
+impl MetadataStartup<'_> {
+    /// Waits until the node belongs to a cluster: the one in its data directory, one that is
+    /// initialized here, or that of the seeds. The data directory is bound to the cluster last, so
+    /// an interrupted initialization is repeated at the next start.
+    pub(super) async fn join_or_init_cluster(
+        &self,
+        mut startup: GroupStartup<'_>,
+        init_requests: &mut mpsc::Receiver<InitRequest>,
+    ) -> Result<MetadataGroup<Registry>, MetadataError> {
+        if let Some(cluster) = self.storage.cluster()? {
+            if self.me.security.needs_certificate() {
+                self.restore_credentials(cluster).await?;
+            }
+            self.me.cluster.join(cluster);
+            return self.start_global_group(None, &mut startup).await;
+        }
+        let mut group = None;
+        if let Some(config) = self.cluster_config {
+            let options = InitOptions {
+                config: config.clone(),
+                restore: None,
+            };
+            let (global, _) = self
+                .init_cluster(&options, &mut group, &mut startup)
+                .await?;
+            return Ok(global);
+        }
+        let join_response = async {
+            if self.settings.cluster.seeds.is_empty() {
+                self.report_waiting(NO_CLUSTER_MESSAGE.into());
+                std::future::pending().await
+            } else {
+                self.request_credentials().await?;
+                Ok::<_, MetadataError>(self.call_seeds_until_joined().await)
+            }
+        };
+        tokio::pin!(join_response);
+        // All nodes may have the same settings, so a node with seeds can be initialized too, as
+        // long as none of the seeds belongs to a cluster.
+        loop {
+            let request = tokio::select! {
+                response = &mut join_response => return self.join_cluster(&response?, group, &mut startup).await,
+                request = init_requests.recv() => request.ok_or(MetadataError::Stopped)?,
+            };
+            let initialized = self.handle_init_request(request, &mut group, &mut startup);
+            if let Some(global) = initialized.await? {
+                return Ok(global);
+            }
+        }
+    }
+
+    /// Obtains new credentials for a member whose own have expired or are missing.
+    async fn restore_credentials(&self, cluster: ClusterId) -> Result<(), MetadataError> {
+        if security::load_authority(self.storage)?.is_some() {
+            return self.issue_own_credentials(cluster);
+        }
+        if self.settings.cluster.join_token_file.is_some() {
+            return self.request_credentials().await;
+        }
+        Err(MetadataError::Refused {
+            operation: "rejoin the cluster",
+            reason: "this node's certificate has expired or is missing from secrets/ in its data directory; put a new join \
+                  token in cluster.join_token_file (`atoll token create --role join`)"
+                .into(),
+        })
+    }
+
+    /// Requests credentials for this node if it has a join token and no certificate yet.
+    async fn request_credentials(&self) -> Result<(), MetadataError> {
+        if self.me.security.has_certificate() || self.settings.cluster.join_token_file.is_none() {
+            return Ok(());
+        }
+        let report =
+            |reason| self.report_waiting(format!("no seed lets this node join yet: {reason}"));
+        let (settings, components) = (self.settings, self.components);
+        let result =
+            enrollment::request_credentials(settings, components, self.me, self.storage, report)
+                .await;
+        result.map_err(|reason| MetadataError::Refused {
+            operation: "join the cluster",
+            reason,
+        })?;
+        Ok(())
+    }
+
+    async fn join_cluster(
+        &self,
+        join_response: &JoinResponse,
+        group: StartedGlobalGroup,
+        startup: &mut GroupStartup<'_>,
+    ) -> Result<MetadataGroup<Registry>, MetadataError> {
+        self.storage.set_cluster(join_response.cluster)?;
+        self.me.cluster.join(join_response.cluster);
+        let global = match group {
+            Some(global) => global,
+            None => {
+                self.start_global_group(Some(join_response.regions), startup)
+                    .await?
+            }
+        };
+        global.set_nodes_with_state(join_response.nodes_with_registry());
+        global.update_info(join_response.global());
+        Ok(global)
+    }
+
+    /// Initializes the cluster for `atoll init`, or replies why it cannot. Returns the global group
+    /// if it did.
+    async fn handle_init_request(
+        &self,
+        InitRequest { options, reply }: InitRequest,
+        group: &mut StartedGlobalGroup,
+        startup: &mut GroupStartup<'_>,
+    ) -> Result<StartedGlobalGroup, MetadataError> {
+        let result = match cluster_init::check_can_init(self.settings, &options.config) {
+            Ok(()) => self.init_cluster(&options, group, startup).await,
+            Err(reason) => Err(MetadataError::Refused {
+                operation: "initialize the cluster",
+                reason,
+            }),
+        };
+        // The caller may have disconnected; then it has to check the status by itself.
+        match result {
+            Ok((global, cluster)) => {
+                let _ = reply.send(Ok(cluster));
+                Ok(Some(global))
+            }
+            Err(MetadataError::Refused { reason, .. }) => {
+                let _ = reply.send(Err(reason));
+                Ok(None)
+            }
+            Err(error) => {
+                let _ = reply.send(Err(error.to_string()));
+                Err(error)
+            }
+        }
+    }
+
+    /// Initializes the cluster, or completes an interrupted initialization.
+    async fn init_cluster(
+        &self,
+        InitOptions { config, restore }: &InitOptions,
+        started_group: &mut StartedGlobalGroup,
+        startup: &mut GroupStartup<'_>,
+    ) -> Result<(MetadataGroup<Registry>, InitializedCluster), MetadataError> {
+        let operation = "initialize the cluster";
+        let global = match started_group {
+            Some(global) => global.clone(),
+            None => {
+                let regions = Some(config.regions.len());
+                let global = self.start_global_group(regions, startup).await?;
+                started_group.insert(global).clone()
+            }
+        };
+        let Some(group) = global.member() else {
+            let reason = "the node does not have the role voter".into();
+            return Err(MetadataError::Refused { operation, reason });
+        };
+        if !group.is_initialized().await? {
+            group.initialize(self.self_as_only_voter()).await?;
+        }
+        let propose_error = |source| MetadataError::Propose { operation, source };
+        let committed = group
+            .read_linearizable(INIT_TIMEOUT)
+            .await
+            .map_err(propose_error)?;
+        let mut registry = committed.state;
+        if registry.cluster_settings.is_none() {
+            let entropy = &*self.components.entropy;
+            let cluster = ClusterId(entropy.bits());
+            let security = self.create_security(cluster, config)?;
+            let request =
+                cluster_init::init_request(config, self.settings, cluster, security, entropy);
+            self.propose_change(&global, operation, request).await?;
+            registry = group
+                .read_linearizable(INIT_TIMEOUT)
+                .await
+                .map_err(propose_error)?
+                .state;
+        }
+        if let Some(source) = restore.clone() {
+            let request = RegistryRequest::AnnounceRestore { source };
+            self.propose_change(&global, operation, request).await?;
+        }
+        let founding = registry
+            .cluster_settings
+            .as_ref()
+            .expect("the cluster was initialized above");
+        if registry.access.authority.is_some() {
+            self.issue_own_credentials(founding.id)?;
+        }
+        self.storage.set_cluster(founding.id)?;
+        self.me.cluster.join(founding.id);
+        let first_token = registry.access.authority.is_some().then(|| {
+            let secrets = self.settings.node.data_dir.join("secrets");
+            let file = secrets.join(FIRST_TOKEN);
+            // This fails only if the process has no working directory any more.
+            std::path::absolute(&file).unwrap_or(file)
+        });
+        let scheme = self.settings.tls.as_ref().map_or("", |_| "https://");
+        let cluster = InitializedCluster {
+            cluster: founding.id,
+            node: self.me.node,
+            gateway: format!("{scheme}{}", self.settings.grpc_address()),
+            first_token,
+        };
+        Ok((global, cluster))
+    }
+
+    /// Signs this node's own certificate with the authority's key.
+    fn issue_own_credentials(&self, cluster: ClusterId) -> Result<(), MetadataError> {
+        let refused = |reason| MetadataError::Refused {
+            operation: "sign the node's certificate",
+            reason,
+        };
+        let missing = || refused("the authority's key is not in secrets/".into());
+        let authority = security::load_authority(self.storage)?.ok_or_else(missing)?;
+        let request = enrollment::certificate_request(self.storage, self.me.node, self.settings)
+            .map_err(refused)?;
+        let clock = &self.components.clock;
+        let credentials =
+            authority.issue_credentials(cluster, &request, clock.now().wall_millis())?;
+        let certificate = security::load_authority_certificate(self.storage)?;
+        let identity = NodeIdentity::save(
+            self.storage,
+            credentials.with_authority(certificate.as_deref()),
+        )?;
+        Ok(self.me.security.use_identity(&identity, clock)?)
+    }
+
+    /// Creates the certificate authority and the first access token. They are stored before the
+    /// cluster is initialized, so an interrupted initialization continues with them.
+    fn create_security(
+        &self,
+        cluster: ClusterId,
+        config: &ClusterConfig,
+    ) -> Result<Option<ClusterSecurity>, MetadataError> {
+        if !cluster_init::is_secured(self.settings, config) {
+            return Ok(None);
+        }
+        let now = self.components.clock.now().wall_millis();
+        Ok(Some(security::create_authority(
+            self.storage,
+            cluster,
+            now,
+        )?))
+    }
+
+    pub(super) async fn call_seeds_until_joined(&self) -> JoinResponse {
+        loop {
+            match find_groups_through_seeds(self.settings, self.components, self.me).await {
+                Ok(join_response) => return join_response,
+                Err(reason) => self.report_waiting(format!(
+                    "{NO_CLUSTER_MESSAGE}; no seed lets this node join yet: {reason}"
+                )),
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Exchanges the member lists of regions between nodes. Each node regularly calls another one:
+//! alternately a voter of the global group and a node of another region. The request has the
+//! versions that the caller knows, and the response has the newer lists. If the other node has an
+//! older list of the caller's region, the caller then sends its own.
+
+use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
+use crate::peer::{dispatcher::PeerCallHandler, methods::PeerCall};
+use async_trait::async_trait;
+use bytes::Bytes;
+use proto::id::{NodeId, RegionId};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::sleep;
+use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+
+/// How often a node calls another one.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// How often it does so while the members of a region are unknown.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(300);
+/// If a node does not answer within this time, another one is called next.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The versions that the caller knows. `own` has the members of the caller's region, if the callee
+/// has an older version of them.
+#[derive(Debug, Serialize, Deserialize)]
+struct DirectoryRequest {
+    known: BTreeMap<RegionId, RegionMembersVersion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    own: Option<RegionMembers>,
+}
+
+/// The newer lists, and the versions that the callee knows.
+#[derive(Debug, Serialize, Deserialize)]
+struct DirectoryResponse {
+    newer: Vec<RegionMembers>,
+    known: BTreeMap<RegionId, RegionMembersVersion>,
+}
+
+/// Answers exchange requests.
+pub struct DirectoryHandler(pub RegionDirectory);
+
+#[async_trait]
+impl PeerCallHandler for DirectoryHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let to_error = |error: serde_json::Error| PeerHandlerError(error.to_string());
+        let request: DirectoryRequest = serde_json::from_slice(&payload).map_err(to_error)?;
+        let response = self.0.respond(request);
+        Ok(serde_json::to_vec(&response).map_err(to_error)?.into())
+    }
+}
+
+impl RegionDirectory {
+    fn respond(&self, request: DirectoryRequest) -> DirectoryResponse {
+        if let Some(region_members) = request.own {
+            self.update(region_members);
+        }
+        let is_newer = |region_members: &Arc<RegionMembers>| {
+            let known_version = request.known.get(&region_members.region);
+            known_version.is_none_or(|known_version| *known_version < region_members.version)
+        };
+        let newer = self.all_regions().into_iter().filter(is_newer);
+        DirectoryResponse {
+            newer: newer
+                .map(|region_members| (*region_members).clone())
+                .collect(),
+            known: self.versions(),
+        }
+    }
+
+    /// Exchanges member lists for as long as the node runs, if there are several regions.
+    pub async fn run_exchange(self, mesh: Arc<Mesh>) {
+        let mut round = 0;
+        loop {
+            let pause = match self.has_unknown_region() {
+                true => SEARCH_INTERVAL,
+                false => EXCHANGE_INTERVAL,
+            };
+            sleep(pause).await;
+            if self.global.latest().regions.len() < 2 {
+                continue;
+            }
+            if let Some((node, address)) = self.peer_to_call(round, mesh.local_node().node) {
+                mesh.suggest_address(node, &address);
+                if let Err(reason) = self.exchange_with(&mesh, node).await {
+                    tracing::debug!(%node, %reason, "the exchange of region members with a node failed");
+                }
+            }
+            round += 1;
+        }
+    }
+
+    /// Chooses the node to call in a round.
+    fn peer_to_call(&self, round: usize, me: NodeId) -> Option<(NodeId, String)> {
+        let voters = self.global.voters().into_iter();
+        let voters = voters.filter(|(node, _)| *node != me);
+        let voters: Vec<_> = voters.map(|(node, peer)| (node, peer.address)).collect();
+        let others = self.others();
+        let select = |list: &[(NodeId, String)], turn: usize| {
+            let index = turn.checked_rem(list.len())?;
+            Some(list[index].clone())
+        };
+        let other_region_node = || {
+            let index = (round / 2).checked_rem(others.len())?;
+            let members = others[index].members.values();
+            let members = members.map(|member| (member.node, member.addresses.peer.clone()));
+            select(&members.collect::<Vec<_>>(), round / 2 / others.len())
+        };
+        match round.is_multiple_of(2) {
+            true => select(&voters, round / 2).or_else(other_region_node),
+            false => other_region_node().or_else(|| select(&voters, round)),
+        }
+    }
+
+    /// Calls a node, and sends it the members of this region if it has an older version.
+    async fn exchange_with(&self, mesh: &Mesh, node: NodeId) -> Result<(), String> {
+        let known_versions = self.request_members(mesh, node, None).await?;
+        let Some(members) = self.own_region() else {
+            return Ok(());
+        };
+        let known_version = known_versions.get(&members.region);
+        if known_version.is_none_or(|known_version| *known_version < members.version) {
+            self.request_members(mesh, node, Some((*members).clone()))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one request, and returns the versions that the other node knows.
+    async fn request_members(
+        &self,
+        mesh: &Mesh,
+        node: NodeId,
+        members: Option<RegionMembers>,
+    ) -> Result<BTreeMap<RegionId, RegionMembersVersion>, String> {
+        let request = DirectoryRequest {
+            known: self.versions(),
+            own: members,
+        };
+        let payload = serde_json::to_vec(&request).expect("a request is plain data");
+        let call = PeerCall::ExchangeDirectory as u8;
+        let response = mesh.call(
+            node,
+            TrafficClass::Metadata,
+            call,
+            payload.into(),
+            CALL_TIMEOUT,
+        );
+        let response = response.await.map_err(|error| error.to_string())?;
+        let response: DirectoryResponse =
+            serde_json::from_slice(&response).map_err(|error| error.to_string())?;
+        for region_members in response.newer {
+            self.update(region_members);
+        }
+        Ok(response.known)
+    }
+}

@@ -1,0 +1,253 @@
+//! Carries out operations on whole regions, such as adding or evacuating one. The leader of the
+//! global group collects reports from the nodes of all regions and completes an operation once its
+//! conditions are met. After a change of leader the new one continues, because the registry and the
+//! logs of the shards have the complete state.
+//!
+//! [`raft::regions`] decides whether the conditions are met. This module collects the reports and
+//! executes the decisions.
+
+use super::{region_directory::RegionDirectory, registry_client::RegistryClient};
+use crate::{
+    peer::{
+        dispatcher::{PeerCallHandler, PeerDispatcher},
+        methods::PeerCall,
+    },
+    shard::{RegionLinkEvent, ShardDriverEvent},
+    start::running_node::BackgroundTasks,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::join_all;
+use proto::id::{NodeId, RegionId};
+use raft::{
+    regions::{
+        NodeStreamReport, OperationProgress, RegionStreamReport, StreamCopyRequest,
+        evaluate_progress,
+    },
+    registry::{RegistryOutcome, RegistryRequest, region::Region},
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
+use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+
+/// How often pending operations are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// If a node does not answer within this time, its report is missing from the check.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Drives the operations on regions. Clones share their state.
+#[derive(Clone)]
+pub struct RegionOperationDriver {
+    global: Arc<RegistryClient>,
+    region_directory: RegionDirectory,
+    mesh: Arc<Mesh>,
+    shard_events: mpsc::Sender<ShardDriverEvent>,
+}
+
+/// Reports how far this node's shards have applied the replication streams. Has the channel to the
+/// shards.
+struct ReplicationStatusHandler(mpsc::Sender<ShardDriverEvent>);
+
+/// Passes requests to copy data from other regions on to this node's shards. Has the channel to the
+/// shards.
+struct RegionCopyHandler(mpsc::Sender<ShardDriverEvent>);
+
+#[async_trait]
+impl PeerCallHandler for ReplicationStatusHandler {
+    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let report = collect_own_report(&self.0).await;
+        let report = report.ok_or_else(|| PeerHandlerError("the node is stopping".into()))?;
+        let json =
+            serde_json::to_vec(&report).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(json.into())
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for RegionCopyHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let requests: Vec<StreamCopyRequest> = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        request_copies(&self.0, requests).await;
+        Ok(Bytes::new())
+    }
+}
+
+/// Sends copy requests to this node's shards. A lost request is repeated at the next check.
+async fn request_copies(
+    shard_events: &mpsc::Sender<ShardDriverEvent>,
+    requests: Vec<StreamCopyRequest>,
+) {
+    let _ = shard_events
+        .send(ShardDriverEvent::Link(RegionLinkEvent::RequestCopies(
+            requests,
+        )))
+        .await;
+}
+
+/// Collects the report of this node's shards; `None` if they have stopped.
+async fn collect_own_report(
+    shard_events: &mpsc::Sender<ShardDriverEvent>,
+) -> Option<NodeStreamReport> {
+    let (reply, response) = oneshot::channel();
+    shard_events
+        .send(ShardDriverEvent::ReplicationStatus(reply))
+        .await
+        .ok()?;
+    response.await.ok()
+}
+
+impl RegionOperationDriver {
+    /// Registers the handlers for other nodes, and drives operations while this node leads the
+    /// global group.
+    pub fn start(
+        global: &Arc<RegistryClient>,
+        region_directory: &RegionDirectory,
+        mesh: &Arc<Mesh>,
+        peers: &PeerDispatcher,
+        shard_events: &mpsc::Sender<ShardDriverEvent>,
+        background: &mut BackgroundTasks,
+    ) -> Self {
+        peers.register(
+            PeerCall::ReplicationStatus,
+            Arc::new(ReplicationStatusHandler(shard_events.clone())),
+        );
+        peers.register(
+            PeerCall::RegionCopies,
+            Arc::new(RegionCopyHandler(shard_events.clone())),
+        );
+        let driver = Self {
+            global: Arc::clone(global),
+            region_directory: region_directory.clone(),
+            mesh: Arc::clone(mesh),
+            shard_events: shard_events.clone(),
+        };
+        background.spawn(driver.clone().run());
+        driver
+    }
+
+    async fn run(self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            self.global.group().wait_until_leader().await;
+            let catalog = self.global.catalog();
+            let regions = catalog.registry().regions.values();
+            for region in regions.filter(|region| has_pending_operation(region)) {
+                self.advance(region).await;
+            }
+        }
+    }
+
+    /// Requests missing copies, and completes the region's operation once nothing blocks it.
+    async fn advance(&self, region: &Region) {
+        let OperationProgress { blockers, copies } = self.check_progress(region).await;
+        self.send_copy_requests(copies.into_iter().collect()).await;
+        let Some(order) = region.operation.as_ref().filter(|_| blockers.is_empty()) else {
+            return;
+        };
+        let request = RegistryRequest::CompleteRegionOperation {
+            region: region.id,
+            state_revision: region.state_revision,
+            target_state: order.target_state,
+        };
+        let (name, target) = (&region.settings.name, order.target_state.name());
+        match self.global.propose("atoll", None, request).await {
+            Ok(RegistryOutcome::Done { .. }) => {
+                tracing::info!(%name, target, "an operation on a region is complete");
+            }
+            Ok(RegistryOutcome::Refused { refusals, .. }) => {
+                tracing::info!(%name, target, ?refusals, "an operation on a region was replaced by another one");
+            }
+            Err(error) => {
+                tracing::info!(%name, target, %error, "an operation on a region could not be completed yet; retrying");
+            }
+        }
+    }
+
+    /// Evaluates the progress of the region's operation, from the reports of the nodes in all
+    /// regions.
+    pub async fn check_progress(&self, region: &Region) -> OperationProgress {
+        let reports = self.collect_reports().await;
+        evaluate_progress(self.global.catalog().registry(), region, &reports)
+    }
+
+    async fn collect_reports(&self) -> BTreeMap<RegionId, RegionStreamReport> {
+        let catalog = self.global.catalog();
+        let regions = catalog.registry().regions.values();
+        let regions = regions.filter(|region| region.state.can_have_unreplicated_writes());
+        let members_by_region =
+            regions.filter_map(|region| self.region_directory.members_of(region.id));
+        let mut requests = Vec::new();
+        for region_members in members_by_region {
+            let members = region_members.members.values();
+            for member in members.filter(|member| member.store.is_some()) {
+                self.mesh
+                    .suggest_address(member.node, &member.addresses.peer);
+                let (region, node) = (region_members.region, member.node);
+                requests.push(async move { (region, node, self.fetch_report(node).await) });
+            }
+        }
+        let mut reports: BTreeMap<RegionId, RegionStreamReport> = BTreeMap::new();
+        for (region, node, report) in join_all(requests).await {
+            if let Some(report) = report {
+                reports.entry(region).or_default().add(node, report);
+            }
+        }
+        reports
+    }
+
+    async fn fetch_report(&self, node: NodeId) -> Option<NodeStreamReport> {
+        if node == self.mesh.local_node().node {
+            return timeout(REPORT_TIMEOUT, collect_own_report(&self.shard_events))
+                .await
+                .ok()?;
+        }
+        let call = PeerCall::ReplicationStatus as u8;
+        let response = self.mesh.call(
+            node,
+            TrafficClass::Request,
+            call,
+            Bytes::new(),
+            REPORT_TIMEOUT,
+        );
+        serde_json::from_slice(&response.await.ok()?).ok()
+    }
+
+    /// Sends each request to the node that copies the data.
+    async fn send_copy_requests(&self, requests: Vec<StreamCopyRequest>) {
+        let mut by_node: BTreeMap<NodeId, Vec<StreamCopyRequest>> = BTreeMap::new();
+        for request in requests {
+            by_node
+                .entry(request.target_node)
+                .or_default()
+                .push(request);
+        }
+        if let Some(requests) = by_node.remove(&self.mesh.local_node().node) {
+            request_copies(&self.shard_events, requests).await;
+        }
+        let calls = by_node.into_iter().map(|(node, requests)| async move {
+            let json = serde_json::to_vec(&requests).expect("a copy request is plain data");
+            let call = PeerCall::RegionCopies as u8;
+            let response = self.mesh.call(
+                node,
+                TrafficClass::Request,
+                call,
+                json.into(),
+                REPORT_TIMEOUT,
+            );
+            // A lost request is repeated at the next check.
+            let _ = response.await;
+        });
+        join_all(calls).await;
+    }
+}
+
+/// Whether a region has an operation that is not complete yet.
+#[must_use]
+pub fn has_pending_operation(region: &Region) -> bool {
+    let order = region.operation.as_ref();
+    order.is_some_and(|order| order.target_state != region.state)
+}

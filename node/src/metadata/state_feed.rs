@@ -1,0 +1,195 @@
+//! Sends the newest committed state of a metadata group to nodes that do not vote in it.
+//!
+//! A request names the revision that the caller has. If there is no newer one, the response waits
+//! for a while. So changes arrive at once, and an idle group causes little traffic.
+
+use super::group::{GroupInfo, MetadataGroup};
+use crate::peer::dispatcher::PeerCallHandler;
+use async_trait::async_trait;
+use bytes::Bytes;
+use proto::id::{NodeId, Revision};
+use raft::{
+    group::{PeerAddress, RaftGroupId},
+    placement::Placement,
+    registry::Registry,
+    state_machine::{StateEntryMap, StateMachine},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
+use transport::peer::PeerHandlerError;
+
+/// The longest time that a request may wait for a newer state.
+const MAX_WAIT: Duration = Duration::from_secs(10);
+
+/// Requests a state that is newer than a known revision.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MetadataStateRequest {
+    pub group: RaftGroupId,
+    /// The revision that the caller has.
+    pub known: Revision,
+    /// How long to wait for a newer state.
+    pub held_for: Duration,
+}
+
+/// The response: the voters, and the state if it is newer.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MetadataStateResponse {
+    voters: BTreeMap<NodeId, PeerAddress>,
+    leader: Option<NodeId>,
+    term: u64,
+    parts: Option<BTreeMap<String, Box<RawValue>>>,
+}
+
+/// Why a response cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataStateError {
+    /// The response is no valid JSON.
+    #[error("invalid JSON: {0}")]
+    Json(#[from] serde_json::Error),
+    /// The state in it is invalid.
+    #[error(transparent)]
+    State(#[from] raft::state_machine::InvalidStateEntryError),
+}
+
+impl MetadataStateRequest {
+    /// Encodes the request.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let json = serde_json::to_vec(self).expect("a request is plain data");
+        json.into()
+    }
+}
+
+impl MetadataStateResponse {
+    fn new<S: StateMachine>(group_info: GroupInfo, state: Option<&S>) -> Self {
+        let raw = |json: Vec<u8>| {
+            let text = String::from_utf8(json).expect("a state entry is JSON");
+            RawValue::from_string(text).expect("a state entry is JSON")
+        };
+        let entries = state.map(StateMachine::entries);
+        Self {
+            voters: group_info.voters,
+            leader: group_info.leader,
+            term: group_info.term,
+            parts: entries.map(|entries: StateEntryMap| {
+                let entries = entries.into_iter();
+                entries.map(|(key, json)| (key, raw(json))).collect()
+            }),
+        }
+    }
+
+    /// Decodes a response: the report about the group, and the state if it is newer.
+    pub fn decode<S: StateMachine>(
+        bytes: &[u8],
+    ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
+        let response: Self = serde_json::from_slice(bytes)?;
+        let group_info = GroupInfo {
+            voters: response.voters,
+            leader: response.leader,
+            term: response.term,
+        };
+        let Some(entries) = response.parts else {
+            return Ok((group_info, None));
+        };
+        let entries: StateEntryMap = entries
+            .into_iter()
+            .map(|(key, json)| (key, json.get().as_bytes().to_vec()))
+            .collect();
+        Ok((group_info, Some(S::from_entries(&entries)?)))
+    }
+}
+
+/// Answers requests for newer states.
+pub struct MetadataStateHandler {
+    /// The global group with the registry.
+    pub global: MetadataGroup<Registry>,
+    /// The regional group with the placement.
+    pub regional: MetadataGroup<Placement>,
+}
+
+#[async_trait]
+impl PeerCallHandler for MetadataStateHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let request: MetadataStateRequest = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        let response = if request.group == self.global.id() {
+            respond(&self.global, &request).await
+        } else if request.group == self.regional.id() {
+            respond(&self.regional, &request).await
+        } else {
+            let group = request.group;
+            return Err(PeerHandlerError(format!(
+                "this node is no member of group {group}"
+            )));
+        };
+        let json =
+            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(json.into())
+    }
+}
+
+async fn respond<S: StateMachine>(
+    group: &MetadataGroup<S>,
+    request: &MetadataStateRequest,
+) -> MetadataStateResponse {
+    let mut states = group.watch();
+    let is_newer = |state: &std::sync::Arc<S>| state.revision() > request.known;
+    let wait = request.held_for.min(MAX_WAIT);
+    let newer = match timeout(wait, states.wait_for(is_newer)).await {
+        Ok(Ok(state)) => Some(std::sync::Arc::clone(&state)),
+        // There is no newer state, or the node is stopping.
+        Ok(Err(_)) | Err(_) => None,
+    };
+    MetadataStateResponse::new(group.info(), newer.as_deref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raft::placement::{PlacementCommand, state::PlacementPolicy};
+
+    #[test]
+    fn response_with_state_and_voters_survives_a_round_trip() {
+        let mut state = Placement::default();
+        state.apply(PlacementCommand::SetPolicy(PlacementPolicy {
+            region: proto::id::RegionId(1),
+            group_number: 1,
+            shards: 8,
+            copies: 2,
+            min_in_sync: 1,
+            identified_by_process_run: false,
+        }));
+        let peer = PeerAddress {
+            address: "127.0.0.1:1".into(),
+            location: "a".into(),
+        };
+        let group_info = GroupInfo {
+            voters: BTreeMap::from([(NodeId(7), peer)]),
+            leader: Some(NodeId(7)),
+            term: 3,
+        };
+        let bytes = serde_json::to_vec(&MetadataStateResponse::new(
+            group_info.clone(),
+            Some(&state),
+        ))
+        .unwrap();
+        let (decoded_info, decoded_state) =
+            MetadataStateResponse::decode::<Placement>(&bytes).unwrap();
+        assert_eq!(
+            (decoded_info.voters, decoded_info.leader),
+            (group_info.voters.clone(), group_info.leader)
+        );
+        assert_eq!(decoded_state, Some(state));
+        let without_state =
+            serde_json::to_vec(&MetadataStateResponse::new::<Placement>(group_info, None)).unwrap();
+        assert_eq!(
+            MetadataStateResponse::decode::<Placement>(&without_state)
+                .unwrap()
+                .1,
+            None
+        );
+        assert!(MetadataStateResponse::decode::<Placement>(&bytes[..bytes.len() - 2]).is_err());
+    }
+}

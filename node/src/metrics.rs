@@ -1,0 +1,183 @@
+//! The node's metrics. The gateway adds its own to the same registry.
+
+mod process;
+mod region;
+mod replication;
+
+use crate::{
+    admin::AdminHandler,
+    shard::{ShardStatusTable, snapshot_transfer::SnapshotProgressMap},
+};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{counter::ConstCounter, gauge::ConstGauge},
+    registry::Registry,
+};
+use std::{fmt, sync::Arc};
+use store::Store;
+
+pub use process::ProcessMetrics;
+
+/// Creates a registry with the metrics of the process, of the store and of the catch-up of replicas.
+#[must_use]
+pub fn new_registry(
+    process: ProcessMetrics,
+    store: &Arc<Store>,
+    table: ShardStatusTable,
+    progress: SnapshotProgressMap,
+) -> Registry {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(process));
+    registry.register_collector(Box::new(StoreMetrics(Arc::clone(store))));
+    registry.register_collector(Box::new(CatchUpMetrics { table, progress }));
+    registry
+}
+
+/// Adds the metrics of the region: metadata groups, shards, and replication between regions.
+pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>) {
+    let replication = replication::ReplicationMetrics(Arc::clone(&admin));
+    registry.register_collector(Box::new(region::RegionMetrics(admin)));
+    registry.register_collector(Box::new(replication));
+}
+
+struct CatchUpMetrics {
+    table: ShardStatusTable,
+    progress: SnapshotProgressMap,
+}
+
+impl fmt::Debug for CatchUpMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CatchUp")
+    }
+}
+
+impl Collector for CatchUpMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Bytes sent to replicas that catch up, by source: the log or a snapshot";
+        let sources = [
+            ("log", self.table.catch_up_bytes()),
+            ("snapshot", self.progress.sent_bytes()),
+        ];
+        let kind = ConstCounter::new(0_u64).metric_type();
+        let mut family = encoder.encode_descriptor("atoll_catch_up_bytes", help, None, kind)?;
+        for (source, bytes) in sources {
+            ConstCounter::new(bytes).encode(family.encode_family(&[("way", source)])?)?;
+        }
+        Ok(())
+    }
+}
+
+struct StoreMetrics(Arc<Store>);
+
+impl fmt::Debug for StoreMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StoreMetrics")
+    }
+}
+
+impl StoreMetrics {
+    fn encode_work(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let counters = self.0.counters();
+        let kind = ConstCounter::new(0_u64).metric_type();
+        let help =
+            "Rows read, by source: the row cache, the system's page cache, the disk, or absent";
+        let mut family = encoder.encode_descriptor("atoll_store_rows_read", help, None, kind)?;
+        for (tier, rows) in [
+            ("memory", counters.rows_from_memory),
+            ("page_cache", counters.rows_from_page_cache),
+            ("disk", counters.rows_from_disk),
+            ("absent", counters.rows_absent),
+        ] {
+            ConstCounter::new(rows).encode(family.encode_family(&[("tier", tier)])?)?;
+        }
+        let help = "Bytes that the store read from its files, except those that were in memory, and wrote to them";
+        let mut family = encoder.encode_descriptor("atoll_store_io_bytes", help, None, kind)?;
+        for (op, bytes) in [("read", counters.io.read), ("write", counters.io.written)] {
+            ConstCounter::new(bytes).encode(family.encode_family(&[("op", op)])?)?;
+        }
+        let help = "Rows evicted from the row cache";
+        let evictions = ConstCounter::new(counters.cache_evictions);
+        evictions.encode(encoder.encode_descriptor(
+            "atoll_cache_evictions",
+            help,
+            None,
+            kind,
+        )?)?;
+        let help = "Bytes of live rows that compaction copied";
+        let copied = ConstCounter::new(counters.compacted_bytes);
+        let copied_as =
+            encoder.encode_descriptor("atoll_store_compaction_bytes", help, None, kind)?;
+        copied.encode(copied_as)
+    }
+}
+
+impl Collector for StoreMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (used, live) = self.0.used_and_live_bytes();
+        let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
+        let help = "Bytes of the store's segment files, and of the live rows in them";
+        let bytes = gauge(used);
+        let mut family =
+            encoder.encode_descriptor("atoll_store_bytes", help, None, bytes.metric_type())?;
+        for (kind, value) in [
+            ("used", used),
+            ("live", live),
+            ("tail", self.0.tail_bytes()),
+        ] {
+            gauge(value).encode(family.encode_family(&[("kind", kind)])?)?;
+        }
+        let (free, total) = self.0.free_and_total_bytes();
+        let help = "Bytes that the store can still write: what the disk and store.max_bytes leave";
+        let free = gauge(free);
+        free.encode(encoder.encode_descriptor(
+            "atoll_store_free_bytes",
+            help,
+            None,
+            free.metric_type(),
+        )?)?;
+        let help = "The limits of the store: the size of its files, and the memory of its index";
+        let name = "atoll_store_limit_bytes";
+        let mut family = encoder.encode_descriptor(name, help, None, bytes.metric_type())?;
+        for (kind, limit) in [
+            ("disk", total),
+            ("index", self.0.settings().index_memory_bytes),
+        ] {
+            gauge(limit).encode(family.encode_family(&[("kind", kind)])?)?;
+        }
+        let index = gauge(self.0.index_bytes());
+        let help = "Bytes of memory that the store's index uses";
+        index.encode(encoder.encode_descriptor(
+            "atoll_store_index_bytes",
+            help,
+            None,
+            index.metric_type(),
+        )?)?;
+        let deletions = gauge(self.0.tombstone_count());
+        let help = "Tombstones in the store, as last counted";
+        deletions.encode(encoder.encode_descriptor(
+            "atoll_store_tombstones",
+            help,
+            None,
+            deletions.metric_type(),
+        )?)?;
+        self.encode_work(&mut encoder)?;
+        let counts = self.0.repair_counts();
+        let damage = ConstCounter::new(counts.found);
+        let help = "Corrupt rows found on disk since the start";
+        damage.encode(encoder.encode_descriptor(
+            "atoll_store_corrupt_rows",
+            help,
+            None,
+            damage.metric_type(),
+        )?)?;
+        let help =
+            "Corrupt rows that were replaced with another replica's copy, and failed attempts";
+        let kind = damage.metric_type();
+        let mut family = encoder.encode_descriptor("atoll_store_repairs", help, None, kind)?;
+        for (result, count) in [("repaired", counts.repaired), ("failed", counts.failed)] {
+            ConstCounter::new(count).encode(family.encode_family(&[("result", result)])?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! The calls and messages between nodes, and their dispatch to handlers.
+
+pub mod dispatcher;
+pub mod message_header;
+pub mod methods;

@@ -1,0 +1,7 @@
+//! How replication streams travel between regions, over QUIC or Kafka. `shard::streams` produces
+//! and applies their records.
+
+pub mod direct_transport;
+pub mod kafka_region_logs;
+pub mod other_regions;
+pub mod stream_status;

@@ -1,0 +1,135 @@
+//! Deletes rows that another region has deleted, and whose tombstones it has collected. A copy from
+//! that region lacks such rows, so they are deleted here too. Other streams are paused until the
+//! copy ends, and then continue from the positions that they had at the copy's source.
+
+use super::{ShardDriver, apply::RowOrigin, region_copy::RegionCopyCommand};
+use crate::shard::{
+    current_rows::PrimaryRows,
+    row_merge::{remove_cells_deleted_at_source, row_hash},
+};
+use bytes::Bytes;
+use proto::{
+    entry::EntryView,
+    id::ShardId,
+    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
+    record::{RecordView, UnsealedRecord},
+    tombstone::TombstoneWatermarks,
+};
+use replication::{RemoteEntry, ReplicaEvent, link::RegionCopy};
+use std::{mem, sync::Arc};
+
+/// The space that an entry needs besides its rows.
+const ENTRY_OVERHEAD_BYTES: usize = 4_096;
+
+impl ShardDriver {
+    /// Pauses the shard's other streams. Fails while earlier entries are uncommitted, because only
+    /// committed rows are compared with the copy.
+    pub(super) fn pause_other_streams(
+        &mut self,
+        shard: ShardId,
+        copy: &RegionCopy,
+    ) -> Result<(), String> {
+        self.links.paused_shards.insert(shard);
+        let has_covered_rows = |entry: &Bytes| {
+            let view =
+                EntryView::parse(entry).expect("entries are validated when they are received");
+            view.records()
+                .any(|(_, record)| copy.covers(&record.version()))
+        };
+        if self
+            .writer
+            .uncommitted_entries(shard)
+            .any(|entry| has_covered_rows(&entry))
+        {
+            return Err("earlier entries are not committed yet".into());
+        }
+        Ok(())
+    }
+
+    /// Whether the shard installs a copy that deletes rows, and accepts nothing from other streams
+    /// meanwhile.
+    pub(in crate::shard) fn are_other_streams_paused(&self, shard: ShardId) -> bool {
+        self.links.paused_shards.contains(&shard)
+    }
+
+    /// Fails if other streams were resumed since the copy began.
+    pub(super) fn check_other_streams_paused(&self, shard: ShardId) -> Result<(), String> {
+        if !self.are_other_streams_paused(shard) {
+            return Err("other streams were resumed during the copy".into());
+        }
+        Ok(())
+    }
+
+    /// Deletes the cells of `rows` that the source once had and has deleted.
+    pub(super) fn delete_rows_missing_at_source(
+        &mut self,
+        command: &RegionCopyCommand,
+        rows: &[Bytes],
+        copy: &RegionCopy,
+    ) -> Result<(), String> {
+        let shard = command.shard;
+        self.check_can_append(shard)?;
+        self.check_other_streams_paused(shard)?;
+        let updated_rows = self.delete_missing_cells(shard, rows, copy)?;
+        if !updated_rows.is_empty() {
+            tracing::info!(%shard, rows = updated_rows.len(), "deleting rows that another region has deleted");
+        }
+        let source = RowOrigin {
+            shard,
+            origin: command.source_region,
+            residency: command.residency,
+            hlc: self.writer.store().tombstone_watermarks(shard).complete,
+            complete_copy: None,
+            always_write: false,
+        };
+        let (mut entry_rows, mut bytes) = (Vec::new(), ENTRY_OVERHEAD_BYTES);
+        for row in updated_rows {
+            if entry_rows.len() == ROWS_PER_ENTRY || bytes + row.bytes.len() > ENTRY_BYTES {
+                self.append_merged_rows(&source, mem::take(&mut entry_rows))?;
+                bytes = ENTRY_OVERHEAD_BYTES;
+            }
+            bytes += row.bytes.len();
+            entry_rows.push(row);
+        }
+        self.append_merged_rows(&source, entry_rows)
+    }
+
+    fn delete_missing_cells(
+        &self,
+        shard: ShardId,
+        rows: &[Bytes],
+        copy: &RegionCopy,
+    ) -> Result<Vec<UnsealedRecord>, String> {
+        let catalog = Arc::clone(&self.catalog);
+        let primary_rows = PrimaryRows::new(&self.writer, shard);
+        let mut updated_rows = Vec::new();
+        for row in rows {
+            let record = RecordView::parse(row).map_err(|error| error.to_string())?;
+            let known = catalog.view(record.view()).zip(row_hash(&record, &catalog));
+            let Some((view, hash)) = known else {
+                continue;
+            };
+            let row = remove_cells_deleted_at_source(&record, view, hash, &primary_rows, copy);
+            updated_rows.extend(row.map_err(|request_error| request_error.message)?);
+        }
+        Ok(updated_rows)
+    }
+
+    /// Adopts the tombstone watermarks of the copy's source, and resumes the other streams.
+    pub(super) fn adopt_tombstone_watermarks(
+        &mut self,
+        shard: ShardId,
+        watermarks: TombstoneWatermarks,
+    ) {
+        // If views have different residencies, the copy covers only some of them, and the
+        // tombstones of the others are still needed here.
+        let has_one_residency = self.links.streams.own_residencies().count() == 1;
+        let store = self.writer.store();
+        let is_behind = watermarks.collected > store.tombstone_watermarks(shard).collected;
+        if has_one_residency && is_behind {
+            let remote = RemoteEntry::tombstone_watermarks(self.host.region, watermarks);
+            self.step(shard, ReplicaEvent::Remote(remote));
+        }
+        self.links.paused_shards.remove(&shard);
+    }
+}

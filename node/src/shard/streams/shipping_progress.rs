@@ -1,0 +1,249 @@
+//! Tracks how far this region's own streams are shipped to other regions, and reads their entries
+//! from the log. The progress is logged from time to time, as a position of the shard's log. A new
+//! primary continues from there, and the log is retained from there on.
+
+use super::{ShardDriver, outgoing_stream::OutgoingStream, step_time};
+use crate::{
+    failpoint,
+    shard::log_reads::{CommittedRange, OwnStream, read_stream},
+};
+use proto::{
+    entry::EntryView,
+    id::{Position, ResidencyId, Sequence, ShardId},
+    token::StreamPosition,
+};
+use replication::{
+    LogEntry, MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol,
+    limits::TRANSPORT_POSITION_INTERVAL,
+    link::{Audience, Outbox, OutboxEvent},
+    streams::decode_incarnations,
+};
+use std::ops::Range;
+
+/// If a stream has no new entries, its progress is logged after this many entries of the shard's
+/// log.
+const IDLE_ENTRIES: u64 = 4_096;
+/// The shortest time for which entries are retained after they were sent.
+const RETENTION_AFTER_SEND: MonotonicMicros = MonotonicMicros(60_000_000);
+/// How long to wait before a *skip* entry is requested again. The clock's bound may have prevented
+/// it.
+const SKIP_RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(2_000_000);
+
+impl ShardDriver {
+    /// Opens an outgoing stream after the last entry that is known to be sent.
+    pub(super) fn open_outgoing_stream(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+    ) -> OutgoingStream {
+        let watermark = self
+            .writer
+            .store()
+            .applied_watermark(shard, (self.host.region, residency))
+            .unwrap_or_default();
+        let head = self
+            .replicas
+            .get(&shard)
+            .and_then(|replica| replica.head(residency));
+        let end = head.map_or_else(StreamPosition::default, |head| StreamPosition {
+            incarnation: head.incarnation,
+            sequence: head.sequence,
+        });
+        let shipped = Position(watermark.transport_position);
+        let now = step_time(self.now).monotonic;
+        self.log_retention
+            .hold_for_stream(self.writer.store(), shard, residency, shipped.next());
+        // If other regions read this log directly, they know the position from which to continue.
+        let position = if self.links.has_shared_log() {
+            self.last_shipped_entry(shard, residency, shipped, end)
+        } else {
+            end
+        };
+        OutgoingStream {
+            outbox: Outbox::new(Audience::AllRegions, position, end),
+            read_through: shipped,
+            shipped_through: shipped,
+            logged_through: shipped,
+            logged_at: now,
+            sent_through: shipped,
+            sent_through_at: now,
+            skip_requested_at: None,
+            recovery: None,
+        }
+    }
+
+    /// Returns the last entry of a stream at or below a log position: the one before the first
+    /// entry after the position.
+    fn last_shipped_entry(
+        &self,
+        shard: ShardId,
+        residency: ResidencyId,
+        through: Position,
+        end: StreamPosition,
+    ) -> StreamPosition {
+        let committed = self.replicas.get(&shard).map(ReplicaProtocol::committed);
+        let mut range = CommittedRange {
+            shard,
+            from: through.next(),
+            through: committed.unwrap_or_default().position,
+        };
+        let stream = OwnStream {
+            region: self.host.region,
+            residency,
+        };
+        match read_stream(self.writer.store(), &mut range, stream) {
+            // The log no longer has these entries. The outbox requests them again and then reports
+            // the gap.
+            None => StreamPosition::default(),
+            Some(entries) => entries.first().map_or(end, previous_entry),
+        }
+    }
+
+    /// Requests the stream's next entries that were not read yet.
+    pub(super) fn request_next_entries(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        after: StreamPosition,
+    ) {
+        if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+            let from = stream.next_log_position();
+            self.read_log_for_other_regions(shard, residency, after, from);
+        }
+    }
+
+    /// Handles the response to [`Self::request_next_entries`]. There is no entry of the stream at
+    /// `positions`, which precede the returned ones.
+    pub(in crate::shard) fn handle_stream_entries(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        after: StreamPosition,
+        positions: Range<Position>,
+        entries: Option<Vec<LogEntry>>,
+    ) {
+        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+            return;
+        };
+        // The stream was opened again in the meantime, and has made its own request.
+        if stream.next_log_position() != positions.start {
+            return;
+        }
+        // The outbox may accept only some of the entries, so only its window knows where to
+        // continue after them.
+        stream.read_through = Position(positions.end.0 - 1);
+        self.step_outbox(shard, residency, OutboxEvent::LogRead { after, entries });
+    }
+
+    /// Logs how far streams are shipped. A new primary, or this node after a restart, continues
+    /// from there.
+    pub(super) fn log_shipping_progress(&mut self) {
+        let now = step_time(self.now).monotonic;
+        let streams = self.links.shards.iter().flat_map(|(shard, links)| {
+            let residencies = links.outgoing_streams.keys();
+            residencies.map(|residency| (*shard, *residency))
+        });
+        let streams: Vec<(ShardId, ResidencyId)> = streams.collect();
+        for (shard, residency) in streams {
+            self.log_stream_progress(shard, residency, now);
+        }
+    }
+
+    /// Updates the shipped position if other regions read this log directly. Entries then count as
+    /// shipped some time after they were sent to all regions. Until then, a region can read again
+    /// what was lost on the way.
+    fn update_shipped_position(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        now: MonotonicMicros,
+    ) {
+        if self.links.has_shared_log() {
+            return;
+        }
+        let streams = self.links.streams.remote_streams();
+        let region_count = streams
+            .filter(|stream| stream.residency == residency)
+            .count();
+        let own_streams = &self.links.own_streams;
+        let Some(position) = own_streams.sent_to_all((shard, residency), region_count) else {
+            return;
+        };
+        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+            return;
+        };
+        if now.since(stream.sent_through_at) >= RETENTION_AFTER_SEND {
+            stream.shipped_through = stream.shipped_through.max(stream.sent_through);
+            stream.sent_through = position;
+            stream.sent_through_at = now;
+        }
+    }
+
+    fn log_stream_progress(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        now: MonotonicMicros,
+    ) {
+        let has_shared_log = self.links.has_shared_log();
+        let replica = self
+            .replicas
+            .get(&shard)
+            .filter(|replica| replica.can_append());
+        let Some(committed) = replica.map(|replica| replica.committed().position) else {
+            return;
+        };
+        let own_region_id = self.host.region;
+        self.update_shipped_position(shard, residency, now);
+        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+            return;
+        };
+        if stream
+            .skip_requested_at
+            .is_some_and(|requested_at| now.since(requested_at) >= SKIP_RETRY_INTERVAL)
+        {
+            self.append_skip_entry(shard, residency);
+            return;
+        }
+        if now.since(stream.logged_at) < TRANSPORT_POSITION_INTERVAL {
+            return;
+        }
+        let has_progress = stream.shipped_through > stream.logged_through;
+        let is_drained = has_shared_log && stream.outbox.is_drained();
+        let is_position_old = committed.0 > stream.logged_through.0 + IDLE_ENTRIES;
+        if !(has_progress || is_drained && is_position_old) {
+            return;
+        }
+        let through = if is_drained {
+            committed
+        } else {
+            stream.shipped_through
+        };
+        (stream.logged_through, stream.logged_at) = (through, now);
+        self.log_retention
+            .hold_for_stream(self.writer.store(), shard, residency, through.next());
+        let remote = RemoteEntry::shipped_position(own_region_id, residency, through);
+        self.step(shard, ReplicaEvent::Remote(remote));
+        failpoint::reach("link-shipped");
+    }
+}
+
+/// Returns the position of the entry before `entry` in its stream.
+fn previous_entry(entry: &LogEntry) -> StreamPosition {
+    let header = entry.header();
+    if header.sequence > Sequence(1) {
+        return StreamPosition {
+            incarnation: header.incarnation,
+            sequence: Sequence(header.sequence.0 - 1),
+        };
+    }
+    let view =
+        EntryView::parse(entry.bytes()).expect("entries are validated when they are received");
+    let incarnations = decode_incarnations(view.extras()).unwrap_or_default();
+    incarnations
+        .last()
+        .map_or_else(StreamPosition::default, |incarnation| StreamPosition {
+            incarnation: incarnation.incarnation,
+            sequence: incarnation.last_sequence,
+        })
+}

@@ -1,0 +1,121 @@
+//! Binds all addresses of a node at the start. So an address that is already in use is reported at
+//! once, with the name of its setting, and not only after the node has joined a cluster.
+
+use super::{StartError, io};
+use crate::{
+    config::NodeConfig,
+    endpoints::{connection_limits::ConnectionLimits, listeners::SharedListener, tls::GatewayTls},
+    start::running_node::BackgroundTasks,
+};
+use std::{net::SocketAddr, sync::Arc};
+use transport::{
+    components::{Components, Listener, NodeStorage, Socket},
+    security::GossipAuthentication,
+};
+
+/// The bound addresses.
+pub(super) struct BoundListeners {
+    pub(super) grpc: SharedListener,
+    pub(super) http: SharedListener,
+    pub(super) peer: Box<dyn Listener>,
+    pub(super) gossip: Box<dyn Socket>,
+    pub(super) tls: Option<GatewayTls>,
+    pub(super) limits: ConnectionLimits,
+}
+
+/// The listeners for clients.
+pub(super) struct ClientListeners {
+    pub(super) grpc: SharedListener,
+    pub(super) http: SharedListener,
+    /// The TLS configuration of both listeners, until its certificates are loaded.
+    tls: Option<GatewayTls>,
+    pub(super) max_connections: usize,
+}
+
+impl BoundListeners {
+    /// Returns the listeners for clients and for peers, and the socket for gossip.
+    pub(super) fn split(self) -> (ClientListeners, Box<dyn Listener>, Box<dyn Socket>) {
+        let clients = ClientListeners {
+            grpc: self.grpc,
+            http: self.http,
+            tls: self.tls,
+            max_connections: self.limits.connections,
+        };
+        (clients, self.peer, self.gossip)
+    }
+}
+
+impl ClientListeners {
+    /// Loads the TLS certificates of the listeners, and follows their changes. This requires that
+    /// the node belongs to a cluster.
+    pub(super) fn start_tls(
+        &mut self,
+        storage: &Arc<dyn NodeStorage>,
+        background: &mut BackgroundTasks,
+    ) -> Result<(), StartError> {
+        match self.tls.take() {
+            Some(tls) => tls.watch_certificates(storage, background),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Binds all addresses in the settings.
+pub(super) async fn bind(
+    settings: &NodeConfig,
+    components: &Components,
+    storage: &dyn NodeStorage,
+) -> Result<BoundListeners, StartError> {
+    let listen = &settings.listen;
+    let limits = ConnectionLimits::from_open_file_limit(components.max_open_files);
+    if limits.are_low() {
+        tracing::warn!(
+            max_open_files = components.max_open_files,
+            connections = limits.connections,
+            "each listener accepts few connections, because the process may open few files; raise the hard limit to \
+             65536 (LimitNOFILE= in systemd, ulimit -Hn in a shell)"
+        );
+    }
+    let tls = GatewayTls::new(settings, storage, &components.clock, limits.handshakes)?;
+    let peer = listen_at(components, "peer", listen.peer).await?;
+    let mut grpc = listen_at(components, "grpc", listen.grpc).await?;
+    let mut http = listen_at(components, "http", listen.http).await?;
+    if let Some(tls) = &tls {
+        grpc = tls
+            .wrap_grpc_listener(grpc)
+            .map_err(io("read the address of the gRPC listener"))?;
+        http = tls
+            .wrap_http_listener(http)
+            .map_err(io("read the address of the HTTP listener"))?;
+    }
+    let share =
+        |listener| SharedListener::new(listener).map_err(io("read the address of a listener"));
+    let (grpc, http) = (share(grpc)?, share(http)?);
+    let gossip = components
+        .datagrams
+        .open(listen.gossip, &GossipAuthentication::Disabled)
+        .await;
+    Ok(BoundListeners {
+        grpc,
+        http,
+        peer,
+        gossip: gossip.map_err(io(describe_listen("gossip", listen.gossip)))?,
+        tls,
+        limits,
+    })
+}
+
+async fn listen_at(
+    components: &Components,
+    key: &str,
+    address: SocketAddr,
+) -> Result<Box<dyn Listener>, StartError> {
+    let listener = components.network.listen(address).await;
+    listener.map_err(io(describe_listen(key, address)))
+}
+
+fn describe_listen(key: &str, address: SocketAddr) -> String {
+    format!(
+        "listen on {address}, the address in the setting listen.{key}; if another process uses the port, choose another port with --port or listen.{key}"
+    )
+}

@@ -1,0 +1,333 @@
+//! Starts the gateway of a node and its listeners for clients.
+
+use super::{NodeEnvironment, bound_listeners::ClientListeners, shard_runtime::ShardRuntime};
+use crate::{
+    admin::{AdminHandler, registry_handler::RegistryHandler},
+    backup::restore::{RestoreHandler, RestoreWriter},
+    config::{FeastCompat, NodeConfig, NodeRole},
+    endpoints::{
+        gateway_runtime::{GatewayEntropy, NodeGatewayClock},
+        listeners,
+    },
+    ingest::{
+        IngestService, MAX_KIB_IN_PROGRESS, ReaderEnvironment, SourceMetrics, SourceOperator,
+    },
+    lookup::{
+        fetch::{FetchClient, HedgeMetrics},
+        replica_fetcher::{CrossRegionFetchHandler, RemoteRowCache, ReplicaFetcher},
+    },
+    metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
+    metrics,
+    peer::methods::PeerCall,
+    shard::scans::{BackupReader, ShardScanner},
+    start::running_node::BackgroundTasks,
+    write::{
+        confirmations::ConfirmationWaiter,
+        forwarding::{ForwardedWriteHandler, WriteForwarder},
+        router::{CrossRegionWrites, WriteRouter},
+        rpc::WriteClient,
+    },
+};
+use gateway::{
+    ClientTraffic, Gateway, Readiness,
+    access::AccessGuard,
+    http::{FeastCompatibility, FeastConfig},
+};
+use proto::{id::ClusterId, limits::MESSAGE_BYTES};
+use raft::group::BlockingExecutor;
+use replication::PrimaryId;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::sync::{Semaphore, watch};
+use transport::components::Components;
+use wire::v1::admin_service_server::AdminServiceServer;
+
+/// Builds and serves the gateway.
+pub(super) struct GatewayStartup<'a> {
+    settings: &'a NodeConfig,
+    components: &'a Components,
+    cluster: ClusterId,
+    max_offset: Duration,
+    guard: AccessGuard,
+}
+
+impl<'a> GatewayStartup<'a> {
+    /// Creates the startup of a gateway that checks access with `guard`.
+    pub(super) fn new(
+        environment: NodeEnvironment<'a>,
+        cluster: ClusterId,
+        global: &RegistryClient,
+        guard: AccessGuard,
+    ) -> Self {
+        Self {
+            settings: environment.settings,
+            components: environment.components,
+            cluster,
+            max_offset: global.catalog().max_offset(),
+            guard,
+        }
+    }
+
+    /// Creates the components that the gateway uses.
+    fn gateway_dependencies(
+        &self,
+        runtime: &ShardRuntime,
+        readiness: watch::Receiver<Readiness>,
+        admin: Arc<AdminHandler>,
+    ) -> gateway::GatewayDependencies {
+        let clock = &self.components.clock;
+        let (global, catalog_feed) = (&admin.global, &admin.catalog_feed);
+        let fetch_client = FetchClient::new(self.cluster, Arc::clone(&runtime.mesh));
+        let hedges = HedgeMetrics::default();
+        let security = runtime.mesh.local_node().security.clone();
+        let mut metrics = metrics::new_registry(
+            metrics::ProcessMetrics::new(&**clock, security),
+            &runtime.store,
+            runtime.table.clone(),
+            runtime.progress.clone(),
+        );
+        hedges.register(&mut metrics);
+        metrics::register_region_metrics(&mut metrics, Arc::clone(&admin));
+        let sources = SourceMetrics(Arc::clone(&admin.source_operator));
+        metrics.register_collector(Box::new(sources));
+        let replicas = ReplicaFetcher::new(
+            self.cluster,
+            runtime.region.clone(),
+            runtime.reader.clone(),
+            fetch_client,
+            runtime.others.clone(),
+            Arc::clone(clock),
+            hedges,
+        );
+        let replicas = Arc::new(replicas.with_remote_row_cache(self.remote_row_cache(runtime)));
+        runtime.register_handler(
+            PeerCall::FetchFromOtherRegion,
+            Arc::new(CrossRegionFetchHandler::new(Arc::clone(&replicas))),
+        );
+        gateway::GatewayDependencies {
+            region: runtime.region.name(),
+            catalogs: catalog_feed.clone(),
+            replicas,
+            writer: self.client_write_router(runtime, global),
+            scanner: Arc::new(ShardScanner::new(
+                Arc::clone(&runtime.store),
+                runtime.reader.clone(),
+                runtime.region.clone(),
+                Arc::clone(&runtime.mesh),
+                self.components.blocking,
+            )),
+            registry: Arc::new(RegistryHandler::new(
+                Arc::clone(global),
+                Arc::clone(catalog_feed),
+                admin.source_operator.connector.clone(),
+            )),
+            cluster: admin,
+            clock: Arc::new(NodeGatewayClock(Arc::clone(clock))),
+            randomness: Arc::new(GatewayEntropy(Arc::clone(&self.components.entropy))),
+            guard: self.guard.clone(),
+            readiness,
+            metrics,
+            settings: self.gateway_settings(),
+        }
+    }
+
+    /// The cache for rows of views that this region does not hold. A simulated node has none,
+    /// because the cache library writes real files.
+    fn remote_row_cache(&self, runtime: &ShardRuntime) -> Option<RemoteRowCache> {
+        let folder = self.settings.node.data_dir.join("cache");
+        let erase_within = runtime.store.settings().erase_within;
+        let open_cache = || {
+            RemoteRowCache::new(
+                self.settings.remote_read_cache,
+                folder,
+                erase_within,
+                Arc::clone(&self.components.clock),
+                self.cluster,
+            )
+        };
+        (self.components.blocking == BlockingExecutor::Threads).then(open_cache)
+    }
+
+    /// Returns the reader that a backup uses for rows, and the writer that a restore uses. Also
+    /// registers the handler with which other regions write rows that only this region holds.
+    pub(super) fn register_backup_handlers(
+        &self,
+        runtime: &ShardRuntime,
+        global: &Arc<RegistryClient>,
+        region_directory: &RegionDirectory,
+    ) -> (BackupReader, RestoreWriter) {
+        let restore_writer = RestoreWriter {
+            writer: self.new_write_router(runtime, global),
+            global: Arc::clone(global),
+            region: runtime.region.clone(),
+            mesh: Arc::clone(&runtime.mesh),
+            region_directory: region_directory.clone(),
+            clock: Arc::clone(&self.components.clock),
+            entropy: Arc::clone(&self.components.entropy),
+        };
+        let handler = RestoreHandler(restore_writer.clone());
+        runtime.peers.register(PeerCall::Restore, Arc::new(handler));
+        (
+            runtime.backup_reader(global, region_directory, self.components),
+            restore_writer,
+        )
+    }
+
+    /// Creates a router that writes only in this region.
+    fn new_regional_write_router(&self, runtime: &ShardRuntime) -> WriteRouter {
+        WriteRouter::new(
+            self.cluster,
+            runtime.region.clone(),
+            runtime.shard_writer.clone(),
+            WriteClient(Arc::clone(&runtime.mesh)),
+            Arc::clone(&self.components.clock),
+            self.max_offset,
+        )
+    }
+
+    /// Creates a router that writes in this region, and in other regions when this one cannot
+    /// accept a write.
+    fn new_write_router(
+        &self,
+        runtime: &ShardRuntime,
+        global: &Arc<RegistryClient>,
+    ) -> Arc<WriteRouter> {
+        let clock = &self.components.clock;
+        let write_router = self.new_regional_write_router(runtime);
+        Arc::new(write_router.with_other_regions(CrossRegionWrites {
+            catalogs: global.catalogs(),
+            forwarder: WriteForwarder {
+                mesh: Arc::clone(&runtime.mesh),
+                other_regions: runtime.others.clone(),
+            },
+            confirmation_waiter: ConfirmationWaiter {
+                region: runtime.region.clone(),
+                confirmations: runtime.confirmations.clone(),
+                mesh: Arc::clone(&runtime.mesh),
+                catalogs: global.catalogs(),
+                clock: Arc::clone(clock),
+            },
+        }))
+    }
+
+    /// Creates the write router for clients, and accepts writes that other regions forward.
+    fn client_write_router(
+        &self,
+        runtime: &ShardRuntime,
+        global: &Arc<RegistryClient>,
+    ) -> Arc<WriteRouter> {
+        let write_router = self.new_write_router(runtime, global);
+        let clock = Arc::clone(&self.components.clock);
+        let forwarded_write_handler =
+            ForwardedWriteHandler::new(Arc::clone(&write_router), global.catalogs(), clock);
+        runtime.register_handler(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
+        write_router
+    }
+
+    fn gateway_settings(&self) -> gateway::GatewayConfig {
+        let feast = &self.settings.feast;
+        let is_gateway = self.settings.node.roles.contains(&NodeRole::Gateway);
+        gateway::GatewayConfig {
+            client_traffic: match is_gateway {
+                true => ClientTraffic::Accepted,
+                false => ClientTraffic::Refused,
+            },
+            feast: FeastConfig {
+                project: feast.project.as_ref().map(ToString::to_string),
+                compat: match feast.compat {
+                    FeastCompat::Spec => FeastCompatibility::Spec,
+                    FeastCompat::Python => FeastCompatibility::Python,
+                },
+            },
+            slow_lookup: self.settings.log.slow_lookup(),
+            slow_write: self.settings.log.slow_write(),
+            ..gateway::GatewayConfig::default()
+        }
+    }
+
+    /// Starts to read the sources of the region. Their rows are written like those of clients, but
+    /// never in another region, which could not tell a reader that was replaced.
+    fn start_ingestion(
+        &self,
+        gateway: &Gateway,
+        runtime: &ShardRuntime,
+        operator: &SourceOperator,
+        background: &mut BackgroundTasks,
+    ) {
+        let environment = ReaderEnvironment {
+            writer: Arc::new(self.new_regional_write_router(runtime)),
+            admission: Arc::clone(gateway.admission()),
+            catalogs: operator.global.catalogs(),
+            clock: Arc::clone(&self.components.clock),
+            entropy: Arc::clone(&self.components.entropy),
+            executor: self.components.blocking,
+            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+        };
+        let me = runtime.mesh.local_node();
+        let service = Arc::new(IngestService {
+            region: runtime.region.id(),
+            own_id: PrimaryId {
+                node: me.node,
+                process_run: me.process_run,
+            },
+            placements: operator.regional.watch(),
+            proposer: Arc::new(operator.regional.clone()),
+            connector: operator.connector.clone(),
+            environment: Arc::new(environment),
+            table: operator.table.clone(),
+        });
+        service.start(background);
+    }
+
+    /// Starts the gateway, which serves clients until the node stops. Returns the addresses of its
+    /// gRPC and HTTP listeners.
+    pub(super) fn serve(
+        &self,
+        listeners: ClientListeners,
+        runtime: &ShardRuntime,
+        readiness: watch::Receiver<Readiness>,
+        admin: Arc<AdminHandler>,
+        background: &mut BackgroundTasks,
+    ) -> (SocketAddr, SocketAddr) {
+        let ClientListeners {
+            grpc,
+            http,
+            max_connections,
+            ..
+        } = listeners;
+        let dependencies = self.gateway_dependencies(runtime, readiness, Arc::clone(&admin));
+        let gateway = &Arc::new(Gateway::new(dependencies));
+        let addresses = (grpc.address(), http.address());
+        admin.debug_bundle.set_gateway(gateway);
+        self.start_ingestion(gateway, runtime, &admin.source_operator, background);
+        // A backup's definitions may be larger than the library's default limit.
+        let admin = AdminServiceServer::from_arc(admin).max_decoding_message_size(MESSAGE_BYTES);
+        let services = gateway::grpc::services(gateway).add_service(admin);
+        let router = gateway::http::router(gateway);
+        let access_and_admission = (self.guard.clone(), Arc::clone(gateway.admission()));
+        let (stop_grpc, stop_http) = (background.wait_for_stop(), background.wait_for_stop());
+        background.serve(async move {
+            let connections = listeners::connections(Box::new(grpc));
+            gateway::grpc::serve(
+                services,
+                access_and_admission,
+                connections,
+                max_connections,
+                stop_grpc,
+            )
+            .await;
+        });
+        background.serve(async move {
+            if let Err(error) = gateway::http::serve(
+                router,
+                listeners::HttpListener(Box::new(http)),
+                max_connections,
+                stop_http,
+            )
+            .await
+            {
+                tracing::error!(%error, "the HTTP server failed; clients can no longer connect to it");
+            }
+        });
+        addresses
+    }
+}

@@ -1,0 +1,124 @@
+//! Starts gossip: this node publishes its state, and observes the other nodes.
+
+use super::{NodeEnvironment, StartError, io, shard_runtime::ShardRuntime};
+use crate::{
+    membership::gossip::{self, liveness::Liveness, node_info::NodeUsage},
+    shard::{ShardDriverEvent, ShardStatusTable},
+    start::running_node::BackgroundTasks,
+};
+use proto::id::{ClusterId, NodeId};
+use raft::placement::RegisteredNode;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use store::Store;
+use tokio::sync::mpsc;
+use transport::{
+    components::{Clock, Socket},
+    security::GossipAuthentication,
+};
+
+/// Starts gossip as the node `me`.
+pub(super) async fn start(
+    environment: NodeEnvironment<'_>,
+    me: RegisteredNode,
+    cluster: ClusterId,
+    runtime: &ShardRuntime,
+    socket: Box<dyn Socket>,
+    authentication: GossipAuthentication,
+    background: &mut BackgroundTasks,
+) -> Result<Liveness, StartError> {
+    let (settings, components) = (environment.settings, environment.components);
+    let listen = settings.listen.gossip;
+    let (store, table) = (Arc::clone(&runtime.store), runtime.table.clone());
+    let clock = Arc::clone(&components.clock);
+    let was_nearly_full = AtomicBool::new(false);
+    let dependencies = gossip::GossipDependencies {
+        me,
+        cluster,
+        listen,
+        region: runtime.region.clone(),
+        authentication,
+        datagrams: Arc::clone(&components.datagrams),
+        clock: Arc::clone(&clock),
+        measure_usage: Box::new(move || {
+            let usage = measure_usage(&store, &table, &*clock);
+            let was_nearly_full = was_nearly_full.swap(usage.is_nearly_full, Ordering::Relaxed);
+            log_disk_space(was_nearly_full, usage.is_nearly_full);
+            usage
+        }),
+    };
+    // The address was bound before the node knew whether the cluster is secured.
+    let socket = match &dependencies.authentication {
+        GossipAuthentication::Disabled => socket,
+        GossipAuthentication::Keyed(_) => {
+            drop(socket);
+            let authenticated = dependencies
+                .datagrams
+                .open(listen, &dependencies.authentication)
+                .await;
+            authenticated.map_err(io(format!(
+                "listen for gossip on {listen}, the address in the setting listen.gossip"
+            )))?
+        }
+    };
+    let liveness = gossip::start(dependencies, socket, background);
+    background.spawn(report_nearly_full_nodes(
+        liveness.clone(),
+        runtime.shard_events.clone(),
+    ));
+    Ok(liveness)
+}
+
+/// Reports the other nodes that are nearly out of disk space to the shards, each time that changes.
+async fn report_nearly_full_nodes(
+    mut liveness: Liveness,
+    shard_events: mpsc::Sender<ShardDriverEvent>,
+) {
+    let mut reported: BTreeSet<NodeId> = BTreeSet::new();
+    while liveness.wait_for_change().await {
+        let nearly_full = liveness.nearly_full_nodes();
+        if nearly_full == reported {
+            continue;
+        }
+        reported.clone_from(&nearly_full);
+        if shard_events
+            .send(ShardDriverEvent::NearlyFull(nearly_full))
+            .await
+            .is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// Logs when the node begins and ends to refuse writes.
+fn log_disk_space(was_nearly_full: bool, is_nearly_full: bool) {
+    match (was_nearly_full, is_nearly_full) {
+        (false, true) => tracing::warn!(
+            "the disk is nearly full: writes to shards of this node are refused, and lookups continue; free disk space or add nodes"
+        ),
+        (true, false) => tracing::info!("the disk has space again: writes are accepted"),
+        (false, false) | (true, true) => {}
+    }
+}
+
+fn measure_usage(store: &Store, table: &ShardStatusTable, clock: &dyn Clock) -> NodeUsage {
+    let now_micros = clock.now().monotonic_micros();
+    let statuses = table.read();
+    let complete_through = statuses.values().map(|status| status.complete_as_of);
+    // If the staleness of one shard is unknown, the maximum is unknown too.
+    let staleness_base = complete_through.min().flatten();
+    NodeUsage {
+        store_bytes: store.used_and_live_bytes().0,
+        index_bytes: store.index_bytes(),
+        staleness: staleness_base
+            .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
+        is_nearly_full: store.check_disk().is_err(),
+    }
+}

@@ -1,0 +1,309 @@
+//! Starts the communication with other nodes: the listener, the connections, and the handlers of
+//! peer calls.
+
+use super::{NodeEnvironment, StartError};
+use crate::{
+    admin::replica_positions::PositionCollector,
+    clock::offsets::{ClockHandler, ClockOffsets},
+    config::NodeConfig,
+    membership::{
+        address_exchange::AddressExchange,
+        cluster_init::{InitHandler, InitRequest},
+        cluster_join::JoinHandler,
+        enrollment::{
+            self, AuthorityKeyHandler, CertificateIssuer, EnrollmentHandler, RenewalHandler,
+            SigningAuthority,
+        },
+        gossip::liveness::Liveness,
+        node_registration,
+    },
+    metadata::{
+        MetadataGroups,
+        region_directory::{DirectoryHandler, RegionDirectory},
+        registry_client::RegistryClient,
+        state_feed::MetadataStateHandler,
+        voter_manager::VoterManager,
+    },
+    peer::{
+        dispatcher::{LocalRaftGroups, PeerDispatcher},
+        methods::PeerCall,
+    },
+    shard::{self, ShardDriverEvent, snapshot_transfer::SnapshotProgressMap},
+    start::running_node::BackgroundTasks,
+    write::{router::LocalShardWriter, rpc::WriteHandler},
+};
+use proto::id::{ClusterId, ProcessRunId};
+use raft::placement::RegisteredNode;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{mpsc, watch};
+use transport::{
+    components::{Listener, NodeStorage},
+    peer::{self, ClusterMembership, LocalNode, Mesh},
+    security::PeerSecurity,
+};
+
+/// The parts of a node that communicate with other nodes.
+pub(super) struct PeerRuntime {
+    pub(super) me: LocalNode,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) peers: Arc<PeerDispatcher>,
+    pub(super) groups: Arc<LocalRaftGroups>,
+    pub(super) shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub(super) shard_event_queue: mpsc::Receiver<ShardDriverEvent>,
+    pub(super) progress: SnapshotProgressMap,
+    pub(super) clocks: ClockOffsets,
+    /// Becomes true when this process begins to stop.
+    pub(super) is_stopping: watch::Sender<bool>,
+}
+
+impl PeerRuntime {
+    /// The id of the cluster.
+    ///
+    /// # Panics
+    /// If the node does not belong to a cluster yet.
+    pub(super) fn cluster(&self) -> ClusterId {
+        let cluster = self.me.cluster.cluster();
+        cluster.expect("a node with metadata belongs to a cluster")
+    }
+
+    /// Accepts `atoll init` calls until the returned receiver is dropped.
+    pub(super) fn accept_init_requests(&self) -> mpsc::Receiver<InitRequest> {
+        let (sender, requests) = mpsc::channel(1);
+        let me = self.me.clone();
+        self.peers.register(
+            PeerCall::Init,
+            Arc::new(InitHandler {
+                requests: sender,
+                me,
+            }),
+        );
+        requests
+    }
+
+    /// Accepts writes from gateways on other nodes.
+    pub(super) fn register_write_handler(
+        &self,
+        shard_writer: LocalShardWriter,
+        global: &RegistryClient,
+        environment: NodeEnvironment<'_>,
+    ) {
+        let handler = WriteHandler::new(
+            shard_writer,
+            global.catalogs(),
+            environment.settings.log.slow_write(),
+            &environment.components.clock,
+        );
+        self.peers.register(PeerCall::Write, Arc::new(handler));
+    }
+
+    /// Reports the positions that this node's replicas have applied to other nodes. Returns a
+    /// collector that requests the positions of all nodes.
+    pub(super) fn register_position_handler(&self) -> PositionCollector {
+        let (shard_events, mesh) = (self.shard_events.clone(), Arc::clone(&self.mesh));
+        let collector = PositionCollector::new(shard_events, mesh, self.progress.clone());
+        self.peers
+            .register(PeerCall::Positions, Arc::new(collector.clone()));
+        collector
+    }
+}
+
+/// Connects the node to other nodes, and starts to accept their connections. If the data directory
+/// belongs to a cluster, the node connects as a member of it.
+pub(super) fn connect(
+    NodeEnvironment {
+        settings,
+        components,
+        clocks,
+    }: NodeEnvironment<'_>,
+    storage: &dyn NodeStorage,
+    listener: Box<dyn Listener>,
+    max_handshakes: usize,
+    background: &mut BackgroundTasks,
+) -> Result<PeerRuntime, StartError> {
+    let me = LocalNode {
+        cluster: ClusterMembership::default(),
+        node: storage.node(),
+        process_run: ProcessRunId(components.entropy.id()),
+        security: PeerSecurity::default(),
+    };
+    enrollment::load_credentials(&me.security, storage, &components.clock)?;
+    let (shard_events, shard_event_queue) = mpsc::channel(shard::runner::EVENT_QUEUE_CAPACITY);
+    let groups = Arc::new(LocalRaftGroups::default());
+    let dispatcher = PeerDispatcher::new(Arc::clone(&groups), shard_events.clone());
+    let handler = Arc::new(dispatcher);
+    let mesh = Arc::new(Mesh::new(
+        me.clone(),
+        Arc::clone(&components.network),
+        handler.clone(),
+    ));
+    let exchange = Arc::new(AddressExchange::new(
+        settings,
+        Arc::clone(&components.network),
+        Arc::clone(&mesh),
+    ));
+    handler.register(PeerCall::ExchangeAddresses, exchange.clone());
+    background.spawn(exchange.run(Arc::clone(&groups)));
+    let (peers, own_node) = (Arc::clone(&handler), me.clone());
+    let shutdown_on_drop = peers.shutdown_on_drop();
+    background.spawn(async move {
+        let _shutdown_on_drop = shutdown_on_drop;
+        peer::serve(listener, own_node, handler, max_handshakes).await;
+    });
+    Ok(PeerRuntime {
+        me,
+        mesh,
+        peers,
+        groups,
+        shard_events,
+        shard_event_queue,
+        progress: SnapshotProgressMap::default(),
+        clocks: clocks.clone(),
+        is_stopping: watch::Sender::new(false),
+    })
+}
+
+/// Lets other nodes find the metadata groups here, and join the cluster through this node.
+pub(super) fn register_membership_handlers(
+    environment: NodeEnvironment<'_>,
+    peering: &PeerRuntime,
+    groups: &MetadataGroups,
+    storage: &Arc<dyn NodeStorage>,
+    background: &mut BackgroundTasks,
+) -> Result<RegionDirectory, StartError> {
+    let (settings, components) = (environment.settings, environment.components);
+    let (me, peers) = (&peering.me, &peering.peers);
+    let (global, regional) = (groups.global.clone(), groups.regional.clone());
+    let region_directory = RegionDirectory::new(groups.region, global.clone(), regional.clone());
+    let states = MetadataStateHandler {
+        global: global.clone(),
+        regional: regional.clone(),
+    };
+    peers.register(PeerCall::State, Arc::new(states));
+    start_clock_comparison(peering, groups, background);
+    let handler = JoinHandler {
+        me: me.clone(),
+        global: global.clone(),
+        regional: regional.clone(),
+        region: settings.node.region.to_string(),
+        region_directory: region_directory.clone(),
+    };
+    peers.register(PeerCall::Join, Arc::new(handler));
+    peers.register(
+        PeerCall::ExchangeDirectory,
+        Arc::new(DirectoryHandler(region_directory.clone())),
+    );
+    background.spawn(
+        region_directory
+            .clone()
+            .run_exchange(Arc::clone(&peering.mesh)),
+    );
+    let mesh = Arc::clone(&peering.mesh);
+    background.spawn(node_registration::update_mesh_addresses(
+        regional.clone(),
+        mesh,
+    ));
+    background.spawn(node_registration::run_group_discovery(
+        settings.clone(),
+        components.clone(),
+        me.clone(),
+        global,
+        regional,
+    ));
+    start_enrollment(
+        environment,
+        peering,
+        groups,
+        &region_directory,
+        storage,
+        background,
+    )?;
+    Ok(region_directory)
+}
+
+/// Lets other nodes read this node's clock, and starts to compare it with theirs.
+fn start_clock_comparison(
+    peering: &PeerRuntime,
+    groups: &MetadataGroups,
+    background: &mut BackgroundTasks,
+) {
+    let clocks = peering.clocks.clone();
+    if let Some(settings) = &groups.global.latest().cluster_settings {
+        let max_offset = Duration::from_millis(settings.max_offset_millis);
+        clocks.clock().set_max_offset(max_offset);
+    }
+    let handler = ClockHandler(Arc::clone(clocks.clock()));
+    peering.peers.register(PeerCall::Clock, Arc::new(handler));
+    let mesh = Arc::clone(&peering.mesh);
+    background.spawn(clocks.run(groups.regional.clone(), mesh));
+}
+
+/// Starts the task that adds voters to the global group while this node leads it.
+pub(super) fn start_voter_manager(
+    settings: &NodeConfig,
+    mesh: &Arc<Mesh>,
+    groups: &MetadataGroups,
+    liveness: Liveness,
+    region_directory: RegionDirectory,
+    background: &mut BackgroundTasks,
+) {
+    let voter_manager = VoterManager {
+        global: groups.global.clone(),
+        regional: groups.regional.clone(),
+        mesh: Arc::clone(mesh),
+        region: settings.node.region.to_string(),
+        liveness,
+        region_directory,
+    };
+    background.spawn(voter_manager.run());
+}
+
+/// Issues and renews certificates for other nodes, and renews this node's own.
+fn start_enrollment(
+    environment: NodeEnvironment<'_>,
+    peering: &PeerRuntime,
+    groups: &MetadataGroups,
+    region_directory: &RegionDirectory,
+    storage: &Arc<dyn NodeStorage>,
+    background: &mut BackgroundTasks,
+) -> Result<(), StartError> {
+    if !peering.me.security.has_certificate() {
+        return Ok(());
+    }
+    let issuer = CertificateIssuer {
+        me: peering.me.clone(),
+        global: groups.global.clone(),
+        regional: groups.regional.clone(),
+        region_directory: region_directory.clone(),
+        mesh: Arc::clone(&peering.mesh),
+        clock: Arc::clone(&environment.components.clock),
+        signing: SigningAuthority::load(&**storage).map_err(StartError::Setting)?,
+    };
+    let peers = &peering.peers;
+    peers.register(
+        PeerCall::Enroll,
+        Arc::new(EnrollmentHandler(issuer.clone())),
+    );
+    peers.register(PeerCall::Renew, Arc::new(RenewalHandler(issuer.clone())));
+    peers.register(
+        PeerCall::Authority,
+        Arc::new(AuthorityKeyHandler(issuer.clone())),
+    );
+    background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));
+    Ok(())
+}
+
+/// Starts the task that registers the node in its region, and registers it again whenever
+/// necessary. The returned receiver gets a reason if the node must stop.
+pub(super) fn start_registration(
+    me: RegisteredNode,
+    groups: &MetadataGroups,
+    background: &mut BackgroundTasks,
+) -> watch::Receiver<Option<String>> {
+    let (failure_sender, failure) = watch::channel(None);
+    background.spawn(node_registration::maintain_registration(
+        groups.regional.clone(),
+        me,
+        failure_sender,
+    ));
+    failure
+}

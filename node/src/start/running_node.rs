@@ -1,0 +1,294 @@
+//! A running node, its background tasks, and how it stops.
+
+use crate::{
+    maintenance::store_maintenance::StoreMaintenance,
+    metadata::MetadataGroups,
+    shard::{ShardDriverEvent, ShardStatusTable},
+};
+use futures::future::join;
+use gateway::Readiness;
+use proto::id::NodeId;
+use raft::group::BlockingExecutor;
+use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
+use store::Store;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinHandle,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use transport::components::NodeStorage;
+
+/// How long a stop waits for running calls and for the disk.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stop waits until other nodes are primaries of this node's shards. This covers a few
+/// rounds of the controller and the group's log, including an election.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it then waits until the other nodes know the new primaries. Nodes that are down never
+/// respond.
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stop waits until other nodes lead the metadata groups. Their voters accept another
+/// leader after the lease of the present one.
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before the store is checked again for maintenance work if there was none.
+const MAINTENANCE_PAUSE: Duration = Duration::from_millis(200);
+/// The same if nothing was written since the last check.
+const IDLE_MAINTENANCE_PAUSE: Duration = Duration::from_secs(1);
+/// The niceness of the thread that maintains the store.
+const MAINTENANCE_NICENESS: i32 = 10;
+
+/// A running node.
+pub struct RunningNode {
+    /// The address of the gRPC listener.
+    pub grpc: SocketAddr,
+    /// The address of the HTTP listener.
+    pub http: SocketAddr,
+    pub(crate) readiness: watch::Receiver<Readiness>,
+    pub(crate) shard_events: mpsc::Sender<ShardDriverEvent>,
+    /// Receives a value when the shard driver has ended: the error, if there was one.
+    pub(crate) shards_end: watch::Receiver<Option<Option<String>>>,
+    /// Receives a reason if the node must stop because its registration was refused for good.
+    pub(crate) registration_failure: watch::Receiver<Option<String>>,
+    pub(crate) is_stopping: watch::Sender<bool>,
+    pub(crate) node: NodeId,
+    pub(crate) background: BackgroundTasks,
+    pub(crate) groups: MetadataGroups,
+    pub(crate) storage: Arc<dyn NodeStorage>,
+}
+
+impl RunningNode {
+    /// Why the node is not ready for traffic; `None` if it is.
+    #[must_use]
+    pub fn not_ready_reason(&self) -> Option<String> {
+        match &*self.readiness.borrow() {
+            Readiness::Ready => None,
+            Readiness::NotReady(reason) => Some(reason.clone()),
+        }
+    }
+
+    /// Waits until the node has to stop because of a failure, and returns the reason.
+    pub async fn wait_for_failure(&mut self) -> String {
+        let shards_failure = async {
+            let end = self.shards_end.wait_for(Option::is_some).await;
+            end.ok()
+                .and_then(|end| end.clone().flatten())
+                .unwrap_or_else(|| "the shards stopped unexpectedly".into())
+        };
+        let registration_failure = async {
+            match self.registration_failure.wait_for(Option::is_some).await {
+                Ok(reason) => reason.clone().unwrap_or_default(),
+                // The sender is dropped when the node's tasks stop.
+                Err(_) => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            error = shards_failure => error,
+            error = registration_failure => error,
+            error = self.groups.global.wait_for_failure() => format!("the global group: {error}"),
+            error = self.groups.regional.wait_for_failure() => format!("the regional group: {error}"),
+        }
+    }
+
+    /// Hands over this node's shards to other primaries, and then the metadata groups that it leads
+    /// to other leaders, so that nothing waits until the other nodes detect that this one has
+    /// stopped. Calls are served meanwhile. Gives up after a while, as there may be no other node
+    /// to take over.
+    pub async fn hand_over(&self) {
+        self.hand_over_shards().await;
+        let MetadataGroups {
+            global, regional, ..
+        } = &self.groups;
+        let leaderships = join(
+            regional.hand_over_leadership(),
+            global.hand_over_leadership(),
+        );
+        if timeout(LEADERSHIP_TIMEOUT, leaderships).await.is_err() {
+            tracing::warn!("no other node leads this node's metadata groups yet; it stops anyway");
+        }
+    }
+
+    async fn hand_over_shards(&self) {
+        self.is_stopping.send_replace(true);
+        let me = self.node;
+        let mut placements = self.groups.regional.watch();
+        let handed_over =
+            placements.wait_for(|placement| placement.shards_to_hand_over(me).next().is_none());
+        match timeout(HAND_OVER_TIMEOUT, handed_over).await {
+            Ok(_) => {
+                tracing::info!(
+                    "other nodes are primaries of all shards of this node; it stops now"
+                );
+            }
+            Err(_) => tracing::warn!(
+                "some shards of this node have no other primary yet; it stops anyway"
+            ),
+        }
+        // If this node leads the placement group, the other nodes learn about its last commits with
+        // the next heartbeat.
+        let placement = self.groups.regional.latest();
+        let others = placement.nodes.keys().filter(|node| **node != me);
+        let others = others.copied().collect();
+        let notified =
+            self.groups
+                .regional
+                .wait_until_received_by(others, placement.revision, NOTIFY_TIMEOUT);
+        notified.await;
+    }
+
+    /// Stops as a crash would, for simulations in which the process continues: nothing more is
+    /// written, and no other node is notified. The caller must have stopped the node's tasks
+    /// together with their runtime.
+    pub async fn simulate_crash(self) {
+        let (reply, _) = oneshot::channel();
+        // The shards have their own thread, which holds the disk and the ports for other regions.
+        let _ = self.shard_events.send(ShardDriverEvent::Stop(reply)).await;
+        let mut shards_end = self.shards_end.clone();
+        let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
+    }
+
+    /// Stops the node: accepts no new calls, completes and syncs the running ones, and closes the
+    /// files.
+    pub async fn stop(self) {
+        self.background.stop().await;
+        let (reply, stopped) = oneshot::channel();
+        let stop = ShardDriverEvent::Stop(reply);
+        if self.shard_events.send(stop).await.is_ok() {
+            // A disk that hangs must not block the process. Writes that it did not sync were not
+            // acknowledged.
+            let _ = timeout(STOP_TIMEOUT, stopped).await;
+        }
+        let mut shards_end = self.shards_end.clone();
+        let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
+        self.groups.regional.stop().await;
+        self.groups.global.stop().await;
+        drop(self.storage);
+    }
+}
+
+/// Tasks that run in the background until the node stops.
+pub struct BackgroundTasks {
+    stop: watch::Sender<bool>,
+    servers: Vec<JoinHandle<()>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Default for BackgroundTasks {
+    fn default() -> Self {
+        Self {
+            stop: watch::Sender::new(false),
+            servers: Vec::new(),
+            tasks: Vec::new(),
+        }
+    }
+}
+
+impl BackgroundTasks {
+    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.push(tokio::spawn(task));
+    }
+
+    /// Runs a server. When the node stops, the server has to complete its running calls and return.
+    pub fn serve(&mut self, server: impl Future<Output = ()> + Send + 'static) {
+        self.servers.push(tokio::spawn(server));
+    }
+
+    pub fn wait_for_stop(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut stop = self.stop.subscribe();
+        async move {
+            // A dropped sender means that the node stops, too.
+            let _ = stop.wait_for(|stop| *stop).await;
+        }
+    }
+
+    /// Runs the store's maintenance, one step at a time.
+    pub fn spawn_store_maintenance(
+        &mut self,
+        store: Arc<Store>,
+        table: ShardStatusTable,
+        executor: BlockingExecutor,
+    ) {
+        let mut maintenance = MaintenanceLoop::new(store, table);
+        match executor {
+            BlockingExecutor::Inline => self.spawn(async move {
+                loop {
+                    let pause = maintenance.step();
+                    tokio::task::yield_now().await;
+                    sleep(pause).await;
+                }
+            }),
+            BlockingExecutor::Threads => {
+                let (running, stopped) = std::sync::mpsc::channel::<()>();
+                let run = move || {
+                    lower_thread_priority();
+                    let is_running = |pause| {
+                        stopped.recv_timeout(pause)
+                            == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+                    };
+                    while is_running(maintenance.step()) {}
+                };
+                let thread = std::thread::Builder::new().name("maintenance".into());
+                thread
+                    .spawn(run)
+                    .expect("the operating system can start a thread");
+                let stopping = self.wait_for_stop();
+                self.spawn(async move {
+                    stopping.await;
+                    drop(running);
+                });
+            }
+        }
+    }
+
+    /// Stops the servers, waits for running calls, then aborts all tasks.
+    pub(crate) async fn stop(self) {
+        self.stop.send_replace(true);
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        for mut server in self.servers {
+            if timeout_at(deadline, &mut server).await.is_err() {
+                server.abort();
+            }
+        }
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Lets lookups and writes come first when the machine is busy.
+fn lower_thread_priority() {
+    // On Linux this changes the calling thread only.
+    if let Err(error) = rustix::process::setpriority_process(None, MAINTENANCE_NICENESS) {
+        tracing::debug!(%error, "the priority of the maintenance thread could not be lowered");
+    }
+}
+
+/// The steps of the store's maintenance, and the pauses between them.
+struct MaintenanceLoop {
+    store: Arc<Store>,
+    table: ShardStatusTable,
+    maintenance: StoreMaintenance,
+    /// The bytes that were appended to the log until the last step.
+    checked_bytes: u64,
+}
+
+impl MaintenanceLoop {
+    fn new(store: Arc<Store>, table: ShardStatusTable) -> Self {
+        Self {
+            store,
+            table,
+            maintenance: StoreMaintenance::default(),
+            checked_bytes: 0,
+        }
+    }
+
+    /// Runs one step, and returns the pause before the next one.
+    fn step(&mut self) -> Duration {
+        let appended_bytes = self.table.appended_bytes();
+        let (maintenance, had_work) = self.maintenance.step(&self.store, appended_bytes);
+        self.maintenance = maintenance;
+        let is_idle = appended_bytes == self.checked_bytes;
+        self.checked_bytes = appended_bytes;
+        match (had_work, is_idle) {
+            (true, _) => Duration::ZERO,
+            (false, false) => MAINTENANCE_PAUSE,
+            (false, true) => IDLE_MAINTENANCE_PAUSE,
+        }
+    }
+}

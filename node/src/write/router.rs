@@ -1,0 +1,340 @@
+//! Sends the parts of a write to their shards' primaries, on this node or on others.
+//!
+//! The router repeats a part with the same request id until the outcome is known or the deadline
+//! passes. If this region does not hold a part's views, or has no primary for its shard, the part
+//! goes to another region.
+
+mod attempt_loop;
+mod part_attempt;
+mod region_response;
+
+pub(crate) use part_attempt::{
+    LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
+};
+pub(crate) use region_response::RegionWriteResponse;
+
+use super::{confirmations::ConfirmationWaiter, forwarding::WriteForwarder, rpc::WriteClient};
+use crate::{metadata::region_view::RegionView, shard::PartWriteResponse};
+use async_trait::async_trait;
+use futures::future::join_all;
+use gateway::write::writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
+use parking_lot::Mutex;
+use proto::{
+    hlc::Hlc,
+    id::{ClusterId, RegionId, ResidencyId, ShardId},
+    reason::{ErrorReason, RequestError},
+    token::ConsistencyToken,
+};
+use raft::registry::Catalog;
+use replication::failover::PrimaryOutageMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::{Semaphore, watch};
+use transport::components::Clock;
+
+/// The maximum size of the rows, in KiB, whose writes are in progress in this gateway. Further
+/// writes are refused.
+const MAX_KIB_IN_PROGRESS: usize = 128 << 10;
+
+/// Writes through the primaries of this region, or of other regions if this one has none.
+pub struct WriteRouter {
+    /// Has a permit for each KiB of rows whose writes may be in progress.
+    kib_in_progress: Semaphore,
+    cluster: ClusterId,
+    region: RegionView,
+    shards: LocalShardWriter,
+    write_client: WriteClient,
+    clock: Arc<dyn Clock>,
+    max_offset: Duration,
+    /// Since when each shard has no primary. This decides when its writes fail over to another
+    /// region.
+    primary_outages: Mutex<PrimaryOutageMap>,
+    other_regions: Option<CrossRegionWrites>,
+}
+
+/// The components that the router needs to write in other regions.
+pub struct CrossRegionWrites {
+    /// The newest definitions. They tell which regions hold a view and accept writes.
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    /// Forwards parts to other regions.
+    pub forwarder: WriteForwarder,
+    /// Waits until other regions confirm this region's writes.
+    pub confirmation_waiter: ConfirmationWaiter,
+}
+
+/// The regions that may accept rows of each residency, the preferred one first.
+type AcceptingRegions = BTreeMap<ResidencyId, Vec<RegionId>>;
+
+impl WriteRouter {
+    /// Creates a router for a cluster with a single region.
+    #[must_use]
+    pub fn new(
+        cluster: ClusterId,
+        region: RegionView,
+        shards: LocalShardWriter,
+        write_client: WriteClient,
+        clock: Arc<dyn Clock>,
+        max_offset: Duration,
+    ) -> Self {
+        Self {
+            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            cluster,
+            region,
+            shards,
+            write_client,
+            clock,
+            max_offset,
+            primary_outages: Mutex::default(),
+            other_regions: None,
+        }
+    }
+
+    /// Lets the router write in other regions too.
+    #[must_use]
+    pub fn with_other_regions(mut self, cross_region: CrossRegionWrites) -> Self {
+        self.other_regions = Some(cross_region);
+        self
+    }
+
+    /// The id of this region.
+    pub(crate) fn own_region_id(&self) -> RegionId {
+        self.region.id()
+    }
+
+    /// Decodes the consistency token of the request. The write gets a later HLC timestamp than
+    /// everything that the token covers, and the token in the response covers both. A token whose
+    /// timestamp is too far ahead of this node's clock is refused. Otherwise one faulty client
+    /// would move the HLC of all nodes ahead.
+    fn decode_token(&self, batch: &WriteBatch) -> Result<ConsistencyToken, RequestError> {
+        if batch.token.is_empty() {
+            return Ok(ConsistencyToken::default());
+        }
+        let token = ConsistencyToken::decode(&batch.token, self.cluster).map_err(|error| {
+            RequestError::for_field(ErrorReason::TokenUnknown, "token", error.to_string())
+        })?;
+        let ahead = token.hlc().ahead_of(self.clock.now().wall_millis());
+        if ahead <= self.max_offset {
+            return Ok(token);
+        }
+        let message = format!(
+            "the token is dated {} ms ahead of this node's clock; correct the clocks",
+            ahead.as_millis()
+        );
+        Err(RequestError::for_field(
+            ErrorReason::TokenUnknown,
+            "token",
+            message,
+        ))
+    }
+
+    /// Lists the regions that may accept each part of a batch. This region comes first if it holds
+    /// the part's views and accepts writes.
+    fn accepting_regions(&self, batch: &WriteBatch) -> AcceptingRegions {
+        let own_region_id = self.region.id();
+        let find_regions = |residency: ResidencyId| {
+            let Some(cross_region) = &self.other_regions else {
+                return vec![own_region_id];
+            };
+            let mut accepting = cross_region
+                .catalogs
+                .borrow()
+                .registry()
+                .writable_regions(residency);
+            let own_region_accepts = accepting.remove(&own_region_id);
+            let others = cross_region.forwarder.order_regions(&accepting).into_iter();
+            own_region_accepts
+                .then_some(own_region_id)
+                .into_iter()
+                .chain(others)
+                .collect()
+        };
+        let mut accepting_regions = AcceptingRegions::new();
+        for part in &batch.parts {
+            accepting_regions
+                .entry(part.residency)
+                .or_insert_with(|| find_regions(part.residency));
+        }
+        accepting_regions
+    }
+
+    /// Writes the parts of one shard one after the other, because later parts may build on earlier
+    /// ones.
+    async fn write_shard(
+        &self,
+        batch: &Arc<WriteBatch>,
+        part_indexes: Vec<usize>,
+        mut after_hlc: Hlc,
+        accepting_regions: &AcceptingRegions,
+        token: &Mutex<ConsistencyToken>,
+    ) -> Vec<(usize, RegionWriteResponse)> {
+        let mut responses = Vec::with_capacity(part_indexes.len());
+        // The last part that the client may repeat, because its outcome is unknown or its refusal
+        // is temporary. Later parts with rows of the same views are not sent. Otherwise a repeat
+        // could give two rows with the same key write times in the wrong order.
+        let mut repeatable: Option<(ResidencyId, PartWriteResponse)> = None;
+        for index in part_indexes {
+            let part = &batch.parts[index];
+            let earlier = repeatable
+                .as_ref()
+                .filter(|(residency, _)| *residency == part.residency);
+            let response = match earlier {
+                Some((_, response)) => {
+                    RegionWriteResponse::from_region(self.region.id(), response.clone())
+                }
+                None => {
+                    let region_ids = &accepting_regions[&part.residency];
+                    self.write_part(batch, index, after_hlc, region_ids).await
+                }
+            };
+            if response.response.can_be_repeated() {
+                repeatable = Some((part.residency, response.response.clone()));
+            }
+            response.add_to_token(part.shard, &mut token.lock());
+            if let PartWriteResponse::Written { receipt, .. } = &response.response
+                && response.region != self.region.id()
+            {
+                // The next part may be written in this region, whose HLC may be behind.
+                after_hlc = after_hlc.max(receipt.hlc);
+            }
+            responses.push((index, response));
+        }
+        responses
+    }
+
+    fn remaining_time(&self, batch: &WriteBatch) -> Duration {
+        Duration::from_micros(
+            batch
+                .deadline
+                .0
+                .saturating_sub(self.clock.now().monotonic_micros()),
+        )
+    }
+
+    /// Waits until other regions have the rows that this region accepted, if the request asks for
+    /// it.
+    async fn wait_for_other_regions(
+        &self,
+        batch: &WriteBatch,
+        responses: &mut [RegionWriteResponse],
+    ) {
+        let own_region_id = self.region.id();
+        let Some(cross_region) = self
+            .other_regions
+            .as_ref()
+            .filter(|_| batch.ack != AckLevel::Region)
+        else {
+            return;
+        };
+        let positions = region_response::last_positions(own_region_id, &batch.parts, responses);
+        if positions.is_empty() {
+            return;
+        }
+        let confirmation =
+            cross_region
+                .confirmation_waiter
+                .wait(&positions, batch.ack, batch.deadline);
+        let confirmed_regions = confirmation.await;
+        for part in responses
+            .iter_mut()
+            .filter(|part| part.region == own_region_id)
+        {
+            part.confirmed_regions.extend(&confirmed_regions);
+        }
+    }
+
+    /// Writes a part that another region forwarded. It is not forwarded again.
+    pub(crate) async fn write_in_own_region(
+        &self,
+        batch: &Arc<WriteBatch>,
+        after_hlc: Hlc,
+    ) -> RegionWriteResponse {
+        let own_region_ids = [self.region.id()];
+        let mut responses = [self.write_part(batch, 0, after_hlc, &own_region_ids).await];
+        self.wait_for_other_regions(batch, &mut responses).await;
+        let [response] = responses;
+        response
+    }
+
+    fn region_name(&self, region: RegionId) -> Option<String> {
+        if region == self.region.id() {
+            return Some(self.region.name());
+        }
+        let catalog = self.other_regions.as_ref()?.catalogs.borrow();
+        let known_region = catalog.registry().regions.get(&region)?;
+        Some(known_region.settings.name.to_string())
+    }
+}
+
+#[async_trait]
+impl ShardWriter for WriteRouter {
+    async fn write(&self, batch: Arc<WriteBatch>) -> WriteBatchOutcome {
+        let request_token = match self.decode_token(&batch) {
+            Ok(token) => token,
+            Err(error) => return region_response::refuse_all(&batch, &error),
+        };
+        let kib = (part_attempt::size_bytes(&batch) >> 10).clamp(1, MAX_KIB_IN_PROGRESS);
+        let kib = u32::try_from(kib).expect("the limit is less than 2^32");
+        let Ok(_permits) = self.kib_in_progress.try_acquire_many(kib) else {
+            let error = RequestError::new(
+                ErrorReason::Overloaded,
+                "this gateway has too many writes in progress; try again later",
+            );
+            return region_response::refuse_all(&batch, &error);
+        };
+        let mut part_indexes_by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        for (index, part) in batch.parts.iter().enumerate() {
+            part_indexes_by_shard
+                .entry(part.shard)
+                .or_default()
+                .push(index);
+        }
+        let (after_hlc, accepting_regions) = (request_token.hlc(), self.accepting_regions(&batch));
+        let token = Mutex::new(request_token);
+        let started_at = self.clock.now().monotonic;
+        let (batch_ref, accepting_regions, token_ref) = (&batch, &accepting_regions, &token);
+        let writes = part_indexes_by_shard
+            .into_iter()
+            .map(|(shard, part_indexes)| async move {
+                let responses = self.write_shard(
+                    batch_ref,
+                    part_indexes,
+                    after_hlc,
+                    accepting_regions,
+                    token_ref,
+                );
+                (
+                    responses.await,
+                    self.clock.now().monotonic.saturating_sub(started_at),
+                    shard,
+                )
+            });
+        let written_shards = join_all(writes).await;
+        let slowest = written_shards.iter().max_by_key(|(_, elapsed, _)| *elapsed);
+        let slowest = slowest.map(|(_, elapsed, shard)| SlowestShard {
+            shard: *shard,
+            primary: self
+                .region
+                .write_target(*shard)
+                .map(|target| target.primary.node),
+            elapsed: *elapsed,
+        });
+        let mut indexed_responses: Vec<(usize, RegionWriteResponse)> = written_shards
+            .into_iter()
+            .flat_map(|(responses, ..)| responses)
+            .collect();
+        indexed_responses.sort_unstable_by_key(|(index, _)| *index);
+        let mut responses: Vec<RegionWriteResponse> = indexed_responses
+            .into_iter()
+            .map(|(_, response)| response)
+            .collect();
+        self.wait_for_other_regions(&batch, &mut responses).await;
+        let mut outcome = region_response::merge_responses(self.region.id(), responses, |region| {
+            self.region_name(region)
+        });
+        outcome.slowest = slowest;
+        let token = token.into_inner();
+        if !token.is_empty() {
+            outcome.token = token.encode(self.cluster).into();
+        }
+        outcome
+    }
+}

@@ -1,0 +1,209 @@
+//! Sends parts of writes to primaries on other nodes, and accepts parts from gateways on other
+//! nodes.
+//!
+//! If a call fails, the outcome depends on how far the part came. If it was never sent, it is
+//! refused. If it may have arrived, its outcome is unknown. A receiver may therefore fail a call
+//! only before it passes the part to its shards.
+
+mod check;
+
+pub(crate) use check::shard_of;
+
+use super::{
+    codec::{PartWriteMessage, decode_part, decode_response, encode_part, encode_response},
+    router::{
+        LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
+    },
+};
+use crate::{
+    endpoints::gateway_runtime::NodeGatewayClock,
+    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    shard::PartWriteResponse,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use gateway::{environment::Deadline, slow_log::SlowLog, write::writer::WriteBatch};
+use proto::{
+    id::{NodeId, ShardId},
+    reason::{ErrorReason, RequestError},
+};
+use raft::registry::Catalog;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{Semaphore, watch};
+use transport::{
+    components::{Clock, ClockReading},
+    peer::{Mesh, PeerCallError, PeerHandlerError, TrafficClass},
+};
+
+/// The maximum size, in KiB, of other nodes' parts that are in progress on this node. Further parts
+/// are refused. It equals the limit on the uncommitted bytes of this node's shards.
+const MAX_KIB_IN_PROGRESS: usize = replication::limits::MAX_UNCOMMITTED_BYTES >> 10;
+
+/// Sends parts to primaries on other nodes.
+pub struct WriteClient(pub Arc<Mesh>);
+
+impl WriteClient {
+    /// Sends a part to `node` and waits for the outcome.
+    pub(crate) async fn send(
+        &self,
+        node: NodeId,
+        part: PartAttempt<'_>,
+        timeout: Duration,
+    ) -> PartWriteResponse {
+        let PartAttempt {
+            batch,
+            index,
+            fence,
+            after_hlc,
+        } = part;
+        let payload = match encode_part(batch, index, fence, after_hlc, timeout) {
+            Ok(payload) => payload,
+            Err(request_error) => return refused_response(request_error),
+        };
+        let call = PeerCall::Write as u8;
+        let response = self
+            .0
+            .call(node, TrafficClass::Request, call, payload, timeout);
+        match response.await {
+            Ok(response) => decode_response(&response).unwrap_or_else(|error| {
+                tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
+                PartWriteResponse::Unknown
+            }),
+            Err(error) => response_for_call_error(&error, node, batch.parts[index].shard),
+        }
+    }
+}
+
+/// The outcome of a part of `shard` if the call that sent it to `node` failed.
+pub(crate) fn response_for_call_error(
+    error: &PeerCallError,
+    node: NodeId,
+    shard: ShardId,
+) -> PartWriteResponse {
+    match error {
+        PeerCallError::ConnectionLost | PeerCallError::Deadline => PartWriteResponse::Unknown,
+        PeerCallError::Busy => overloaded_response(
+            "the shard's primary has too many calls in progress; try again later",
+        ),
+        PeerCallError::AddressUnknown | PeerCallError::NotSent | PeerCallError::Failed(_) => {
+            no_primary_response(shard, &format!("node {node}: {error}"))
+        }
+    }
+}
+
+/// Writes the parts that gateways on other nodes send to this node's primaries.
+pub struct WriteHandler {
+    /// Has a permit for each KiB of parts that may be in progress.
+    kib_in_progress: Semaphore,
+    shards: LocalShardWriter,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    slow_log: SlowLog,
+    clock: Arc<dyn Clock>,
+}
+
+impl WriteHandler {
+    /// Creates a handler that passes parts to `shards`, and logs parts that take `slow_threshold`
+    /// or longer.
+    #[must_use]
+    pub fn new(
+        shards: LocalShardWriter,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        slow_threshold: Option<Duration>,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            shards,
+            catalogs,
+            slow_log: SlowLog::new(
+                slow_threshold,
+                Arc::new(NodeGatewayClock(Arc::clone(clock))),
+            ),
+            clock: Arc::clone(clock),
+        }
+    }
+
+    async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> PartWriteResponse {
+        let kib = u32::try_from((size_bytes >> 10).max(1)).expect("the size of a part is limited");
+        let Ok(_permits) = self.kib_in_progress.try_acquire_many(kib) else {
+            return overloaded_response(
+                "the shard's primary has too many writes in progress; try again later",
+            );
+        };
+        let now = self.clock.now();
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        if let Err(error) = check_request(&message, &catalog, now) {
+            return refused_response(error);
+        }
+        let (fence, after_hlc, timeout) = (message.fence, message.after_hlc, message.timeout);
+        let batch = Arc::new(into_write_batch(message, now));
+        let part = PartAttempt {
+            batch: &batch,
+            index: 0,
+            fence,
+            after_hlc,
+        };
+        self.shards.write(part, timeout).await
+    }
+}
+
+/// Checks a part from another node. Its HLC timestamp must not move this node's HLC far ahead, and
+/// its hashes and shards must match its keys.
+pub(crate) fn check_request(
+    part_write_message: &PartWriteMessage,
+    catalog: &Catalog,
+    now: ClockReading,
+) -> Result<(), RequestError> {
+    let ahead = part_write_message.after_hlc.ahead_of(now.wall_millis());
+    if ahead > catalog.max_offset() {
+        let message = format!(
+            "the token is dated {} ms ahead of the primary's clock; correct the clocks",
+            ahead.as_millis()
+        );
+        return Err(RequestError::for_field(
+            ErrorReason::TokenUnknown,
+            "token",
+            message,
+        ));
+    }
+    check::check_part(part_write_message, catalog)
+}
+
+/// Converts a part into a batch whose deadline follows from the sender's timeout.
+pub(crate) fn into_write_batch(message: PartWriteMessage, now: ClockReading) -> WriteBatch {
+    let timeout_micros = u64::try_from(message.timeout.as_micros()).unwrap_or(u64::MAX);
+    WriteBatch {
+        project: message.project,
+        revision: message.revision,
+        id: message.request,
+        ack: message.ack,
+        token: Bytes::new(),
+        value_region: message.value_region,
+        trace: message.trace,
+        reader: message.reader,
+        deadline: Deadline(now.monotonic_micros().saturating_add(timeout_micros)),
+        parts: vec![message.part],
+    }
+}
+
+#[async_trait]
+impl PeerCallHandler for WriteHandler {
+    async fn call(&self, sender: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let message = decode_part(&payload).map_err(|error| {
+            tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
+            PeerHandlerError(error.to_string())
+        })?;
+        let (shard_and_trace, started_at) = (
+            (message.part.shard, message.trace),
+            self.clock.now().monotonic,
+        );
+        let response = self.write(message, payload.len()).await;
+        let elapsed = self.clock.now().monotonic.saturating_sub(started_at);
+        self.slow_log
+            .record_shard_write(sender, shard_and_trace, elapsed);
+        Ok(encode_response(&response))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
