@@ -2,7 +2,7 @@
 //! columns, side by side with another build.
 
 use crate::{
-    links::{ports, server_keeper},
+    links::{ports, server_supervisor},
     machine,
     results::{ResultRow, average, ratio},
     server_process::ServerProcess,
@@ -62,7 +62,7 @@ impl LoadCost {
 
 /// Loads a file of `rows` rows with this build, and with the program `baseline` if there is one.
 pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultRow>> {
-    let atoll = server_keeper::build_atoll()?;
+    let atoll = server_supervisor::build_atoll()?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("rows.parquet");
     write_file(&file, rows)?;

@@ -14,6 +14,7 @@ mod lookup;
 mod store_engine;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use lookup::report::{self, ReportScope};
 use mimalloc::MiMalloc;
 use results::ResultRow;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -24,6 +25,11 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum BenchmarkName {
+    /// A feed lookup on one node, compared with a server that returns the same bytes and with Redis
+    Quick,
+    /// Like `quick`, and larger lookups, matrices, HTTP, three nodes and writes. Saves a table and a
+    /// plot in benches/results
+    Report,
     /// The store alone
     Store,
     /// Feature lookups over gRPC, on a single node and through a gateway that calls three nodes,
@@ -37,7 +43,7 @@ enum BenchmarkName {
     /// `atoll load` of a Parquet file with 20 columns: CPU time per row, also compared with another
     /// build (takes minutes)
     Load,
-    /// Everything except `links` and `load`
+    /// `store`, `lookup` and `overload`
     All,
 }
 
@@ -145,18 +151,18 @@ impl ServerCommand {
                 settings,
                 program,
                 address,
-            } => links::server_keeper::run_node(settings, program, *address),
+            } => links::server_supervisor::run_node(settings, program, *address),
             Self::Single {
                 data_dir,
                 program,
                 port,
-            } => links::server_keeper::run_single_node(data_dir, program, *port),
+            } => links::server_supervisor::run_single_node(data_dir, program, *port),
             Self::Broker {
                 data_dir,
                 region,
                 port,
                 clients,
-            } => links::server_keeper::run_broker(data_dir, region, *port, *clients),
+            } => links::server_supervisor::run_broker(data_dir, region, *port, *clients),
         }
     }
 }
@@ -167,8 +173,16 @@ fn main() -> anyhow::Result<()> {
         return server.run();
     }
     let window = Duration::from_secs(arguments.seconds);
-    println!("{}\n", machine::describe());
+    let machine = machine::describe();
+    println!("{machine}\n");
     let mut result_rows: Vec<ResultRow> = Vec::new();
+    if arguments.benchmark == BenchmarkName::Quick {
+        result_rows.extend(report::measure(ReportScope::Quick, window)?);
+    }
+    if arguments.benchmark == BenchmarkName::Report {
+        result_rows.extend(report::measure(ReportScope::Full, window)?);
+        results::save_report(&machine, &result_rows)?;
+    }
     let is_selected = |benchmark| [benchmark, BenchmarkName::All].contains(&arguments.benchmark);
     if is_selected(BenchmarkName::Store) {
         result_rows.extend(store_engine::measure(arguments.rows, window)?);
@@ -199,6 +213,6 @@ fn main() -> anyhow::Result<()> {
             arguments.baseline.as_deref(),
         )?);
     }
-    results::print_table(&result_rows);
+    print!("{}", results::format_table(&result_rows));
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Benchmark results, and the table in which they are printed.
 
 use hdrhistogram::Histogram;
-use std::time::Duration;
+use std::{fs, path::Path, time::Duration};
 
 /// One row of the results table. Cells without a measurement are empty.
 #[derive(Debug, Clone, Default)]
@@ -133,8 +133,56 @@ fn format_number(number: f64) -> String {
     }
 }
 
-/// Prints all rows as one Markdown table.
-pub fn print_table(result_rows: &[ResultRow]) {
+/// Saves a table and a plot in `benches/results`, under today's date.
+pub fn save_report(machine: &str, result_rows: &[ResultRow]) -> anyhow::Result<()> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
+    let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
+    let name = format!("{today}-report");
+    let page = format!(
+        "# Lookups and writes, {today}\n\nFrom `cargo run --release -p benches -- report`. Unless a row says \
+         otherwise, a lookup reads one\ncustomer and 50 articles with 58 features. CPU times are those of the \
+         servers.\n\nMachine: {machine}.\n\n{}\n![CPU time]({name}.svg)\n",
+        format_table(result_rows)
+    );
+    fs::write(folder.join(format!("{name}.md")), page)?;
+    fs::write(folder.join(format!("{name}.svg")), plot_cpu(result_rows))?;
+    println!("saved as benches/results/{name}.md\n");
+    Ok(())
+}
+
+/// Draws a bar for each row that has a CPU time, as SVG.
+fn plot_cpu(result_rows: &[ResultRow]) -> String {
+    let bars = result_rows
+        .iter()
+        .filter_map(|row| Some((&row.name, row.cpu?)));
+    let longest = bars.clone().map(|(_, cpu)| cpu).max().unwrap_or_default();
+    let height = 40 + 24 * bars.clone().count();
+    let mut svg = format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' width='760' height='{height}' font-family='sans-serif' \
+         font-size='13'>\n<rect width='100%' height='100%' fill='white'/>\n\
+         <text x='290' y='18'>CPU time of the servers for each request</text>\n"
+    );
+    for ((name, cpu), y) in bars.zip((44..).step_by(24)) {
+        let width = 400.0 * ratio(cpu, longest);
+        let color = if name.starts_with("Atoll") {
+            "teal"
+        } else {
+            "gray"
+        };
+        svg += &format!(
+            "<text x='280' y='{y}' text-anchor='end'>{name}</text>\n\
+             <rect x='290' y='{}' width='{width:.0}' height='16' fill='{color}'/>\n\
+             <text x='{:.0}' y='{y}'>{} µs</text>\n",
+            y - 13,
+            296.0 + width,
+            format_micros(cpu)
+        );
+    }
+    svg + "</svg>\n"
+}
+
+/// Formats all rows as one Markdown table.
+pub fn format_table(result_rows: &[ResultRow]) -> String {
     const HEADINGS: [&str; 8] = [
         "measurement",
         "rate",
@@ -157,6 +205,7 @@ pub fn print_table(result_rows: &[ResultRow]) {
                 .unwrap_or(0)
         })
         .collect();
+    let mut text = String::new();
     for (row_index, row) in table.iter().enumerate() {
         let cells = row
             .iter()
@@ -169,7 +218,7 @@ pub fn print_table(result_rows: &[ResultRow]) {
                     format!("{cell:>width$}")
                 }
             });
-        println!("| {} |", cells.collect::<Vec<_>>().join(" | "));
+        text += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
         if row_index == 0 {
             let separator = widths.iter().enumerate().map(|(column, width)| {
                 if is_text_column(column) {
@@ -178,9 +227,10 @@ pub fn print_table(result_rows: &[ResultRow]) {
                     "-".repeat(width - 1) + ":"
                 }
             });
-            println!("| {} |", separator.collect::<Vec<_>>().join(" | "));
+            text += &format!("| {} |\n", separator.collect::<Vec<_>>().join(" | "));
         }
     }
+    text
 }
 
 fn is_text_column(column: usize) -> bool {

@@ -16,10 +16,9 @@ use std::{thread, time::Duration};
 
 /// The percentage of lookups that may be hedged.
 const HEDGE_BUDGET_PERCENT: f64 = 10.0;
-/// The number of hedges that a gateway may have saved from earlier lookups
-/// (`docs/explanation/life-of-a-lookup.md`). On a slow machine it uses all of them at once, while
-/// it learns the usual latency.
-const SAVED_HEDGES: f64 = 64.0;
+/// The capacity of a gateway's token bucket for hedges (`docs/explanation/life-of-a-lookup.md`). On
+/// a slow machine it uses all of them at once, while it learns the usual latency.
+const HEDGE_BURST: f64 = 64.0;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of the `frozen` scenario.
@@ -108,7 +107,7 @@ fn check_hedges(
     let (lookups, hedges) = (to.lookups - from.lookups, to.hedges - from.hedges);
     let percent = 100.0 * hedges / lookups.max(1.0);
     let line = format!("hedges {phase}: {hedges} of {lookups} lookups, {percent:.1} %");
-    let saved_hedges = SAVED_HEDGES * gateway_count as f64;
+    let saved_hedges = HEDGE_BURST * gateway_count as f64;
     if hedges > lookups * HEDGE_BUDGET_PERCENT / 100.0 + saved_hedges {
         report.add_violation(format!(
             "{line}, which exceeds the budget of {HEDGE_BUDGET_PERCENT} % plus {saved_hedges} saved hedges"

@@ -120,26 +120,32 @@ fn change_definitions(cluster: &mut Cluster, report: &mut RunReport) -> Result<(
     cluster
         .apply_definitions(0, &format!("{DEFINITIONS_HEAD}{NEW_FEATURES}"))
         .context("apply definitions while a node is frozen")?;
+    // Only the node that applied the definitions is sure to use them at once.
+    wait_for_new_definitions(cluster, 1, report);
     let new_row = json!([{ "id": NEW_ROW_KEY, "event_time": EVENT_TIME, "count": i64::MAX, "label": "new", "score": 2.5 }]);
     write_rows(cluster, 1, &new_row).context("write a row with the new definitions")?;
     cluster.resume(frozen_node)?;
     let old_row =
         json!([{ "id": LATE_ROW_KEY, "event_time": EVENT_TIME, "count": 5, "label": "late" }]);
     write_rows(cluster, frozen_node, &old_row).context("write through the node that was frozen")?;
+    wait_for_new_definitions(cluster, frozen_node, report);
+    Ok(())
+}
+
+fn wait_for_new_definitions(cluster: &Cluster, node: usize, report: &mut RunReport) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while !matches!(
-        read_old_rows(cluster.nodes()[frozen_node].http_address()),
+        read_old_rows(cluster.nodes()[node].http_address()),
         Ok(Ok(ResponseRevision::New))
     ) {
         if Instant::now() > deadline {
             report.add_violation(format!(
-                "the node that was frozen still uses the old definitions after {CATCH_UP_TIMEOUT:?}"
+                "node {node} still uses the old definitions after {CATCH_UP_TIMEOUT:?}"
             ));
             break;
         }
         thread::sleep(POLL);
     }
-    Ok(())
 }
 
 /// Reads again and again until `stop` is set. After that one more read must succeed or time out.

@@ -6,6 +6,7 @@
 
 mod ingest {
     mod failures;
+    mod formats;
     mod how_to;
     mod one_node;
     mod topic;

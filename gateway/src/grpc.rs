@@ -5,7 +5,7 @@ mod body_limits;
 mod coalescing;
 mod feature;
 mod health;
-mod last_lookup;
+mod inline_lookup;
 mod lookup;
 mod registry;
 mod server;

@@ -23,7 +23,7 @@ pub struct ConversionRules {
     pub unit: Option<TimeUnit>,
     /// Whether a text can contain the bytes of a number, which look like other digits. Then a text is
     /// not read as a number.
-    pub has_encoded_numbers: bool,
+    pub may_have_base64_decimals: bool,
 }
 
 /// Converts a value to `ty` or to null.
@@ -108,13 +108,13 @@ fn convert_scalar(
             .to_integer(name)
             .map(TypedValue::Int64),
         (ScalarType::Float32, FieldValue::Float32(value)) => Ok(TypedValue::Float32(*value)),
-        (ScalarType::Float32, FieldValue::Text(text)) if !rules.has_encoded_numbers => {
+        (ScalarType::Float32, FieldValue::Text(text)) if !rules.may_have_base64_decimals => {
             value_text::parse_scalar(scalar, text)
         }
         (ScalarType::Float32, value) => read_number(value, name, rules)?
             .to_float32()
             .map(TypedValue::Float32),
-        (ScalarType::Float64, FieldValue::Text(text)) if !rules.has_encoded_numbers => {
+        (ScalarType::Float64, FieldValue::Text(text)) if !rules.may_have_base64_decimals => {
             value_text::parse_scalar(scalar, text)
         }
         (ScalarType::Float64, value) => Ok(TypedValue::Float64(
@@ -183,7 +183,7 @@ fn read_number(
         FieldValue::Float32(value) => Ok(SourceNumber::from_float32(*value)),
         FieldValue::Float64(value) => Ok(SourceNumber::from_float64(*value)),
         FieldValue::Decimal(digits) => Ok(SourceNumber::Decimal(digits.clone())),
-        FieldValue::Text(_) if rules.has_encoded_numbers => Err(InvalidValueError(format!(
+        FieldValue::Text(_) if rules.may_have_base64_decimals => Err(InvalidValueError(format!(
             "{value} can be the bytes of a decimal number whose scale is not in the record; set decimal.handling.mode=double or schemas.enable=true in the connector"
         ))),
         FieldValue::Text(text) if is_decimal(text) => Ok(SourceNumber::Decimal(text.to_string())),
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn text_is_no_number_where_it_can_be_encoded_bytes() {
         let rules = ConversionRules {
-            has_encoded_numbers: true,
+            may_have_base64_decimals: true,
             ..Default::default()
         };
         for ty in ["int32", "int64", "float32", "float64"] {

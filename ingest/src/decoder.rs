@@ -24,9 +24,9 @@ use std::{
     },
 };
 
-/// The number of schemas that a decoder keeps. A topic has a few. If a fault causes more, the decoder
-/// forgets them and asks again.
-const MAX_SCHEMAS: usize = 1_000;
+/// The number of schemas that a decoder keeps. A topic has a few. If a fault causes more, the
+/// decoder forgets them and asks again. The limit is above what one batch of records can name.
+const MAX_SCHEMAS: usize = 20_000;
 
 /// Decodes the records of one source for one view.
 ///
@@ -152,13 +152,14 @@ impl RecordDecoder {
             return Ok(IngestOutcome::Delete { key, event_time });
         }
         // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
-        let has_encoded_numbers =
+        let may_have_base64_decimals =
             described.event.is_some() && contents.format == ContentsFormat::Json;
-        let cells = self
-            .mapping
-            .read_cells(fields, has_encoded_numbers, |feature, value| {
-                described.event.is_some() && debezium::is_left_out(feature, value, described.before)
-            })?;
+        let cells =
+            self.mapping
+                .read_cells(fields, may_have_base64_decimals, |feature, value| {
+                    described.event.is_some()
+                        && debezium::is_left_out(feature, value, described.before)
+                })?;
         if cells.is_empty() {
             return Err(SkipReason::NoValue.into());
         }

@@ -175,7 +175,10 @@ pub fn integer_from(value: u64) -> FieldValue<'static> {
 #[must_use]
 pub fn decimal_digits(unscaled: &[u8], scale: i64) -> Option<String> {
     const MAX_SCALE: i64 = 1_000;
-    if unscaled.is_empty() || unscaled.len() > size_of::<i128>() || scale.abs() > MAX_SCALE {
+    if unscaled.is_empty()
+        || unscaled.len() > size_of::<i128>()
+        || !(-MAX_SCALE..=MAX_SCALE).contains(&scale)
+    {
         return None;
     }
     let sign = if unscaled[0] & 0x80 == 0 { 0 } else { 0xff };
@@ -197,6 +200,13 @@ pub fn decimal_digits(unscaled: &[u8], scale: i64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn decimal_with_an_extreme_scale_is_malformed() {
+        for scale in [i64::MIN, -1_001, 1_001, i64::MAX] {
+            assert_eq!(decimal_digits(&[1], scale), None);
+        }
+    }
 
     #[test]
     fn json_is_read_without_copies_and_last_duplicate_counts() {

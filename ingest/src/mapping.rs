@@ -24,8 +24,8 @@ use std::{collections::BTreeMap, time::Duration};
 /// A field that stands for the record's key.
 const RECORD_KEY: &str = "$key";
 
-/// The start of 2000. No feature of a living system is older, but times in the wrong unit are.
-const FIRST_EVENT_TIME: EventTime = EventTime::saturating(946_684_800_000_000);
+/// The start of 2000. Earlier times are almost certainly in the wrong unit.
+const MIN_EVENT_TIME: EventTime = EventTime::saturating(946_684_800_000_000);
 /// Later times are in the wrong unit too. The cluster checks the exact limit.
 const MAX_AHEAD: Duration = Duration::from_hours(2 * 366 * 24);
 
@@ -57,7 +57,7 @@ pub struct MappedFeature {
     pub ty: FeatureType,
     pub path: RecordPath,
     /// Whether the mapping names the field.
-    pub is_named: bool,
+    pub is_explicitly_mapped: bool,
     pub rules: ConversionRules,
 }
 
@@ -101,8 +101,8 @@ impl RecordPath {
         }
     }
 
-    /// Finds the field in a value. A field inside of null is null. JSON can also have a field whose
-    /// name contains the dots.
+    /// Finds the field in a value. A null parent yields null. Falls back to a top-level field whose
+    /// name is the whole path, such as `a.b`.
     #[must_use]
     pub fn find_in<'v, 'a>(&self, value: &'v FieldValue<'a>) -> Option<&'v FieldValue<'a>> {
         let mut found = value;
@@ -161,7 +161,7 @@ impl CompiledMapping {
                 name: name.clone(),
                 ty: *ty,
                 path,
-                is_named: mapping.features.contains_key(name),
+                is_explicitly_mapped: mapping.features.contains_key(name),
                 rules,
             }
         });
@@ -194,8 +194,8 @@ impl CompiledMapping {
         self.build_key(|key| fields.find(&key.path))
     }
 
-    /// Reads the join keys of a record that has only a key. A key without fields is the join key
-    /// itself, if the entity has one.
+    /// Reads the join keys of a record that has only a key. A scalar Kafka key is the join key, if
+    /// the entity has exactly one.
     pub fn read_key_of_tombstone(&self, key: &FieldValue<'_>) -> Result<EntityKey, RequestError> {
         self.build_key(|mapped| match key {
             FieldValue::Record(_) => {
@@ -234,13 +234,13 @@ impl CompiledMapping {
         Ok(entity_key)
     }
 
-    /// Reads the features of a record, in the order of their ids. `is_absent` says whether a value
-    /// stands for one that the record leaves out.
+    /// Reads the features of a record, in the order of their ids. `is_placeholder` detects values
+    /// that mean "not included in this record".
     pub fn read_cells(
         &self,
         fields: RecordFields<'_, '_>,
-        has_encoded_numbers: bool,
-        is_absent: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
+        may_have_base64_decimals: bool,
+        is_placeholder: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
     ) -> Result<Vec<(FeatureId, CellValue)>, RequestError> {
         // All values are in one buffer, because most of them have only a few bytes.
         let mut buffer = Vec::with_capacity(self.features.len() * 8);
@@ -252,12 +252,12 @@ impl CompiledMapping {
             };
             has_field = true;
             let is_null = *value == FieldValue::Null;
-            if is_absent(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
+            if is_placeholder(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
                 continue;
             }
             if !is_null {
                 let rules = ConversionRules {
-                    has_encoded_numbers,
+                    may_have_base64_decimals,
                     ..feature.rules
                 };
                 append_cell(feature, value, rules, &mut buffer)?;
@@ -289,12 +289,12 @@ impl CompiledMapping {
         Ok(cells.collect())
     }
 
-    /// Reads the event time. `outer` is the value around the row, for change events. The timestamp of
+    /// Reads the event time. `envelope` is Debezium's envelope, for change events. The timestamp of
     /// the Kafka record is the default.
     pub fn read_event_time(
         &self,
         fields: RecordFields<'_, '_>,
-        outer: Option<&FieldValue<'_>>,
+        envelope: Option<&FieldValue<'_>>,
         timestamp_ms: Option<i64>,
         now: EventTime,
     ) -> Result<Option<EventTime>, RequestError> {
@@ -304,7 +304,7 @@ impl CompiledMapping {
         let (field, unit) = (event_time.path.text.as_str(), event_time.rules.unit);
         let wrong_type = |message| RequestError::for_field(ErrorReason::WrongType, field, message);
         let value = fields.find(&event_time.path);
-        let value = value.or_else(|| event_time.path.find_in(outer?));
+        let value = value.or_else(|| event_time.path.find_in(envelope?));
         let value = value.ok_or_else(|| {
             wrong_type(format!(
                 "the record has no {field}, which is the event time"
@@ -315,7 +315,7 @@ impl CompiledMapping {
                 let event_time = check_event_time(micros, field, now);
                 event_time
                     .map(Some)
-                    .map_err(|error| add_unit(error, value, unit))
+                    .map_err(|error| add_unit_hint(error, value, unit))
             }
             Ok(_) => Err(wrong_type("the event time is null".to_owned())),
             Err(error) => Err(wrong_type(format!("the event time: {error}"))),
@@ -414,10 +414,8 @@ pub fn read_timestamp(
 /// Refuses times that are almost certainly in the wrong unit.
 fn check_event_time(micros: i64, field: &str, now: EventTime) -> Result<EventTime, RequestError> {
     let (reason, problem) = match EventTime::from_micros(micros) {
-        Some(time) if (FIRST_EVENT_TIME..=now.plus(MAX_AHEAD)).contains(&time) => return Ok(time),
-        Some(time) if time >= FIRST_EVENT_TIME => {
-            (ErrorReason::EventTimeInFuture, "after next year")
-        }
+        Some(time) if (MIN_EVENT_TIME..=now.plus(MAX_AHEAD)).contains(&time) => return Ok(time),
+        Some(time) if time >= MIN_EVENT_TIME => (ErrorReason::EventTimeInFuture, "after next year"),
         None if micros > 0 => (ErrorReason::EventTimeInFuture, "after next year"),
         _ => (ErrorReason::EventTimeTooOld, "before 2000"),
     };
@@ -427,7 +425,7 @@ fn check_event_time(micros: i64, field: &str, now: EventTime) -> Result<EventTim
 }
 
 /// Adds the unit that the number probably has.
-fn add_unit(
+fn add_unit_hint(
     mut error: RequestError,
     value: &FieldValue<'_>,
     unit: Option<TimeUnit>,

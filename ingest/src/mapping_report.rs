@@ -98,7 +98,7 @@ impl RecordDecoder {
         let features = self.mapping.features.iter().map(|feature| {
             let MappedFeature { name, ty, path, .. } = feature;
             let mut report = check_field(name, *ty, path, feature.rules, schema);
-            if report.field_type.is_none() && !feature.is_named {
+            if report.field_type.is_none() && !feature.is_explicitly_mapped {
                 // Other writers can set the feature.
                 report.problem = report.problem.map(|_| {
                     FieldProblem::Partial(

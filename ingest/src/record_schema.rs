@@ -110,22 +110,41 @@ fn without_null<'a>(schema: &'a Json, field: &'a Json) -> Option<&'a Json> {
     values.next().filter(|_| values.next().is_none())
 }
 
+fn find_json_type(field: &Json) -> Option<&str> {
+    match &field["type"] {
+        Json::Array(types) => types.iter().find(|ty| *ty != "null")?.as_str(),
+        ty => ty.as_str(),
+    }
+}
+
 fn describe_json(schema: &Json, field: &Json) -> Option<FieldShape> {
-    let ty = match &field["type"] {
-        Json::Array(types) => types.iter().find(|ty| *ty != "null")?.as_str()?,
-        ty => ty.as_str()?,
-    };
+    let ty = find_json_type(field)?;
     let samples = match ty {
         "boolean" => vec![FieldValue::Bool(true)],
         "integer" => vec![FieldValue::Integer(0), FieldValue::Integer(i64::MAX)],
         "number" => vec![FieldValue::Float64(1.0), FieldValue::Float64(0.5)],
         "string" => FieldShape::text_samples(),
-        "array" => match describe_json(schema, without_null(schema, field.get("items")?)?) {
-            Some(item) if !item.ty.starts_with("array") => FieldShape::list_samples(item.samples),
-            _ => return None,
-        },
+        "array" => {
+            // No feature is a list of lists, and such a type may contain itself.
+            let item = without_null(schema, field.get("items")?)
+                .filter(|item| find_json_type(item) != Some("array"))?;
+            FieldShape::list_samples(describe_json(schema, item)?.samples)
+        }
         _ => vec![FieldValue::Record(Vec::new())],
     };
     let ty = ty.to_owned();
     Some(FieldShape { ty, samples })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn json_array_that_contains_itself_has_no_shape() {
+        let tree = json!({ "type": "array", "items": { "$ref": "#/properties/tree" } });
+        let schema = RecordSchema::Json(json!({ "properties": { "tree": tree } }));
+        assert!(schema.field_shape(&["tree"]).is_none());
+    }
 }

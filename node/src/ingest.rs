@@ -25,7 +25,7 @@ pub use mapping_check::check_mappings;
 pub use metrics::SourceMetrics;
 pub use operator::SourceOperator;
 pub use progress::SourceProgressTable;
-pub use reader::{MAX_KIB_IN_PROGRESS, ReaderEnvironment};
+pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
 
 use crate::{metadata::group::MetadataGroup, start::running_node::BackgroundTasks};
 use assignment::{SourceReadPlan, plan_sources};

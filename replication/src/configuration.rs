@@ -114,7 +114,7 @@ impl ReplicaSetConfig {
 
     /// How many members can leave the in-sync set.
     #[must_use]
-    pub fn spare_members(&self) -> usize {
+    pub fn removable_member_count(&self) -> usize {
         self.in_sync.len().saturating_sub(self.min_in_sync.max(1))
     }
 
@@ -142,8 +142,13 @@ impl ReplicaSetConfig {
         proposal
     }
 
-    /// Proposes an in-sync set without `lost_member_ids`. If that is empty, the proposal changes
-    /// only the epoch, which reveals whether an earlier proposal was committed.
+    /// A proposal that changes only the epoch, which reveals whether an earlier proposal was committed.
+    #[must_use]
+    pub fn with_next_epoch(&self) -> ConfigProposal {
+        self.with_primary(self.primary)
+    }
+
+    /// A proposal that removes members from the in-sync set.
     #[must_use]
     pub fn without_members(&self, lost_member_ids: &[MemberId]) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);

@@ -207,8 +207,8 @@ impl Primary {
             | ReplicaEvent::SnapshotInstalled { .. }
             | ReplicaEvent::SnapshotAborted => {}
         }
-        if !core.damaged && self.is_open(core) {
-            self.bind_joining_replica(core, ctx, effects)?;
+        if !core.damaged && self.is_epoch_committed(core) {
+            self.append_timestamp_barrier(core, ctx, effects)?;
         }
         self.propose(core, ctx, effects);
         Ok(())

@@ -439,7 +439,9 @@ impl ReplicaProtocol {
     #[must_use]
     pub fn can_append(&self) -> bool {
         match &self.role {
-            RoleState::Primary(primary) => !self.core.damaged && primary.is_open(&self.core),
+            RoleState::Primary(primary) => {
+                !self.core.damaged && primary.is_epoch_committed(&self.core)
+            }
             RoleState::Secondary(_)
             | RoleState::Asynchronous(_)
             | RoleState::Idle(_)

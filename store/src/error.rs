@@ -13,10 +13,10 @@ use std::io;
 pub enum StoreOpenError {
     #[error(transparent)]
     Log(#[from] segment::LogOpenError),
-    #[error("{doing} failed: {error}; check the disk and start again")]
+    #[error("{operation} failed: {error}; check the disk and start again")]
     Disk {
         /// The operation that failed.
-        doing: &'static str,
+        operation: &'static str,
         error: io::Error,
     },
     /// A later version wrote the directory.
@@ -142,7 +142,7 @@ impl From<StoreFullError> for RequestError {
 }
 
 impl StoreOpenError {
-    pub(crate) fn while_doing(doing: &'static str) -> impl FnOnce(io::Error) -> Self {
-        move |error| Self::Disk { doing, error }
+    pub(crate) fn with_context(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::Disk { operation, error }
     }
 }

@@ -1,8 +1,8 @@
 //! The interface to the topic of a source.
 
-mod description;
 mod kafka;
 mod memory;
+mod native;
 
 pub use kafka::KafkaTopics;
 pub use memory::MemoryTopics;
@@ -58,10 +58,10 @@ pub trait SourceTopic: Send + Sync {
         &self,
         partition: SourcePartition,
         offset: u64,
-    ) -> Result<Box<dyn RecordStream>, SourceTopicError>;
+    ) -> Result<Box<dyn PartitionStream>, SourceTopicError>;
 
     /// Writes records that cannot be used to the topic for them. Returns when they are durable.
-    async fn divert(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError>;
+    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError>;
 
     /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>);
@@ -69,7 +69,7 @@ pub trait SourceTopic: Send + Sync {
 
 /// The records of one partition, in order.
 #[async_trait]
-pub trait RecordStream: Send {
+pub trait PartitionStream: Send {
     /// Waits for the next record. Returns it with those behind it that have arrived, up to the
     /// limits of a batch. Returns none, once, when the end of the partition is reached. Offsets do not
     /// show that: the last ones may belong to the markers of transactions.
@@ -116,6 +116,19 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
+    /// The letter without the key, value and headers of its record, for one that is too large.
+    fn without_contents(&self) -> Self {
+        let record = TopicRecord {
+            offset: self.record.offset,
+            headers: vec![("atoll-truncated".to_owned(), Some("true".into()))],
+            ..TopicRecord::default()
+        };
+        Self {
+            record,
+            ..self.clone()
+        }
+    }
+
     /// The headers that are added to those of the record.
     #[must_use]
     pub fn headers(&self) -> [(&'static str, String); 6] {

@@ -16,7 +16,7 @@ pub mod ports;
 mod rows;
 mod write_load;
 
-pub mod server_keeper;
+pub mod server_supervisor;
 
 use crate::results::ResultRow;
 use anyhow::Context as _;
@@ -71,7 +71,7 @@ pub fn measure(
     transport_filter: Option<TransportArgument>,
     options: MeasurementTimes,
 ) -> anyhow::Result<Vec<ResultRow>> {
-    let atoll = server_keeper::build_atoll()?;
+    let atoll = server_supervisor::build_atoll()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
@@ -80,7 +80,7 @@ pub fn measure(
         if transport_filter.is_some_and(|selected| selected != *transport) {
             continue;
         }
-        if *transport == TransportArgument::Kafka && !server_keeper::has_brokers()? {
+        if *transport == TransportArgument::Kafka && !server_supervisor::is_kafka_installed()? {
             eprintln!("skipped Kafka: it is not installed; run deploy/dev/kafka.sh install");
             continue;
         }

@@ -20,9 +20,9 @@ use tokio::{sync::mpsc, task::JoinSet};
 use tonic::Status;
 
 /// Number of connections to the server.
-const CONNECTIONS: usize = 4;
+pub const CONNECTIONS: usize = 4;
 /// Requests in flight on each connection when the server is saturated.
-const IN_FLIGHT: usize = 4;
+pub const IN_FLIGHT: usize = 4;
 /// Minimum pause between requests. Requests that are due within this time are sent together. At
 /// 20,000 requests per second, a separate wake-up for each request would use a whole core.
 const BURST_INTERVAL: Duration = Duration::from_micros(250);
@@ -58,16 +58,25 @@ pub struct LoadClient {
 impl LoadClient {
     /// Opens the connections.
     pub async fn new(address: SocketAddr, requests: Vec<Bytes>) -> anyhow::Result<Self> {
+        let framed = requests
+            .iter()
+            .map(|request| GrpcConnection::frame_message(request));
+        Self::with_messages(address, framed.collect()).await
+    }
+
+    /// Opens connections to another server, for the same requests.
+    pub async fn connect_to(&self, address: SocketAddr) -> anyhow::Result<Self> {
+        Self::with_messages(address, Arc::clone(&self.requests)).await
+    }
+
+    async fn with_messages(address: SocketAddr, requests: Arc<[Bytes]>) -> anyhow::Result<Self> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
             connections.push(GrpcConnection::connect(address).await?);
         }
-        let framed = requests
-            .iter()
-            .map(|request| GrpcConnection::frame_message(request));
         Ok(Self {
             connections,
-            requests: framed.collect(),
+            requests,
             next_request: Arc::default(),
         })
     }

@@ -24,21 +24,29 @@ use wire::v1::{self, lookup_request::Select};
 /// Number of different requests. They are sent in turn.
 const REQUEST_COUNT: usize = 512;
 /// Number of features of an article.
-const ARTICLE_FEATURE_COUNT: usize = 58;
+pub const ARTICLE_FEATURE_COUNT: usize = 58;
+const MATRIX_FEATURES: [&str; 4] = [
+    "customer_activity:orders_30d",
+    "customer_activity:spend_30d",
+    "customer_profile:spend_profile",
+    "article_features:*",
+];
 
 /// How a request encodes its keys, and whether the response contains names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestForm {
     /// Like the Python SDK: the keys are concatenated, and the response has no names.
     Sdk,
+    /// Like `Sdk`, and the response is a matrix of float32.
+    Matrix,
     /// Like any other client: each key is a separate string, and the response has names.
     Plain,
 }
 
 /// The keys of the loaded rows.
 pub struct Dataset {
-    customer_ids: Vec<i64>,
-    urls: Vec<String>,
+    pub customer_ids: Vec<i64>,
+    pub urls: Vec<String>,
 }
 
 impl Dataset {
@@ -88,40 +96,48 @@ impl Dataset {
         form: RequestForm,
         candidates: usize,
     ) -> Vec<Bytes> {
-        let mut random = FastRandom::new(11);
-        (0..REQUEST_COUNT)
-            .map(|_| {
-                Bytes::from(
-                    self.build_request(form, candidates, &mut random)
-                        .encode_to_vec(),
-                )
-            })
+        let keys = self.choose_keys(candidates).into_iter();
+        keys.map(|(customer, urls)| build_request(form, customer, &urls).encode_to_vec().into())
             .collect()
     }
 
-    fn build_request(
-        &self,
-        form: RequestForm,
-        candidates: usize,
-        random: &mut FastRandom,
-    ) -> v1::LookupRequest {
-        let customer = self.customer_ids[random_index(random, self.customer_ids.len())];
-        let shared = v1::KeyColumn {
-            name: "customer_id".to_owned(),
-            ints: vec![customer],
-            ..Default::default()
+    /// Returns the customer and the articles of each request. They are the same in each call.
+    pub fn choose_keys(&self, candidates: usize) -> Vec<(i64, Vec<&str>)> {
+        let mut random = FastRandom::new(11);
+        let choose = |_| {
+            let customer = self.customer_ids[random_index(&mut random, self.customer_ids.len())];
+            let urls =
+                (0..candidates).map(|_| &*self.urls[random_index(&mut random, self.urls.len())]);
+            (customer, urls.collect())
         };
-        let urls: Vec<&str> = (0..candidates)
-            .map(|_| &*self.urls[random_index(random, self.urls.len())])
-            .collect();
-        v1::LookupRequest {
-            project: PROJECT.to_owned(),
-            select: Some(Select::Service(ARTICLE_SERVICE.to_owned())),
-            shared: vec![shared],
-            rows: vec![build_url_column(form, &urls)],
-            omit_names: form == RequestForm::Sdk,
-            ..Default::default()
-        }
+        (0..REQUEST_COUNT).map(choose).collect()
+    }
+}
+
+fn build_request(form: RequestForm, customer: i64, urls: &[&str]) -> v1::LookupRequest {
+    let shared = v1::KeyColumn {
+        name: "customer_id".to_owned(),
+        ints: vec![customer],
+        ..Default::default()
+    };
+    let matrix = match form {
+        RequestForm::Matrix => v1::MatrixType::Float32,
+        RequestForm::Sdk | RequestForm::Plain => v1::MatrixType::NoMatrix,
+    };
+    v1::LookupRequest {
+        project: PROJECT.to_owned(),
+        select: Some(match form {
+            // The service also has a time and a list, which a matrix cannot contain.
+            RequestForm::Matrix => Select::Features(v1::Features {
+                names: MATRIX_FEATURES.map(str::to_owned).to_vec(),
+            }),
+            RequestForm::Sdk | RequestForm::Plain => Select::Service(ARTICLE_SERVICE.to_owned()),
+        }),
+        shared: vec![shared],
+        rows: vec![build_url_column(form, urls)],
+        omit_names: form != RequestForm::Plain,
+        matrix: matrix.into(),
+        ..Default::default()
     }
 }
 
@@ -136,7 +152,7 @@ fn build_url_column(form: RequestForm, urls: &[&str]) -> v1::KeyColumn {
                 ..Default::default()
             }
         }
-        RequestForm::Sdk => {
+        RequestForm::Sdk | RequestForm::Matrix => {
             let mut end = 0;
             let ends = urls.iter().map(|url| {
                 end += u32::try_from(url.len()).expect("urls are short");

@@ -10,9 +10,13 @@ mod bytes_codec;
 mod client;
 mod dataset;
 mod grpc_connection;
+mod http_load;
+mod redis;
 mod region;
+mod write_load;
 
 pub mod overload;
+pub mod report;
 pub mod server;
 
 use crate::{
@@ -138,7 +142,7 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
 
 const fn benchmark_names(form: RequestForm) -> [&'static str; 3] {
     match form {
-        RequestForm::Sdk => [
+        RequestForm::Sdk | RequestForm::Matrix => [
             "null server, SDK form",
             "lookup, SDK form",
             "lookup, SDK form, separate gateway",

@@ -2,6 +2,7 @@
 
 use super::bytes_codec::{BytesCodec, LOOKUP_PATH};
 use crate::{
+    links::ports::find_free_ports,
     machine::{own_process_cpu, pin_to_core},
     server_process::{ServerProcess, run_control_loop},
 };
@@ -59,11 +60,7 @@ impl ServerProcess {
 pub fn run_node(data_dir: &Path, core: Option<usize>) -> anyhow::Result<()> {
     core.map_or(Ok(()), pin_to_core)?;
     let runtime = start_runtime()?;
-    let (mut node_config, config) = single::config(data_dir, 1);
-    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    node_config.listen.grpc = any_port;
-    node_config.listen.http = any_port;
-    node_config.listen.peer = any_port;
+    let (node_config, config) = single::config(data_dir, find_free_ports(5)?);
     let running = runtime.block_on(start_single(
         node_config,
         config,

@@ -50,7 +50,7 @@ pub enum IngestCommand {
         /// Do not stop again because of the present records: send those that cannot be used to
         /// atoll.dead.SOURCE, however many they are
         #[arg(long)]
-        accept_refused: bool,
+        skip_invalid: bool,
     },
     /// Read the records since a point in time again
     Replay {
@@ -96,9 +96,9 @@ pub async fn run(context: &CommandContext, arguments: IngestArguments) -> anyhow
         IngestCommand::Pause { source } => operate(source, "pause"),
         IngestCommand::Resume {
             source,
-            accept_refused,
+            skip_invalid,
         } => OperateSourceRequest {
-            accept_refused,
+            skip_invalid,
             ..operate(source, "resume")
         },
         IngestCommand::Replay {
@@ -159,7 +159,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
     for source in sources {
         if !source.reason.is_empty() {
             text.push_str(&format!(
-                "\n! {} is stopped: {}. Correct the definitions, then run `atoll ingest resume {}`; with --accept-refused, such records go to atoll.dead.{}",
+                "\n! {} is stopped: {}. Correct the definitions, then run `atoll ingest resume {}`; with --skip-invalid, such records go to atoll.dead.{}",
                 source.name, source.reason, source.name, source.name
             ));
         }

@@ -113,16 +113,16 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
             columns.iter().all(is_right).then_some(())
         });
     }
-    // A record may be diverted again after a change of the reader, but none may be missing.
+    // A record may become a dead letter again after a change of the reader, but none may be missing.
     let refused: BTreeSet<String> = (0..count)
         .filter(|number| is_refused(*number))
         .map(|number| record(number).1.to_string())
         .collect();
-    let mut diverted = BTreeSet::new();
+    let mut dead_letters = BTreeSet::new();
     let mut read = refused.len();
-    while diverted != refused {
-        let records = topic.diverted_records("counts", read);
-        diverted = records.into_iter().map(|record| record.value).collect();
+    while dead_letters != refused {
+        let records = topic.dead_letters("counts", read);
+        dead_letters = records.into_iter().map(|record| record.value).collect();
         read += 1;
     }
 }

@@ -67,13 +67,16 @@ fn page_about_kafka_topics_is_right() {
     assert!(output.contains("partition 1, offset 0"), "{output}");
 
     topic.send([(0, json!({ "ts": 1 }))]);
-    let diverted = &topic.diverted_records("activity", 1)[0];
-    assert_eq!(diverted.value, "{\"ts\":1}");
+    let dead_letters = &topic.dead_letters("activity", 1)[0];
+    assert_eq!(dead_letters.value, "{\"ts\":1}");
     let expected = [("atoll-offset", "0"), ("atoll-partition", "0")];
     for (name, value) in expected {
-        assert_eq!(diverted.headers[name], value, "{diverted:?}");
+        assert_eq!(dead_letters.headers[name], value, "{dead_letters:?}");
     }
-    assert_eq!(diverted.headers["atoll-view"], "shop/customer_activity@1");
+    assert_eq!(
+        dead_letters.headers["atoll-view"],
+        "shop/customer_activity@1"
+    );
 
     topic.send((0..100).map(|_| (0, json!({ "ts": 1 }))));
     wait_for("the source to stop", || {
@@ -82,10 +85,10 @@ fn page_about_kafka_topics_is_right() {
     });
     let resumed = run(
         &node,
-        &resume.replace("activity", "activity --accept-refused"),
+        &resume.replace("activity", "activity --skip-invalid"),
     );
     assert!(resumed.contains("activity"), "{resumed}");
-    assert_eq!(topic.diverted_records("activity", 101).len(), 101);
+    assert_eq!(topic.dead_letters("activity", 101).len(), 101);
     let operated = run(&node, operate);
     assert!(operated.contains("paused"), "{operated}");
 }

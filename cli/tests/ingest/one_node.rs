@@ -67,8 +67,8 @@ fn scrape(node: &NodeProcess) -> Scrape {
 fn check_alerts(node: &NodeProcess, topic: &UserTopic) {
     let before = scrape(node).with(LAG, 400.0);
     topic.send([(0, json!({ "id": "text" }))]);
-    let diverted = &topic.diverted_records("counts", 1)[0];
-    assert_eq!(diverted.headers["atoll-view"], "lab/counts@1");
+    let dead_letters = &topic.dead_letters("counts", 1)[0];
+    assert_eq!(dead_letters.headers["atoll-view"], "lab/counts@1");
     let after = wait_for("the metric of refused records", || {
         let after = scrape(node).with(LAG, 400.0);
         let refused = "atoll_ingest_records_total{source=\"counts\",result=\"refused\"}";

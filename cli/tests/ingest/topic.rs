@@ -1,4 +1,4 @@
-//! A topic of the users, and the records that Atoll diverts from it.
+//! A topic of the users, and the records that Atoll rejects.
 
 use super::{broker::KafkaBroker, process::wait_for};
 use rdkafka::{
@@ -22,7 +22,7 @@ pub struct UserTopic {
 
 /// A record that Atoll could not use.
 #[derive(Debug)]
-pub struct DivertedRecord {
+pub struct DeadLetterRecord {
     pub value: String,
     pub headers: BTreeMap<String, String>,
 }
@@ -82,8 +82,20 @@ impl UserTopic {
         self.producer.flush(TIMEOUT).unwrap();
     }
 
-    /// Reads the first `count` records that Atoll has diverted from source `source`.
-    pub fn diverted_records(&self, source: &str, count: usize) -> Vec<DivertedRecord> {
+    /// Sends one record to the first partition, compressed with `codec`.
+    pub fn send_bytes(&self, codec: &str, value: &[u8]) {
+        let mut config = self.config.clone();
+        config
+            .set("compression.type", codec)
+            .set("message.max.bytes", "10000000");
+        let producer: BaseProducer = config.create().unwrap();
+        let record = BaseRecord::<(), [u8]>::to(&self.name);
+        producer.send(record.partition(0).payload(value)).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+    }
+
+    /// Reads the first `count` records that Atoll has rejected from source `source`.
+    pub fn dead_letters(&self, source: &str, count: usize) -> Vec<DeadLetterRecord> {
         let consumer: BaseConsumer = self.config.create().unwrap();
         let mut partitions = TopicPartitionList::new();
         let topic = format!("atoll.dead.{source}");
@@ -93,14 +105,14 @@ impl UserTopic {
         consumer.assign(&partitions).unwrap();
         let mut records = Vec::new();
         while records.len() < count {
-            let record = wait_for("a diverted record", || {
+            let record = wait_for("a dead letter", || {
                 // The topic does not exist before the first record.
                 let message = consumer.poll(Duration::from_millis(100))?.ok()?;
                 let headers = message.headers().unwrap().iter();
                 let text = |bytes: Option<&[u8]>| {
                     String::from_utf8(bytes.unwrap_or_default().to_vec()).unwrap()
                 };
-                Some(DivertedRecord {
+                Some(DeadLetterRecord {
                     value: text(message.payload()),
                     headers: headers
                         .map(|header| (header.key.to_owned(), text(header.value)))

@@ -4,7 +4,7 @@
 //! is available. When thousands of calls are rejected, the system calls for each of them cost more
 //! than everything else.
 
-use super::last_lookup::LastLookup;
+use super::inline_lookup::InlineLookup;
 use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use std::{
@@ -101,7 +101,7 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
     pub(super) async fn drive<F: Future>(
         self,
         connection_future: F,
-        last_lookup: &LastLookup,
+        inline_lookup: &InlineLookup,
     ) -> io::Result<F::Output> {
         let mut connection_future = pin!(connection_future);
         poll_fn(|context| {
@@ -109,12 +109,12 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
                 return Poll::Ready(Ok(output));
             }
             // After a lookup, the connection has its response to buffer.
-            if last_lookup.run()
+            if inline_lookup.run()
                 && let Poll::Ready(output) = connection_future.as_mut().poll(context)
             {
                 return Poll::Ready(Ok(output));
             }
-            if last_lookup.is_waiting() {
+            if inline_lookup.is_waiting() {
                 context.waker().wake_by_ref();
             }
             match self.0.lock().poll_send(context) {
@@ -281,8 +281,8 @@ mod tests {
             connection.write_all(b"later").await?;
             connection.shutdown().await
         };
-        let last_lookup = LastLookup::default();
-        let connection_result = sender.drive(connection_future, &last_lookup);
+        let inline_lookup = InlineLookup::default();
+        let connection_result = sender.drive(connection_future, &inline_lookup);
         connection_result.await.unwrap().unwrap();
         assert_eq!(*writes.0.lock(), [&b"noyes"[..], b"later"]);
     }
@@ -313,8 +313,8 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
             connection.shutdown().await
         };
-        let last_lookup = LastLookup::default();
-        let writing = sender.drive(connection_future, &last_lookup);
+        let inline_lookup = InlineLookup::default();
+        let writing = sender.drive(connection_future, &inline_lookup);
         let reading = async {
             let mut read = vec![0; all.len()];
             let complete = timeout(Duration::from_millis(500), theirs.read_exact(&mut read));
@@ -357,8 +357,8 @@ mod tests {
             connection.write_all(b"to nobody").await.unwrap();
             std::future::pending::<()>().await;
         };
-        let last_lookup = LastLookup::default();
-        let connection_result = sender.drive(connection_future, &last_lookup);
+        let inline_lookup = InlineLookup::default();
+        let connection_result = sender.drive(connection_future, &inline_lookup);
         assert_eq!(
             connection_result.await.unwrap_err().kind(),
             io::ErrorKind::BrokenPipe

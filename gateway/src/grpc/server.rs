@@ -6,7 +6,7 @@
 use super::{
     body_limits::with_limits,
     coalescing::{RejectionFlag, coalesce},
-    last_lookup::LastLookup,
+    inline_lookup::InlineLookup,
 };
 use crate::{
     ConnectionSlot, ConnectionTasks, admission::PendingRequests,
@@ -88,7 +88,7 @@ pub(super) async fn serve<S, Connection, Fault>(
                     service,
                     slot,
                     pending_requests,
-                    last_lookup: LastLookup::default(),
+                    inline_lookup: InlineLookup::default(),
                 };
                 serve_connection(service, connection, stop_receiver)
             });
@@ -131,10 +131,10 @@ async fn serve_connection<S, Connection>(
         return;
     }
     let flag = RejectionFlag::default();
-    let last_lookup = service.last_lookup.clone();
+    let inline_lookup = service.inline_lookup.clone();
     let mut builder = http2::Builder::new(CallExecutor {
         flag: flag.clone(),
-        last_lookup: last_lookup.clone(),
+        inline_lookup: inline_lookup.clone(),
     });
     builder
         .timer(TokioTimer::new())
@@ -156,7 +156,7 @@ async fn serve_connection<S, Connection>(
             }
         }
     };
-    match sender.drive(connection_future, &last_lookup).await {
+    match sender.drive(connection_future, &inline_lookup).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a gRPC connection ended with an error"),
         Err(error) => tracing::debug!(%error, "a gRPC connection failed while data was sent"),
@@ -192,7 +192,7 @@ fn respond_to_http1(start: &[u8]) -> Option<String> {
 #[derive(Clone)]
 struct CallExecutor {
     flag: RejectionFlag,
-    last_lookup: LastLookup,
+    inline_lookup: InlineLookup,
 }
 
 impl<F> Executor<F> for CallExecutor
@@ -204,7 +204,7 @@ where
         // Whoever continues the call polls it again at once and registers a waker.
         let mut context = Context::from_waker(Waker::noop());
         if call.as_mut().poll(&mut context).is_pending() {
-            self.last_lookup.continue_call(call);
+            self.inline_lookup.spawn_or_defer(call);
         } else {
             self.flag.set();
         }
@@ -216,7 +216,7 @@ struct ConnectionService<S> {
     service: S,
     slot: Arc<ConnectionSlot>,
     pending_requests: PendingRequests,
-    last_lookup: LastLookup,
+    inline_lookup: InlineLookup,
 }
 
 impl<S> HyperService<Request<Incoming>> for ConnectionService<S>
@@ -229,7 +229,7 @@ where
 
     fn call(&self, request: Request<Incoming>) -> S::Future {
         self.slot.mark_used();
-        self.last_lookup.announce_call(request.uri().path());
+        self.inline_lookup.set_next_call_path(request.uri().path());
         let (head, body) = request.into_parts();
         let body = with_limits(head.uri.path(), body, self.pending_requests.start());
         // All services are always ready.

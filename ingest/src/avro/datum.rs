@@ -9,6 +9,8 @@ use std::borrow::Cow;
 
 /// Types can be nested in themselves, so a damaged value could use up the stack.
 const MAX_DEPTH: usize = 64;
+/// Some values, such as nulls, take no bytes. So the size of a record does not limit their number.
+const MAX_VALUES: usize = 2_000_000;
 
 /// Which type a value has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,37 +32,45 @@ impl AvroSchema {
             AvroEncoding::Standard => self.root,
             AvroEncoding::Hopsworks => self.hopsworks_root,
         };
-        self.read_all(bytes, root, 0)
-    }
-
-    fn read_all<'a>(
-        &'a self,
-        bytes: &'a [u8],
-        ty: TypeIndex,
-        depth: usize,
-    ) -> Result<FieldValue<'a>, &'static str> {
         let mut reader = DatumReader {
             schema: self,
-            rest: bytes,
+            rest: &[],
+            value_count: 0,
         };
-        let value = reader.read(ty, depth)?;
-        if reader.rest.is_empty() {
-            Ok(value)
-        } else {
-            Err("bytes remain after the value")
-        }
+        reader.read_all(bytes, root, 0)
     }
 }
 
 struct DatumReader<'a> {
     schema: &'a AvroSchema,
     rest: &'a [u8],
+    value_count: usize,
 }
 
 impl<'a> DatumReader<'a> {
+    /// Reads a value that takes up all `bytes`, and then continues where the reader was.
+    fn read_all(
+        &mut self,
+        bytes: &'a [u8],
+        ty: TypeIndex,
+        depth: usize,
+    ) -> Result<FieldValue<'a>, &'static str> {
+        let after = std::mem::replace(&mut self.rest, bytes);
+        let value = self.read(ty, depth)?;
+        if std::mem::replace(&mut self.rest, after).is_empty() {
+            Ok(value)
+        } else {
+            Err("bytes remain after the value")
+        }
+    }
+
     fn read(&mut self, ty: TypeIndex, depth: usize) -> Result<FieldValue<'a>, &'static str> {
         if depth > MAX_DEPTH {
             return Err("it is nested too deeply");
+        }
+        self.value_count += 1;
+        if self.value_count > MAX_VALUES {
+            return Err("it has too many values");
         }
         let depth = depth + 1;
         let schema = self.schema;
@@ -125,7 +135,7 @@ impl<'a> DatumReader<'a> {
                 0 => FieldValue::Null,
                 1 => {
                     let bytes = self.take_block()?;
-                    schema.read_all(bytes, *ty, depth)?
+                    self.read_all(bytes, *ty, depth)?
                 }
                 _ => return Err("a union has no such alternative"),
             },

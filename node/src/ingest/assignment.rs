@@ -16,7 +16,7 @@ use raft::{
     registry::{
         Catalog,
         catalog::CatalogView,
-        source::{Source, SourceStart, ViewSourceDefinition},
+        source::{Source, ViewSourceDefinition},
     },
 };
 use replication::PrimaryId;
@@ -132,8 +132,6 @@ pub enum StartPosition {
     Offset(u64),
     /// At the first record that the topic still has.
     Beginning,
-    /// After the last record.
-    End,
     /// At the first record of this time or later, but at this offset at the latest.
     Time {
         millis: u64,
@@ -141,7 +139,7 @@ pub enum StartPosition {
     },
 }
 
-/// Decides where the reader of a partition starts.
+/// Decides where the reader of a partition starts. `start_millis` is [`Source::start_millis`].
 ///
 /// A topic that was deleted and created again has the same name and another id. Its records are all
 /// new, and an offset of the old topic would skip some of them without an error.
@@ -150,7 +148,7 @@ pub fn start_position(
     state: &SourceState,
     partition: SourcePartition,
     assignment: &PartitionAssignment,
-    configured: SourceStart,
+    start_millis: Option<u64>,
 ) -> StartPosition {
     let same_name = |checkpoint: &&SourceCheckpoint| checkpoint.topic.name == assignment.topic.name;
     let checkpoint = state.checkpoints.get(&partition).filter(same_name);
@@ -169,12 +167,12 @@ pub fn start_position(
     }
     let mut checkpoints = state.checkpoints.values().filter(same_name);
     let was_added = checkpoints.any(|other| other.known_partitions <= partition.0);
-    match configured {
-        _ if checkpoint.is_some() || was_added => StartPosition::Beginning,
-        SourceStart::Earliest => StartPosition::Beginning,
-        SourceStart::Latest => StartPosition::End,
-        SourceStart::At(time) => StartPosition::Time {
-            millis: u64::try_from(time.as_millisecond()).unwrap_or(0),
+    match start_millis.filter(|_| checkpoint.is_none() && !was_added) {
+        None => StartPosition::Beginning,
+        Some(millis) => StartPosition::Time {
+            millis: state
+                .replay
+                .map_or(millis, |replay| replay.from_millis.min(millis)),
             latest_offset: None,
         },
     }
@@ -215,7 +213,7 @@ mod tests {
             topic: topic("a"),
             replay: replay.map_or(0, |replay| replay.number),
         };
-        start_position(&state, SourcePartition(1), &assignment, SourceStart::Latest)
+        start_position(&state, SourcePartition(1), &assignment, Some(9_000))
     }
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
@@ -229,8 +227,12 @@ mod tests {
 
     #[test]
     fn reader_continues_at_the_checkpoint_and_reads_new_topics_and_partitions_completely() {
-        assert_eq!(start(&[], None), StartPosition::End);
-        assert_eq!(start(&[(0, checkpoint("a", 2))], None), StartPosition::End);
+        let configured = StartPosition::Time {
+            millis: 9_000,
+            latest_offset: None,
+        };
+        assert_eq!(start(&[], None), configured);
+        assert_eq!(start(&[(0, checkpoint("a", 2))], None), configured);
         let resumed = start(&[(1, checkpoint("a", 2))], None);
         assert_eq!(resumed, StartPosition::Offset(70));
         let created_again = start(&[(1, checkpoint("b", 2))], None);
@@ -250,6 +252,11 @@ mod tests {
             latest_offset: Some(70),
         };
         assert_eq!(start(&[(1, checkpoint("a", 2))], replay), expected);
+        let without_checkpoint = StartPosition::Time {
+            millis: 5_000,
+            latest_offset: None,
+        };
+        assert_eq!(start(&[], replay), without_checkpoint);
         let mut replayed = checkpoint("a", 2);
         replayed.replay = 1;
         assert_eq!(start(&[(1, replayed)], replay), StartPosition::Offset(70));

@@ -22,8 +22,8 @@ use std::{
 };
 
 /// A source stops after this many successive records that cannot be used. A wrong schema would
-/// otherwise divert the whole topic.
-pub const MAX_SUCCESSIVE_REFUSALS: usize = 100;
+/// otherwise turn the whole topic into dead letters.
+pub const MAX_CONSECUTIVE_REJECTIONS: usize = 100;
 
 /// The change that one record makes in one view.
 #[derive(Debug)]
@@ -74,23 +74,25 @@ pub struct PendingWrite {
     with_hidden_rows: HashSet<u64>,
     /// Those of them with a row that was refused.
     uncovered: HashSet<u64>,
+    /// The indexes of the records that are older than the `max_late` of a view.
+    late_records: Vec<usize>,
 }
 
 /// What to do after an attempt to write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AfterAttempt {
+pub enum AttemptOutcome {
     /// Every row was written or refused.
     Complete,
-    /// Repeat the remaining parts under the same request id.
-    Repeat {
+    /// Retry the remaining parts under the same request id.
+    Retry {
         after: Duration,
         error: RequestError,
     },
-    /// Repeat the remaining parts under a new request id, since the present one has expired. No later
+    /// Retry the remaining parts under a new request id, since the present one has expired. No later
     /// batch was sent, so the order of writes stays the same.
-    Renew,
+    RetryWithNewId,
     /// Another node reads the partition now.
-    Replaced,
+    Fenced,
 }
 
 /// The pause before an attempt is repeated, unless the response says otherwise.
@@ -126,12 +128,13 @@ impl PendingWrite {
             may_be_written: false,
             with_hidden_rows: HashSet::new(),
             uncovered: HashSet::new(),
+            late_records: Vec::new(),
         }
     }
 
     /// After this write: all rows of the keys of which a refused row may have hidden others.
     #[must_use]
-    pub fn uncovered_rows(&self, changes: &[RecordChange]) -> Option<Self> {
+    pub fn superseded_rows_to_resend(&self, changes: &[RecordChange]) -> Option<Self> {
         let is_uncovered = |change: &&RecordChange| self.uncovered.contains(&change.hash());
         (!self.uncovered.is_empty()).then(|| Self::for_rows(changes.iter().filter(is_uncovered)))
     }
@@ -141,6 +144,18 @@ impl PendingWrite {
     #[must_use]
     pub const fn may_be_written(&self) -> bool {
         self.may_be_written
+    }
+
+    /// The parts to send next.
+    #[must_use]
+    pub fn parts(&self) -> &[WritePart] {
+        &self.parts
+    }
+
+    /// The indexes of the records that were not written because of a view's `max_late`.
+    #[must_use]
+    pub fn late_records(&self) -> &[usize] {
+        &self.late_records
     }
 
     /// Takes the parts to send. Their outcomes go to [`Self::record_outcomes`].
@@ -154,8 +169,8 @@ impl PendingWrite {
         sent: &[WritePart],
         outcomes: Vec<WritePartOutcome>,
         refusals: &mut RefusalMap,
-    ) -> AfterAttempt {
-        let mut next = AfterAttempt::Complete;
+    ) -> AttemptOutcome {
+        let mut next = AttemptOutcome::Complete;
         let mut outcomes = outcomes.into_iter();
         for part in sent {
             // A missing outcome is an unknown outcome.
@@ -171,7 +186,7 @@ impl PendingWrite {
                     self.refuse_row(part.rows[0].row, error, refusals);
                 }
                 WritePartOutcome::Refused { error, retry_after } => {
-                    next = next.combine(AfterAttempt::for_refused_part(error, retry_after));
+                    next = next.combine(AttemptOutcome::for_refused_part(error, retry_after));
                     self.parts.push(part.clone());
                 }
                 WritePartOutcome::Unknown => {
@@ -179,7 +194,7 @@ impl PendingWrite {
                     let message = "the rows were not acknowledged in time";
                     let error = RequestError::new(ErrorReason::Deadline, message);
                     let after = Duration::ZERO;
-                    next = next.combine(AfterAttempt::Repeat { after, error });
+                    next = next.combine(AttemptOutcome::Retry { after, error });
                     self.parts.push(part.clone());
                 }
             }
@@ -194,6 +209,7 @@ impl PendingWrite {
         // The view's `max_late` excludes the event. A topic may have many such records, and nothing is
         // wrong with them.
         if error.reason == ErrorReason::EventTimeTooOld {
+            self.late_records.push(origin.record);
             return;
         }
         if self.with_hidden_rows.contains(&origin.hash) {
@@ -207,12 +223,12 @@ impl PendingWrite {
     }
 }
 
-impl AfterAttempt {
+impl AttemptOutcome {
     fn for_refused_part(error: RequestError, retry_after: Option<Duration>) -> Self {
         match error.reason {
-            ErrorReason::RevisionChanged => Self::Replaced,
-            ErrorReason::RequestIdExpired => Self::Renew,
-            _ => Self::Repeat {
+            ErrorReason::RevisionChanged => Self::Fenced,
+            ErrorReason::RequestIdExpired => Self::RetryWithNewId,
+            _ => Self::Retry {
                 after: retry_after.unwrap_or(REPEAT_AFTER),
                 error,
             },
@@ -222,14 +238,14 @@ impl AfterAttempt {
     /// Combines the decisions about two parts of one request.
     fn combine(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Replaced, _) | (_, Self::Replaced) => Self::Replaced,
-            (Self::Renew, _) | (_, Self::Renew) => Self::Renew,
-            (Self::Repeat { after, error }, Self::Repeat { after: other, .. }) => Self::Repeat {
+            (Self::Fenced, _) | (_, Self::Fenced) => Self::Fenced,
+            (Self::RetryWithNewId, _) | (_, Self::RetryWithNewId) => Self::RetryWithNewId,
+            (Self::Retry { after, error }, Self::Retry { after: other, .. }) => Self::Retry {
                 after: after.max(other),
                 error,
             },
-            (repeat @ Self::Repeat { .. }, Self::Complete)
-            | (Self::Complete, repeat @ Self::Repeat { .. }) => repeat,
+            (repeat @ Self::Retry { .. }, Self::Complete)
+            | (Self::Complete, repeat @ Self::Retry { .. }) => repeat,
             (Self::Complete, Self::Complete) => Self::Complete,
         }
     }
@@ -319,9 +335,9 @@ fn covers(newer: &RowChange, older: &RowChange) -> bool {
 
 /// Counts successive records that cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RefusalRun(usize);
+pub struct ConsecutiveRejections(usize);
 
-impl RefusalRun {
+impl ConsecutiveRejections {
     /// Continues the count with a batch. Returns the index of the first record of the run in this
     /// batch if the source must stop: this record and those after it are read again later. Records
     /// that change nothing do not count, and neither do the first `accepted` ones.
@@ -340,7 +356,7 @@ impl RefusalRun {
                 RecordResult::Refused => self.0 += 1,
                 RecordResult::Skipped => {}
             }
-            if self.0 >= MAX_SUCCESSIVE_REFUSALS {
+            if self.0 >= MAX_CONSECUTIVE_REJECTIONS {
                 return Some(first_of_run);
             }
         }
@@ -356,7 +372,7 @@ pub enum RecordResult {
     Skipped,
     /// It deleted a row.
     Deleted,
-    /// It set features of a row, unless it is older than what the view has or accepts.
+    /// It set features of a row, unless it is older than what the view has.
     Written,
     /// It cannot be used.
     Refused,

@@ -16,9 +16,10 @@ use ingest::{
 };
 use parking_lot::RwLock;
 use proto::{
-    id::ViewId,
+    id::{SchemaVersion, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
+    schema::RowSchema,
     time::EventTime,
 };
 use raft::registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
@@ -38,6 +39,8 @@ pub struct SourceDecoder {
 #[derive(Clone)]
 struct ViewDecoder {
     view: ViewId,
+    /// The schema whose types the cells have. The view may have a newer one by now.
+    schema: SchemaVersion,
     label: String,
     decoder: RecordDecoder,
 }
@@ -61,6 +64,7 @@ impl SourceDecoder {
             let decoder = new_record_decoder(plan, view)?;
             Ok(ViewDecoder {
                 view: view.id,
+                schema: view.schema,
                 label: view.label.clone(),
                 decoder,
             })
@@ -98,7 +102,7 @@ impl SourceDecoder {
                     },
                     outcome => outcome,
                 };
-                match route_outcome(outcome, view.view, catalog) {
+                match route_outcome(outcome, view, catalog) {
                     Ok(Some(row)) => {
                         result = result.max(match row.row.change {
                             RowChange::Delete | RowChange::Erase => RecordResult::Deleted,
@@ -149,7 +153,11 @@ impl SourceDecoder {
     /// Fetches a schema and gives it to the decoders.
     pub async fn fetch_schema(&self, reference: SchemaReference) -> Result<(), MissingSchemaError> {
         let registry = self.registry.as_ref();
-        let registry = registry.map_err(|error| MissingSchemaError::Absent(error.clone()))?;
+        let registry = registry.map_err(|error| match error.reason {
+            // The settings of this node are wrong, and nothing is wrong with the record.
+            ErrorReason::NotReady => MissingSchemaError::Unavailable(error.message.clone()),
+            _ => MissingSchemaError::NoRegistry(error.clone()),
+        })?;
         match registry.fetch(reference).await {
             Ok(schema) => {
                 self.add_schema(reference, &schema);
@@ -177,8 +185,9 @@ impl SourceDecoder {
 /// A schema cannot be had.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MissingSchemaError {
-    /// The registry does not have it, or the source has no registry. Contains the refusal of its
-    /// records.
+    /// The source has no registry. Contains the refusal of the schema's records.
+    NoRegistry(RequestError),
+    /// The registry does not have it. Contains the refusal of its records.
     Absent(RequestError),
     /// The registry does not answer.
     Unavailable(String),
@@ -244,7 +253,7 @@ fn to_source_record<'a>(
 /// Finds the shard of the row that a record changes. `None` if it changes none.
 fn route_outcome(
     outcome: IngestOutcome,
-    view: ViewId,
+    decoder: &ViewDecoder,
     catalog: &Catalog,
 ) -> Result<Option<RoutedRow>, RequestError> {
     let (key, event_time, change) = match outcome {
@@ -258,14 +267,17 @@ fn route_outcome(
         IngestOutcome::Refuse(error) => return Err(error),
     };
     // A removed view needs no rows.
-    let Some(view) = catalog.view(view) else {
+    let Some(view) = catalog.view(decoder.view) else {
         return Ok(None);
     };
-    route_row(view, catalog, key, event_time, change).map(Some)
+    let schema = view.schema(decoder.schema);
+    let schema = schema.expect("a view keeps all its schemas");
+    route_row(view, schema, catalog, key, event_time, change).map(Some)
 }
 
 fn route_row(
     view: &CatalogView,
+    schema: &RowSchema,
     catalog: &Catalog,
     key: EntityKey,
     event_time: Option<EventTime>,
@@ -277,7 +289,6 @@ fn route_row(
         let message = "the key does not match the types of the view's join keys";
         RequestError::new(ErrorReason::WrongType, message)
     })?;
-    let schema = view.newest_schema();
     Ok(RoutedRow {
         shard,
         residency: view.view.residency,

@@ -106,7 +106,7 @@ impl SourceOperator {
         let command = match request.operation.as_str() {
             "pause" => SourceCommand::Pause,
             "resume" => SourceCommand::Resume {
-                accepted_refusals: match request.accept_refused {
+                accepted_refusals: match request.skip_invalid {
                     true => self.find_end_offsets(&catalog, source).await?,
                     false => BTreeMap::new(),
                 },
@@ -243,7 +243,9 @@ impl SourceOperator {
             };
             match decoder.fetch_schema(schema).await {
                 Ok(()) => {}
-                Err(MissingSchemaError::Absent(refusal)) => drop(missing.insert(schema, refusal)),
+                Err(
+                    MissingSchemaError::Absent(refusal) | MissingSchemaError::NoRegistry(refusal),
+                ) => drop(missing.insert(schema, refusal)),
                 Err(MissingSchemaError::Unavailable(message)) => {
                     return Err(ApiError::new(ErrorReason::NotReady, message));
                 }

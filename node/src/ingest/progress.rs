@@ -63,6 +63,8 @@ pub struct SourceProgress {
     rate: Mutex<RecordRate>,
     /// Why the source as a whole cannot be read.
     error: Mutex<Option<SourceError>>,
+    /// The last records that Kafka lost before they were read. Shown until the node restarts.
+    gap: Mutex<Option<PartitionProblem>>,
 }
 
 #[derive(Debug, Clone)]
@@ -247,6 +249,11 @@ impl SourceProgress {
         is_new
     }
 
+    /// Records that Kafka no longer had records that were not read.
+    pub fn report_gap(&self, gap: PartitionProblem) {
+        *self.gap.lock() = Some(gap);
+    }
+
     /// Records the end of a partition; `None` if it is not known.
     pub fn set_end_offset(
         &self,
@@ -343,6 +350,7 @@ impl SourceProgress {
             problems: partitions
                 .into_values()
                 .filter_map(|progress| progress.problem)
+                .chain(self.gap.lock().clone())
                 .collect(),
         }
     }

@@ -2,12 +2,13 @@
 //! checkpoint when the outcome of every record is durable.
 //!
 //! A reader handles one batch at a time, so that the rows of a key are written in the order of their
-//! records. It waits where something cannot be done yet, and skips nothing.
+//! records. It retries transient failures indefinitely, and never skips a record.
 
 use super::{
     assignment::{PartitionAssignment, SourceReadPlan, StartPosition},
     batch::{
-        AfterAttempt, MAX_SUCCESSIVE_REFUSALS, PendingWrite, RecordResult, RefusalMap, RefusalRun,
+        AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
+        RecordResult, RefusalMap,
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
     progress::{PartitionProblem, SourceProgress},
@@ -18,30 +19,36 @@ use gateway::{
     environment::Deadline,
     write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
 };
-use proto::{id::SourcePartition, request::RequestId, time::EventTime};
+use proto::{
+    id::SourcePartition,
+    reason::{ErrorReason, RequestError},
+    request::RequestId,
+    time::EventTime,
+};
 use raft::{group::BlockingExecutor, registry::Catalog};
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, watch},
+    sync::{Semaphore, watch},
     time::sleep,
 };
 use transport::components::{Clock, Entropy};
 use transport::source_topic::{
-    DeadLetter, RecordStream, SourceTopic, SourceTopicError, TopicRecord,
+    DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicRecord,
 };
 
-/// The maximum size, in KiB, of the records that a node decodes and writes at the same time.
-pub const MAX_KIB_IN_PROGRESS: usize = 32 << 10;
+/// The maximum size, in KiB, of the records that a node writes at the same time.
+pub const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
 /// How long one attempt to write may take. It covers the failover of a shard.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a batch may wait to be admitted until the reader tries again.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failure.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Records that are older than this are written as a bulk load, which yields to lookups and to other
 /// writes.
 const CATCH_UP_AGE: Duration = Duration::from_secs(10);
-/// How often a schema is requested that the registry does not have. Its replicas may be behind.
+/// How many times an unknown schema is requested, since the schema registry's replicas may lag.
+/// Further unknown schemas of the batch are requested once.
 const SCHEMA_ATTEMPTS: usize = 5;
 
 /// What all readers of a node share.
@@ -55,7 +62,7 @@ pub struct ReaderEnvironment {
     /// Runs the decoders.
     pub executor: BlockingExecutor,
     /// Has a permit for each KiB of records that may be in progress.
-    pub kib_in_progress: Semaphore,
+    pub in_flight_kib: Semaphore,
 }
 
 /// Reads one partition.
@@ -68,33 +75,32 @@ pub struct PartitionReader {
     pub partition: SourcePartition,
     pub assignment: PartitionAssignment,
     pub start: StartPosition,
-    /// The offset before which any number of records may be refused.
-    pub accepts_refusals_before: u64,
+    /// Rejected records before this offset do not count towards the limit.
+    pub error_limit_start_offset: u64,
 }
 
 /// Why a reader ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReaderEnd {
+pub enum ReaderExit {
     /// It was asked to stop.
     Stopped,
     /// Another node reads the partition now.
-    Replaced,
+    Fenced,
     /// Too many successive records cannot be used. The source must stop.
-    Refused { reason: String },
+    TooManyRejections { reason: String },
 }
 
 /// The next record to read.
 struct ReadPosition {
     offset: StartPosition,
     /// `None` after a failure.
-    stream: Option<Box<dyn RecordStream>>,
+    stream: Option<Box<dyn PartitionStream>>,
 }
 
 /// Records that are decoded and not written yet.
-struct PendingBatch<'a> {
+struct PendingBatch {
     records: Arc<[TopicRecord]>,
     decoded: DecodedBatch,
-    _memory: SemaphorePermit<'a>,
 }
 
 impl PartitionReader {
@@ -102,7 +108,7 @@ impl PartitionReader {
     ///
     /// Never stops while rows may still be written: they could reach their shards after those of the
     /// next reader.
-    pub async fn run(self, stop: watch::Receiver<bool>) -> ReaderEnd {
+    pub async fn run(self, stop: watch::Receiver<bool>) -> ReaderExit {
         let mut stop_requests = stop.clone();
         let mut stopped = pin!(async move {
             // Without a sender, nobody needs the reader.
@@ -112,11 +118,11 @@ impl PartitionReader {
             offset: self.start,
             stream: None,
         };
-        let mut refusal_run = RefusalRun::default();
+        let mut rejections = ConsecutiveRejections::default();
         loop {
             let mut batch = tokio::select! {
                 biased;
-                () = &mut stopped => return ReaderEnd::Stopped,
+                () = &mut stopped => return ReaderExit::Stopped,
                 batch = self.read_batch(&mut position) => batch,
             };
             if let Err(end) = self.write(&mut batch, &stop).await {
@@ -124,8 +130,8 @@ impl PartitionReader {
             }
             let completed = tokio::select! {
                 biased;
-                () = &mut stopped => return ReaderEnd::Stopped,
-                completed = self.complete(batch, &mut refusal_run) => completed,
+                () = &mut stopped => return ReaderExit::Stopped,
+                completed = self.complete(batch, &mut rejections) => completed,
             };
             match completed {
                 Ok(next_offset) => position.offset = StartPosition::Offset(next_offset),
@@ -135,7 +141,7 @@ impl PartitionReader {
     }
 
     /// Reads and decodes the next records. Repeats what fails.
-    async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch<'_> {
+    async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
         let records = loop {
             match self.read(position).await {
                 Ok(records) if records.is_empty() => {
@@ -146,24 +152,18 @@ impl PartitionReader {
                     position.stream = None;
                     let offset = match position.offset {
                         StartPosition::Offset(offset) => offset,
-                        StartPosition::Beginning
-                        | StartPosition::End
-                        | StartPosition::Time { .. } => 0,
+                        StartPosition::Beginning | StartPosition::Time { .. } => 0,
                     };
-                    self.wait_after(offset, &error.0).await;
+                    self.report_and_back_off(offset, &error.0).await;
                 }
             }
         };
-        let kib = records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
-        let kib = u32::try_from(kib.clamp(1, MAX_KIB_IN_PROGRESS)).expect("the limit fits");
-        let memory = self.environment.kib_in_progress.acquire_many(kib).await;
         let records: Arc<[TopicRecord]> = records.into();
         self.progress
             .begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         PendingBatch {
             decoded: self.decode(&records).await,
             records,
-            _memory: memory.expect("the semaphore is never closed"),
         }
     }
 
@@ -185,20 +185,25 @@ impl PartitionReader {
     async fn find_offset(&self, start: StartPosition) -> Result<u64, SourceTopicError> {
         let offsets = self.topic.offsets(self.partition).await?;
         Ok(match start {
+            StartPosition::Offset(offset) if (offsets.start..=offsets.end).contains(&offset) => {
+                offset
+            }
+            // Beyond the end, other records have taken the place of those that were read.
             StartPosition::Offset(offset) => {
-                let available = offset.clamp(offsets.start, offsets.end);
-                if available != offset {
-                    tracing::error!(
-                        source = %self.plan.source.name,
-                        partition = %self.partition,
-                        "the topic no longer has offset {offset}, because its retention is too short or it lost data; \
-                         reading continues at offset {available}. Load the missing records from elsewhere"
-                    );
-                }
-                available
+                let message = format!(
+                    "the topic no longer has this offset, because its retention is too short or it lost data; \
+                     reading continued at offset {}; load the missing rows with `atoll load`",
+                    offsets.start
+                );
+                tracing::error!(source = %self.plan.source.name, partition = %self.partition, offset, "{message}");
+                self.progress.report_gap(PartitionProblem {
+                    partition: self.partition,
+                    offset,
+                    message,
+                });
+                offsets.start
             }
             StartPosition::Beginning => offsets.start,
-            StartPosition::End => offsets.end,
             StartPosition::Time {
                 millis,
                 latest_offset,
@@ -209,13 +214,13 @@ impl PartitionReader {
         })
     }
 
-    /// Diverts the refused records of a batch whose rows are written, and advances the checkpoint.
+    /// Sends the dead letters of a batch whose rows are written, and advances the checkpoint.
     /// Returns the next offset.
     async fn complete(
         &self,
-        batch: PendingBatch<'_>,
-        refusal_run: &mut RefusalRun,
-    ) -> Result<u64, ReaderEnd> {
+        batch: PendingBatch,
+        rejections: &mut ConsecutiveRejections,
+    ) -> Result<u64, ReaderExit> {
         let PendingBatch {
             records, decoded, ..
         } = &batch;
@@ -223,22 +228,23 @@ impl PartitionReader {
         for index in decoded.refusals.keys() {
             results[*index] = RecordResult::Refused;
         }
-        let accepted =
-            records.partition_point(|record| record.offset < self.accepts_refusals_before);
-        let stop_before = refusal_run.continue_with(&results, accepted);
-        let complete = stop_before.unwrap_or(records.len());
-        self.divert(&records[..complete], &decoded.refusals).await;
-        let last = records[..complete].last();
+        let exempt_count =
+            records.partition_point(|record| record.offset < self.error_limit_start_offset);
+        let stop_before = rejections.continue_with(&results, exempt_count);
+        let processed_count = stop_before.unwrap_or(records.len());
+        self.send_dead_letters(&records[..processed_count], &decoded.refusals)
+            .await;
+        let last = records[..processed_count].last();
         let next_offset = last.map_or(records[0].offset, |last| last.offset + 1);
-        self.advance(next_offset, &results[..complete]);
+        self.advance(next_offset, &results[..processed_count]);
         if stop_before.is_none() {
             return Ok(next_offset);
         }
         let last_refusal = decoded.refusals.values().next_back();
         let cause = last_refusal.map_or("", |refusal| &refusal.error.message);
-        Err(ReaderEnd::Refused {
+        Err(ReaderExit::TooManyRejections {
             reason: format!(
-                "{MAX_SUCCESSIVE_REFUSALS} successive records of partition {} cannot be used, up to offset {}: {cause}",
+                "{MAX_CONSECUTIVE_REJECTIONS} successive records of partition {} cannot be used, up to offset {}: {cause}",
                 self.partition,
                 records[records.len() - 1].offset
             ),
@@ -261,24 +267,27 @@ impl PartitionReader {
                 Err(schema) => schema,
             };
             match self.decoder.fetch_schema(schema).await {
-                Ok(()) => attempts = 0,
+                Ok(()) => {}
+                Err(MissingSchemaError::NoRegistry(refusal)) => {
+                    missing.insert(schema, refusal);
+                }
                 Err(MissingSchemaError::Unavailable(error)) => {
-                    self.wait_after(first_offset, &error).await;
+                    self.report_and_back_off(first_offset, &error).await;
                 }
                 Err(MissingSchemaError::Absent(refusal)) => {
                     attempts += 1;
                     if attempts >= SCHEMA_ATTEMPTS {
                         missing.insert(schema, refusal);
-                        attempts = 0;
                     } else {
-                        self.wait_after(first_offset, &refusal.message).await;
+                        self.report_and_back_off(first_offset, &refusal.message)
+                            .await;
                     }
                 }
             }
         }
     }
 
-    /// Records of the past are written as a bulk load.
+    /// Records older than `CATCH_UP_AGE` are written as a bulk load.
     fn request_class(&self, records: &[TopicRecord]) -> RequestClass {
         let now = self.environment.clock.now().wall_millis();
         let age = first_timestamp(records).map_or(0, |timestamp| now.saturating_sub(timestamp));
@@ -291,10 +300,15 @@ impl PartitionReader {
     /// Writes the rows of a batch until the outcome of each is known.
     async fn write(
         &self,
-        batch: &mut PendingBatch<'_>,
+        batch: &mut PendingBatch,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(), ReaderEnd> {
+    ) -> Result<(), ReaderExit> {
         let (offset, class) = (batch.records[0].offset, self.request_class(&batch.records));
+        // A reader that waits for a registry or for its dead letters holds no permits.
+        let kib = batch.records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
+        let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");
+        let permits = self.environment.in_flight_kib.acquire_many(kib).await;
+        let _permits = permits.expect("the semaphore is never closed");
         let changes = std::mem::take(&mut batch.decoded.changes);
         let mut next = (!changes.is_empty()).then(|| PendingWrite::new(&changes));
         while let Some(mut pending) = next {
@@ -306,21 +320,37 @@ impl PartitionReader {
                 drop(permit);
                 let refusals = &mut batch.decoded.refusals;
                 match pending.record_outcomes(&request.parts, outcome.parts, refusals) {
-                    AfterAttempt::Complete => break,
-                    AfterAttempt::Repeat { .. } if *stop.borrow() && !pending.may_be_written() => {
-                        return Err(ReaderEnd::Stopped);
+                    AttemptOutcome::Complete => break,
+                    AttemptOutcome::Retry { error, .. }
+                        if *stop.borrow() && self.can_abandon(&pending, &error) =>
+                    {
+                        return Err(ReaderExit::Stopped);
                     }
-                    AfterAttempt::Repeat { after, error } => {
+                    AttemptOutcome::Retry { after, error } => {
                         self.report(offset, &error.message);
                         sleep(after).await;
                     }
-                    AfterAttempt::Renew => id = self.new_request_id(),
-                    AfterAttempt::Replaced => return Err(ReaderEnd::Replaced),
+                    AttemptOutcome::RetryWithNewId => id = self.new_request_id(),
+                    AttemptOutcome::Fenced => return Err(ReaderExit::Fenced),
                 }
             }
-            next = pending.uncovered_rows(&changes);
+            for record in pending.late_records() {
+                batch.decoded.results[*record] = RecordResult::Skipped;
+            }
+            next = pending.superseded_rows_to_resend(&changes);
         }
         Ok(())
+    }
+
+    /// Whether no earlier attempt can still write rows. Primaries refuse the rows of a removed view
+    /// for ever, also those that are still on their way.
+    fn can_abandon(&self, pending: &PendingWrite, last_error: &RequestError) -> bool {
+        let catalog = self.environment.catalogs.borrow();
+        let has_removed_view =
+            |part: &WritePart| part.rows.iter().any(|row| catalog.view(row.view).is_none());
+        !pending.may_be_written()
+            || last_error.reason == ErrorReason::NotReady
+                && pending.parts().iter().all(has_removed_view)
     }
 
     async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
@@ -334,7 +364,7 @@ impl PartitionReader {
                 Ok(permit) => return permit,
                 Err(error) => {
                     self.report(offset, &error.message);
-                    sleep(error.retry_after.unwrap_or(RETRY_PAUSE)).await;
+                    sleep(error.retry_after.unwrap_or(RETRY_BACKOFF)).await;
                 }
             }
         }
@@ -362,8 +392,8 @@ impl PartitionReader {
         }
     }
 
-    /// Sends the refused ones of `records` to the topic for them.
-    async fn divert(&self, records: &[TopicRecord], refusals: &RefusalMap) {
+    /// Sends the rejected ones of `records` to the dead-letter topic.
+    async fn send_dead_letters(&self, records: &[TopicRecord], refusals: &RefusalMap) {
         let views = &self.plan.views;
         let letters = refusals.iter().filter_map(|(index, refusal)| {
             let view = views.iter().find(|view| view.id == refusal.view);
@@ -377,9 +407,12 @@ impl PartitionReader {
         });
         let letters: Vec<DeadLetter> = letters.collect();
         while let Some(first) = letters.first() {
-            match self.topic.divert(letters.clone()).await {
+            match self.topic.send_dead_letters(letters.clone()).await {
                 Ok(()) => return,
-                Err(error) => self.wait_after(first.record.offset, &error.0).await,
+                Err(error) => {
+                    self.report_and_back_off(first.record.offset, &error.0)
+                        .await;
+                }
             }
         }
     }
@@ -390,9 +423,9 @@ impl PartitionReader {
     }
 
     /// Reports why the partition makes no progress, and waits.
-    async fn wait_after(&self, offset: u64, message: &str) {
+    async fn report_and_back_off(&self, offset: u64, message: &str) {
         self.report(offset, message);
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 
     fn report(&self, offset: u64, message: &str) {

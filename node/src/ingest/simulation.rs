@@ -82,7 +82,7 @@ fn start_node(
         clock,
         entropy: Arc::clone(region) as _,
         executor: BlockingExecutor::Inline,
-        kib_in_progress: Semaphore::new(1_000),
+        in_flight_kib: Semaphore::new(1_000),
     };
     let service = IngestService {
         region: RegionId(1),

@@ -8,7 +8,7 @@ use super::{
     },
     decoder::SourceDecoder,
     progress::SourceProgress,
-    reader::{PartitionReader, ReaderEnd},
+    reader::{PartitionReader, ReaderExit},
 };
 use proto::id::{SourceId, SourcePartition};
 use raft::placement::{
@@ -23,10 +23,10 @@ use tokio::{
 };
 use transport::source_topic::{SourceTopic, TopicDescription};
 
-/// How often the topic is compared with the one that is being read, and its end is looked up.
+/// How often to check whether the topic was recreated, and to fetch its end offsets.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The plan of a source; `None` while the region does not read it.
 pub type SourcePlanReceiver = watch::Receiver<Option<Arc<SourceReadPlan>>>;
@@ -72,7 +72,7 @@ struct SourceSupervisor {
     /// The topic as last seen; `None` before the first response.
     description: Option<TopicDescription>,
     readers: BTreeMap<SourcePartition, RunningReader>,
-    tasks: JoinSet<(SourcePartition, ReaderEnd)>,
+    tasks: JoinSet<(SourcePartition, ReaderExit)>,
 }
 
 struct RunningReader {
@@ -80,7 +80,7 @@ struct RunningReader {
     stop: watch::Sender<bool>,
     task: AbortHandle,
     /// Another node reads the partition, although this node's placement does not show it yet.
-    is_replaced: bool,
+    is_fenced: bool,
 }
 
 impl SourceSupervisor {
@@ -116,7 +116,8 @@ impl SourceSupervisor {
                     next_check = Instant::now() + TOPIC_CHECK_INTERVAL;
                 }
                 Some(ended) = self.tasks.join_next() => {
-                    // A reader that was aborted has no result. Its entry shows that it has finished.
+                    // A reader that was aborted has no result. `update_readers` removes it once its
+                    // task has finished.
                     if let Ok((partition, end)) = ended {
                         self.handle_end(partition, end).await;
                     }
@@ -144,7 +145,8 @@ impl SourceSupervisor {
         }
     }
 
-    /// Looks up the topic, and how far the readers are behind its end.
+    /// Checks the topic's id, measures the lag of the readers, and commits the consumer group's
+    /// offsets.
     async fn check_topic(&mut self) {
         match self.topic.describe().await {
             Ok(description) => {
@@ -196,7 +198,7 @@ impl SourceSupervisor {
                 reader.end(*partition, source, &placement);
             }
             // A reader that was replaced stays until the placement shows it.
-            !reader.task.is_finished() || (is_wanted && reader.is_replaced)
+            !reader.task.is_finished() || (is_wanted && reader.is_fenced)
         });
         if is_paused {
             return;
@@ -217,10 +219,10 @@ impl SourceSupervisor {
         let (stop, stop_requests) = watch::channel(false);
         // An earlier reader of this node may have written more than the last checkpoint says.
         let written = self.progress.next_offsets().get(&partition).copied();
-        let configured = self.plan.source.settings.start;
+        let start_millis = self.plan.source.start_millis();
         let start = match written {
             Some(offset) => StartPosition::Offset(offset),
-            None => start_position(state, partition, &assignment, configured),
+            None => start_position(state, partition, &assignment, start_millis),
         };
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
@@ -231,7 +233,7 @@ impl SourceSupervisor {
             partition,
             assignment: assignment.clone(),
             start,
-            accepts_refusals_before: state
+            error_limit_start_offset: state
                 .accepted_refusals
                 .get(&partition)
                 .copied()
@@ -244,19 +246,19 @@ impl SourceSupervisor {
             assignment,
             stop,
             task,
-            is_replaced: false,
+            is_fenced: false,
         };
         self.readers.insert(partition, running);
     }
 
-    async fn handle_end(&mut self, partition: SourcePartition, end: ReaderEnd) {
+    async fn handle_end(&mut self, partition: SourcePartition, end: ReaderExit) {
         let Some(reader) = self.readers.get_mut(&partition) else {
             return;
         };
         match end {
-            ReaderEnd::Stopped => {}
-            ReaderEnd::Replaced => reader.is_replaced = true,
-            ReaderEnd::Refused { reason } => {
+            ReaderExit::Stopped => {}
+            ReaderExit::Fenced => reader.is_fenced = true,
+            ReaderExit::TooManyRejections { reason } => {
                 tracing::error!(source = %self.plan.source.name, reason, "the source stops");
                 let assignment = reader.assignment.clone();
                 self.stop_source(partition, &assignment, reason).await;
@@ -264,8 +266,8 @@ impl SourceSupervisor {
         }
     }
 
-    /// Stops the source in the whole region. Returns when the placement shows it, or that another
-    /// node reads the partition.
+    /// Stops the source in the whole region. Returns once the placement shows the source as
+    /// stopped, or the partition as reassigned.
     async fn stop_source(
         &self,
         partition: SourcePartition,
@@ -294,7 +296,7 @@ impl SourceSupervisor {
             if let Err(error) = proposed {
                 self.service.report_error(&self.progress, &error);
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 }
@@ -311,7 +313,7 @@ impl RunningReader {
     }
 }
 
-/// Whether the token of an assignment is still the present one.
+/// Whether the assignment's fencing token is still current.
 fn is_current(
     placement: &Placement,
     source: SourceId,

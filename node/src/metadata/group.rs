@@ -280,10 +280,10 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// Lets another voter lead the group, if this node leads it.
-    pub async fn hand_over_leadership(&self) {
+    pub async fn transfer_leadership(&self) {
         if let Some(group) = &self.0.member
             && group.status().is_leader
-            && group.hand_over_leadership().await
+            && group.transfer_leadership().await
         {
             tracing::info!(group = %self.0.id, "another node leads the metadata group now");
         }

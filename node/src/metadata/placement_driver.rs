@@ -455,7 +455,7 @@ pub async fn change_voters<S: StateMachine>(
     if !voters.contains_key(&member.status().node) {
         // A leader that removes itself would leave the group without one until the next election.
         // Its successor requests this change again.
-        group.hand_over_leadership().await;
+        group.transfer_leadership().await;
         return;
     }
     let voter_ids = voters

@@ -7,7 +7,7 @@ use super::{
     effects::max_clock_lead,
     event::{PartWriteRequest, PartWriteResponse},
     pieces::{PartPieces, PieceResponse},
-    prepare::{AdmissionTerms, PreparedPart, prepare},
+    prepare::{PreparedPart, ValidationContext, prepare},
     request_fingerprint::fingerprint,
 };
 use gateway::write::writer::{ReaderToken, WritePart, WriteRow};
@@ -189,19 +189,19 @@ impl ShardDriver {
 
     fn prepare(&self, write: &PartWriteRequest, rows: Range<usize>) -> PreparedPart {
         let primary_rows = PrimaryRows::new(&self.writer, write.part().shard);
-        let terms = self.admission_terms(write);
-        prepare(&write.part().rows[rows], &terms, &primary_rows)
+        let context = self.validation_context(write);
+        prepare(&write.part().rows[rows], &context, &primary_rows)
     }
 
     /// Returns the rules by which the rows of a part are admitted now.
-    pub(super) fn admission_terms(&self, write: &PartWriteRequest) -> AdmissionTerms<'_> {
+    pub(super) fn validation_context(&self, write: &PartWriteRequest) -> ValidationContext<'_> {
         let shard = write.part().shard;
         let complete = self.writer.store().tombstone_watermarks(shard).complete;
         let min_write_time = min_write_time(&self.clock, self.now.wall_millis(), complete);
         let replica = self.replicas.get(&shard);
         // A row without an event time gets that of its write time, which follows the shard's log.
         let after_log = replica.map_or(Hlc::ZERO, |replica| Hlc(replica.largest_hlc().0 + 1));
-        AdmissionTerms {
+        ValidationContext {
             catalog: &self.catalog,
             region: self.host.region,
             value_region: write.batch.value_region,

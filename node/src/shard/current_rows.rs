@@ -24,7 +24,7 @@ pub struct CommittedRows<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskAccess {
     Allowed,
-    Refused,
+    Forbidden,
 }
 
 /// The rows of one shard as its primary sees them.
@@ -88,7 +88,7 @@ impl CurrentRows for CommittedRows<'_> {
             _ if cold.is_empty() => {}
             DiskAccess::Allowed => self.store.read_cold(&requests, &[view], cold, &mut staging),
             // The caller discards what it makes of this row.
-            DiskAccess::Refused => self.has_cold_row.set(true),
+            DiskAccess::Forbidden => self.has_cold_row.set(true),
         }
         match staging.rows()[0].state {
             RowState::Missing => Ok(None),

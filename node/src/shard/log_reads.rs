@@ -24,14 +24,14 @@ pub(super) struct CommittedRange {
 
 /// A replication stream of this region.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct OwnStream {
+pub(super) struct LocalStreamId {
     pub(super) region: RegionId,
     pub(super) residency: ResidencyId,
 }
 
 /// Who lacks the entries.
 #[derive(Debug, Clone, Copy)]
-enum LogReader {
+enum LogRequester {
     /// Another replica. The shard's primary requested the entries under this fencing token.
     Replica {
         peer: MemberId,
@@ -40,7 +40,7 @@ enum LogReader {
     },
     /// Other regions, which lack the entries of a stream after this position.
     OtherRegions {
-        stream: OwnStream,
+        stream: LocalStreamId,
         after: StreamPosition,
     },
 }
@@ -49,16 +49,16 @@ enum LogReader {
 pub struct LogRead {
     store: Arc<Store>,
     range: CommittedRange,
-    reader: LogReader,
+    reader: LogRequester,
 }
 
 /// The result of a [`LogRead`].
 pub struct LogReadResult {
     range: CommittedRange,
-    reader: LogReader,
+    reader: LogRequester,
     /// The first entries of the range that the reader needs. `None` if the log no longer has them.
     entries: Option<Vec<LogEntry>>,
-    /// The start of the range after the entries that the reader does not need.
+    /// The start of the range, advanced past leading entries of other streams.
     next: Position,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct LogReadQueue {
     is_reading: bool,
 }
 
-impl LogReader {
+impl LogRequester {
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Replica { peer: one, .. }, Self::Replica { peer: other, .. }) => one == other,
@@ -88,10 +88,10 @@ impl LogRead {
     pub fn run(self) -> LogReadResult {
         let mut remaining = self.range;
         let entries = match self.reader {
-            LogReader::Replica { max_bytes, .. } => {
+            LogRequester::Replica { max_bytes, .. } => {
                 read_committed(&self.store, remaining, max_bytes)
             }
-            LogReader::OtherRegions { stream, .. } => {
+            LogRequester::OtherRegions { stream, .. } => {
                 read_stream(&self.store, &mut remaining, stream)
             }
         };
@@ -135,7 +135,7 @@ fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Opt
 pub(super) fn read_stream(
     store: &Store,
     range: &mut CommittedRange,
-    stream: OwnStream,
+    stream: LocalStreamId,
 ) -> Option<Vec<LogEntry>> {
     let is_in_stream = |entry: &LogEntry| {
         let header = entry.header();
@@ -171,7 +171,7 @@ impl ShardDriver {
         let Some(replica) = self.replicas.get(&shard) else {
             return;
         };
-        let reader = LogReader::Replica {
+        let reader = LogRequester::Replica {
             peer,
             fence: replica.fence(),
             max_bytes,
@@ -188,16 +188,16 @@ impl ShardDriver {
         after: StreamPosition,
         from: Position,
     ) {
-        let stream = OwnStream {
+        let stream = LocalStreamId {
             region: self.host.region,
             residency,
         };
-        self.request_log_read(shard, from, LogReader::OtherRegions { stream, after });
+        self.request_log_read(shard, from, LogRequester::OtherRegions { stream, after });
     }
 
-    fn request_log_read(&mut self, shard: ShardId, from: Position, reader: LogReader) {
+    fn request_log_read(&mut self, shard: ShardId, from: Position, reader: LogRequester) {
         let waiting = &mut self.log_reads.waiting;
-        // Nobody waits for the result of an earlier request.
+        // A new request supersedes the queued one of the same requester.
         waiting.retain(|other| other.range.shard != shard || !other.reader.is_same(&reader));
         let through = self.replicas.get(&shard).map(ReplicaProtocol::committed);
         waiting.push_back(LogRead {
@@ -232,7 +232,7 @@ impl ShardDriver {
         } = result;
         let (shard, from) = (range.shard, range.from);
         match reader {
-            LogReader::Replica { peer, fence, .. } => {
+            LogRequester::Replica { peer, fence, .. } => {
                 let replica = self.replicas.get(&shard);
                 // A primary of a later epoch has made its own requests.
                 if replica.is_none_or(|replica| replica.fence() != fence) {
@@ -253,7 +253,7 @@ impl ShardDriver {
                 };
                 self.step(shard, event);
             }
-            LogReader::OtherRegions { stream, after } => {
+            LogRequester::OtherRegions { stream, after } => {
                 self.handle_stream_entries(shard, stream.residency, after, from..next, entries);
             }
         }

@@ -95,7 +95,7 @@ pub trait CurrentRows {
 }
 
 /// The rules for admitting rows.
-pub struct AdmissionTerms<'a> {
+pub struct ValidationContext<'a> {
     pub catalog: &'a Catalog,
     pub region: RegionId,
     /// The region whose regional value a write sets, for features with `combine`.
@@ -125,13 +125,13 @@ pub struct PreparedPart {
 #[must_use]
 pub fn prepare(
     rows: &[WriteRow],
-    terms: &AdmissionTerms<'_>,
+    context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> PreparedPart {
     let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
     for row in rows {
         let is_first = capacity.is_empty();
-        let admitted = match admit_row(row, terms, current_rows) {
+        let admitted = match admit_row(row, context, current_rows) {
             Ok(admitted) if capacity.reserve_row(&admitted.row) => Ok(admitted),
             Ok(admitted) if is_first => Err(too_large(&admitted.row)),
             Ok(_) => break,
@@ -207,10 +207,10 @@ impl AdmittedRow {
 
 fn admit_row(
     row: &WriteRow,
-    terms: &AdmissionTerms<'_>,
+    context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
-    let view = terms.catalog.view(row.view).ok_or_else(|| {
+    let view = context.catalog.view(row.view).ok_or_else(|| {
         RequestError::new(
             ErrorReason::UnknownView,
             format!(
@@ -223,23 +223,23 @@ fn admit_row(
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.
         (OrderBy::EventTime, RowChange::Erase) => {
-            WriteOrder::AfterWriteTime(terms.catalog.max_future() + terms.catalog.max_offset())
+            WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
         }
         (OrderBy::EventTime, RowChange::Set(_) | RowChange::Delete | RowChange::Restore(_)) => {
             WriteOrder::EventTime
         }
         (OrderBy::WriteTime, _) => WriteOrder::WriteTime,
     };
-    let max_write_time = check_event_time(row, view, order, terms)?;
-    let version = new_version(row, order, terms);
+    let max_write_time = check_event_time(row, view, order, context)?;
+    let version = new_version(row, order, context);
     let (records, effect) = match encode_new_row(row, view, version, current_rows)? {
         Some(record) => (smallvec![record], RowEffect::Served),
         None => {
-            let sent_row = to_row(row, view, version, terms.value_region)?;
+            let sent_row = to_row(row, view, version, context.value_region)?;
             encode_records(row, view, sent_row, current_rows)?
         }
     };
-    let effect = if is_expired(row, view, order, terms) {
+    let effect = if is_expired(row, view, order, context) {
         RowEffect::Expired
     } else {
         effect
@@ -256,7 +256,7 @@ fn is_expired(
     row: &WriteRow,
     view: &CatalogView,
     order: WriteOrder,
-    terms: &AdmissionTerms<'_>,
+    context: &ValidationContext<'_>,
 ) -> bool {
     let (RowChange::Set(_), WriteOrder::EventTime, Some(event_time)) =
         (&row.change, order, row.event_time)
@@ -264,7 +264,7 @@ fn is_expired(
         return false;
     };
     let ttl = view.view.settings.ttl.span().map(HumanDuration::duration);
-    let cutoff = ttl.map(|ttl| terms.min_write_time.event_time().minus(ttl));
+    let cutoff = ttl.map(|ttl| context.min_write_time.event_time().minus(ttl));
     event_time < view.view.expiry_watermark || cutoff.is_some_and(|cutoff| event_time < cutoff)
 }
 
@@ -286,7 +286,7 @@ fn check_event_time(
     row: &WriteRow,
     view: &CatalogView,
     order: WriteOrder,
-    terms: &AdmissionTerms<'_>,
+    context: &ValidationContext<'_>,
 ) -> Result<Option<Hlc>, RequestError> {
     // The cluster that was backed up has already admitted its rows.
     if order != WriteOrder::EventTime || matches!(row.change, RowChange::Restore(_)) {
@@ -295,11 +295,12 @@ fn check_event_time(
     let Some(event_time) = row.event_time else {
         return Ok(None);
     };
-    let max_future = terms.catalog.max_future();
-    let max_event_time = terms.min_write_time.event_time().plus(max_future);
+    let max_future = context.catalog.max_future();
+    let max_event_time = context.min_write_time.event_time().plus(max_future);
     if event_time > max_event_time {
-        let ahead =
-            Duration::from_micros(event_time.micros() - terms.min_write_time.event_time().micros());
+        let ahead = Duration::from_micros(
+            event_time.micros() - context.min_write_time.event_time().micros(),
+        );
         let message = format!(
             "the event is dated {} s ahead, and at most {} s are allowed; correct the writer's clock or unit",
             ahead.as_secs(),
@@ -315,7 +316,7 @@ fn check_event_time(
         return Ok(None);
     };
     let max_write_time = Hlc::from_millis(event_time.plus(max_late).micros() / 1_000);
-    if max_write_time < terms.min_write_time {
+    if max_write_time < context.min_write_time {
         let message = format!(
             "the event is older than the view's max_late of {} s; raise max_late to accept it",
             max_late.as_secs()
@@ -330,9 +331,9 @@ fn check_event_time(
 }
 
 /// The version of a row that is written. It lacks the write time.
-fn new_version(row: &WriteRow, order: WriteOrder, terms: &AdmissionTerms<'_>) -> CellVersion {
+fn new_version(row: &WriteRow, order: WriteOrder, context: &ValidationContext<'_>) -> CellVersion {
     let event_time = match order {
-        WriteOrder::EventTime => row.event_time.unwrap_or(terms.default_event_time),
+        WriteOrder::EventTime => row.event_time.unwrap_or(context.default_event_time),
         // A placeholder until the write time is known. It exceeds every stored event time, so the
         // row counts as the newest.
         WriteOrder::WriteTime | WriteOrder::AfterWriteTime(_) => EventTime::MAX,
@@ -340,7 +341,7 @@ fn new_version(row: &WriteRow, order: WriteOrder, terms: &AdmissionTerms<'_>) ->
     CellVersion {
         event_time,
         write_time: UNKNOWN_WRITE_TIME,
-        origin: terms.region,
+        origin: context.region,
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     current_rows::{CommittedRows, DiskAccess},
     driver::ShardDriver,
     event::PartWriteRequest,
-    prepare::{AdmissionTerms, IndexedRowKey, PreparedPart, prepare},
+    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
 };
 use gateway::write::writer::{WriteBatch, WriteRow};
 use proto::{
@@ -28,7 +28,7 @@ use transport::components::Clock;
 
 /// The largest number of rows that are prepared on the thread of the caller, which also serves
 /// lookups. It takes about a millisecond.
-const MAX_ROWS_IN_PLACE: usize = 32;
+const MAX_INLINE_ROWS: usize = 32;
 /// How many parts with more rows, or with rows that are only on disk, are prepared at a time. The
 /// limit leaves processor time to lookups.
 const CONCURRENT_LARGE_PARTS: usize = 4;
@@ -59,7 +59,7 @@ enum PrepareError {
     /// A stored row is only on disk.
     ColdRow,
     /// The log thread must prepare the part.
-    NotPossible,
+    NeedsLogThread,
 }
 
 /// The preparation of one part.
@@ -105,11 +105,11 @@ impl WritePreparer {
             batch: Arc::clone(batch),
             part_index,
         };
-        if batch.parts[part_index].rows.len() <= MAX_ROWS_IN_PLACE {
-            match task.run(DiskAccess::Refused) {
+        if batch.parts[part_index].rows.len() <= MAX_INLINE_ROWS {
+            match task.run(DiskAccess::Forbidden) {
                 Ok(prepared) => return Some(prepared),
                 Err(PrepareError::ColdRow) => {}
-                Err(PrepareError::NotPossible) => return None,
+                Err(PrepareError::NeedsLogThread) => return None,
             }
         }
         let permit = self.large_parts.acquire().await;
@@ -129,9 +129,9 @@ impl PrepareTask {
         };
         // A row that changes after this has another location when the log thread looks.
         let stored_rows: Option<Vec<RowLocation>> = part.rows.iter().map(locate).collect();
-        let stored_rows = stored_rows.ok_or(PrepareError::NotPossible)?;
+        let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
         let min_write_time = Hlc::from_millis(self.wall_millis);
-        let terms = AdmissionTerms {
+        let context = ValidationContext {
             catalog: &self.catalog,
             region: self.region,
             value_region: self.batch.value_region,
@@ -139,18 +139,18 @@ impl PrepareTask {
             default_event_time: min_write_time.event_time(),
         };
         let rows = CommittedRows::new(&self.store, part.shard, access);
-        let prepared = prepare(&part.rows, &terms, &rows);
-        if rows.has_cold_row() && access == DiskAccess::Refused {
+        let prepared = prepare(&part.rows, &context, &rows);
+        if rows.has_cold_row() && access == DiskAccess::Forbidden {
             return Err(PrepareError::ColdRow);
         }
         if !prepared.outcome.rejected.is_empty() {
-            return Err(PrepareError::NotPossible);
+            return Err(PrepareError::NeedsLogThread);
         }
         let has_default_event_time = part.rows.iter().any(|row| self.has_default_event_time(row));
         Ok(PreparedWrite {
             part: prepared,
             revision: self.catalog.revision(),
-            default_event_time: has_default_event_time.then_some(terms.default_event_time),
+            default_event_time: has_default_event_time.then_some(context.default_event_time),
             stored_rows,
         })
     }
@@ -170,16 +170,19 @@ impl ShardDriver {
         write: &PartWriteRequest,
         prepared: PreparedWrite,
     ) -> Option<PreparedPart> {
-        let terms = self.admission_terms(write);
-        let is_admitted_now = prepared
+        let context = self.validation_context(write);
+        let is_within_max_late = prepared
             .part
             .max_write_time
-            .is_none_or(|max_write_time| max_write_time >= terms.min_write_time);
+            .is_none_or(|max_write_time| max_write_time >= context.min_write_time);
         let shard = write.part().shard;
         let replica = self.replicas.get(&shard);
         let last_write_time = replica.map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc);
-        // Otherwise a row could lose to an older one, which another clock dated.
-        let follows_log = prepared
+        // The consistency token may name a later write of another region.
+        let last_write_time = last_write_time.max(write.after_hlc);
+        // Otherwise a row could lose the merge to an earlier write whose timestamp came from a
+        // clock that was ahead.
+        let is_not_before_last_write = prepared
             .default_event_time
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
         let is_unchanged = |(row, location): (&WriteRow, &RowLocation)| {
@@ -190,8 +193,8 @@ impl ShardDriver {
         };
         let mut rows = write.part().rows.iter().zip(&prepared.stored_rows);
         let is_current = prepared.revision == self.catalog.revision()
-            && is_admitted_now
-            && follows_log
+            && is_within_max_late
+            && is_not_before_last_write
             && rows.all(is_unchanged);
         is_current.then_some(prepared.part)
     }

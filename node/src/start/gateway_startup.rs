@@ -9,9 +9,7 @@ use crate::{
         gateway_runtime::{GatewayEntropy, NodeGatewayClock},
         listeners,
     },
-    ingest::{
-        IngestService, MAX_KIB_IN_PROGRESS, ReaderEnvironment, SourceMetrics, SourceOperator,
-    },
+    ingest::{IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, SourceOperator},
     lookup::{
         fetch::{FetchClient, HedgeMetrics},
         replica_fetcher::{CrossRegionFetchHandler, RemoteRowCache, ReplicaFetcher},
@@ -260,7 +258,7 @@ impl<'a> GatewayStartup<'a> {
             clock: Arc::clone(&self.components.clock),
             entropy: Arc::clone(&self.components.entropy),
             executor: self.components.blocking,
-            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
         };
         let me = runtime.mesh.local_node();
         let service = Arc::new(IngestService {

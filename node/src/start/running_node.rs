@@ -97,10 +97,7 @@ impl RunningNode {
         let MetadataGroups {
             global, regional, ..
         } = &self.groups;
-        let leaderships = join(
-            regional.hand_over_leadership(),
-            global.hand_over_leadership(),
-        );
+        let leaderships = join(regional.transfer_leadership(), global.transfer_leadership());
         if timeout(LEADERSHIP_TIMEOUT, leaderships).await.is_err() {
             tracing::warn!("no other node leads this node's metadata groups yet; it stops anyway");
         }

@@ -30,7 +30,7 @@ use transport::{
 
 /// The maximum size, in KiB, of other regions' parts that are in progress on this node. Further
 /// parts are refused.
-const MAX_KIB_IN_PROGRESS: usize = 32 << 10;
+const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
 
 /// Forwards parts to other regions.
 #[derive(Clone)]
@@ -131,7 +131,7 @@ fn decode_region_response(response: &[u8], region: RegionId, node: NodeId) -> Re
 /// Writes the parts that gateways in other regions forward to this region.
 pub struct ForwardedWriteHandler {
     /// Has a permit for each KiB of parts that may be in progress.
-    kib_in_progress: Semaphore,
+    in_flight_kib: Semaphore,
     write_router: Arc<WriteRouter>,
     catalogs: watch::Receiver<Arc<Catalog>>,
     clock: Arc<dyn Clock>,
@@ -146,7 +146,7 @@ impl ForwardedWriteHandler {
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
-            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
             write_router,
             catalogs,
             clock,
@@ -166,7 +166,7 @@ impl PeerCallHandler for ForwardedWriteHandler {
             u32::try_from((payload.len() >> 10).max(1)).expect("the size of a part is limited");
         let (now, catalog) = (self.clock.now(), Arc::clone(&self.catalogs.borrow()));
         let response = match (
-            self.kib_in_progress.try_acquire_many(kib),
+            self.in_flight_kib.try_acquire_many(kib),
             check_request(&message, &catalog, now),
         ) {
             (Err(_), _) => RegionWriteResponse::from_region(

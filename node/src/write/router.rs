@@ -33,12 +33,12 @@ use transport::components::Clock;
 
 /// The maximum size of the rows, in KiB, whose writes are in progress in this gateway. Further
 /// writes are refused.
-const MAX_KIB_IN_PROGRESS: usize = 128 << 10;
+const MAX_IN_FLIGHT_KIB: usize = 128 << 10;
 
 /// Writes through the primaries of this region, or of other regions if this one has none.
 pub struct WriteRouter {
     /// Has a permit for each KiB of rows whose writes may be in progress.
-    kib_in_progress: Semaphore,
+    in_flight_kib: Semaphore,
     cluster: ClusterId,
     region: RegionView,
     shards: LocalShardWriter,
@@ -76,7 +76,7 @@ impl WriteRouter {
         max_offset: Duration,
     ) -> Self {
         Self {
-            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
             cluster,
             region,
             shards,
@@ -271,9 +271,9 @@ impl ShardWriter for WriteRouter {
             Ok(token) => token,
             Err(error) => return region_response::refuse_all(&batch, &error),
         };
-        let kib = (part_attempt::size_bytes(&batch) >> 10).clamp(1, MAX_KIB_IN_PROGRESS);
+        let kib = (part_attempt::size_bytes(&batch) >> 10).clamp(1, MAX_IN_FLIGHT_KIB);
         let kib = u32::try_from(kib).expect("the limit is less than 2^32");
-        let Ok(_permits) = self.kib_in_progress.try_acquire_many(kib) else {
+        let Ok(_permits) = self.in_flight_kib.try_acquire_many(kib) else {
             let error = RequestError::new(
                 ErrorReason::Overloaded,
                 "this gateway has too many writes in progress; try again later",

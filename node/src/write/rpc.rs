@@ -37,7 +37,7 @@ use transport::{
 
 /// The maximum size, in KiB, of other nodes' parts that are in progress on this node. Further parts
 /// are refused. It equals the limit on the uncommitted bytes of this node's shards.
-const MAX_KIB_IN_PROGRESS: usize = replication::limits::MAX_UNCOMMITTED_BYTES >> 10;
+const MAX_IN_FLIGHT_KIB: usize = replication::limits::MAX_UNCOMMITTED_BYTES >> 10;
 
 /// Sends parts to primaries on other nodes.
 pub struct WriteClient(pub Arc<Mesh>);
@@ -94,7 +94,7 @@ pub(crate) fn response_for_call_error(
 /// Writes the parts that gateways on other nodes send to this node's primaries.
 pub struct WriteHandler {
     /// Has a permit for each KiB of parts that may be in progress.
-    kib_in_progress: Semaphore,
+    in_flight_kib: Semaphore,
     shards: LocalShardWriter,
     catalogs: watch::Receiver<Arc<Catalog>>,
     slow_log: SlowLog,
@@ -112,7 +112,7 @@ impl WriteHandler {
         clock: &Arc<dyn Clock>,
     ) -> Self {
         Self {
-            kib_in_progress: Semaphore::new(MAX_KIB_IN_PROGRESS),
+            in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
             shards,
             catalogs,
             slow_log: SlowLog::new(
@@ -125,7 +125,7 @@ impl WriteHandler {
 
     async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> PartWriteResponse {
         let kib = u32::try_from((size_bytes >> 10).max(1)).expect("the size of a part is limited");
-        let Ok(_permits) = self.kib_in_progress.try_acquire_many(kib) else {
+        let Ok(_permits) = self.in_flight_kib.try_acquire_many(kib) else {
             return overloaded_response(
                 "the shard's primary has too many writes in progress; try again later",
             );

@@ -18,7 +18,7 @@ pub(super) enum ElectionStep {
     /// Check again at this time.
     WaitUntil(Duration),
     /// Ask the other members for an election, then call [`ElectionTimer::postpone_attempt`].
-    AskMembers,
+    StartPreVote,
 }
 
 /// The timer; see the module. All times are relative to the start of the member.
@@ -113,7 +113,7 @@ impl ElectionTimer {
         let attempt_at = (self.heard_at + patience + self.spread).max(self.next_attempt);
         if now > attempt_at {
             self.next_check = Duration::MAX;
-            return ElectionStep::AskMembers;
+            return ElectionStep::StartPreVote;
         }
         let next_check = match self.has_lost_leader(now) {
             true => attempt_at.min(now + CHECK_INTERVAL),
@@ -201,7 +201,7 @@ mod tests {
     fn member_that_wakes_up_does_not_vote_against_a_leader_whose_messages_may_be_queued() {
         let mut timer = ElectionTimer::new(RaftTiming::within_a_region(), SPREAD);
         timer.record_leader(millis(5_000));
-        assert_ne!(timer.check(millis(5_000)), ElectionStep::AskMembers);
+        assert_ne!(timer.check(millis(5_000)), ElectionStep::StartPreVote);
         timer.record_leader(millis(5_250));
         // Suspended for a minute. Another member calls before the timer is checked.
         let now = millis(65_000);
@@ -238,6 +238,6 @@ mod tests {
             panic!("the pause has not passed");
         };
         assert!(until <= now + millis(151));
-        assert_eq!(timer.check(now + millis(151)), ElectionStep::AskMembers);
+        assert_eq!(timer.check(now + millis(151)), ElectionStep::StartPreVote);
     }
 }

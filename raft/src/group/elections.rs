@@ -35,9 +35,9 @@ use tokio::{
 };
 
 /// Members wait up to this much longer than each other before they ask for an election.
-const MAX_SPREAD: Duration = Duration::from_millis(100);
-/// A member that takes over the leadership asks the others this long after its own lease, and again
-/// after the same time, because they may have heard the leader a little later.
+const MAX_JITTER: Duration = Duration::from_millis(100);
+/// During a leadership transfer, the target sends a pre-vote this long after its lease expires, and
+/// retries at this interval, because the others may have heard the leader a little later.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Elections {
@@ -78,7 +78,7 @@ impl Elections {
             connector,
             node,
             timing,
-            timer: Mutex::new(ElectionTimer::new(timing, random_spread())),
+            timer: Mutex::new(ElectionTimer::new(timing, random_jitter())),
             started_at: Instant::now(),
             hears_leader: watch::Sender::new(false),
             is_handing_over: AtomicBool::new(false),
@@ -169,14 +169,14 @@ impl Elections {
         let step = self.timer.lock().check(self.now());
         match step {
             ElectionStep::WaitUntil(until) => sleep_until(self.started_at + until).await,
-            ElectionStep::AskMembers => {
+            ElectionStep::StartPreVote => {
                 self.hears_leader
                     .send_if_modified(|hears_leader| std::mem::replace(hears_leader, false));
                 // A late message of the leader may have arrived while the others responded.
-                if self.is_election_supported().await && self.has_lost_leader() {
+                if self.run_pre_vote().await && self.has_lost_leader() {
                     self.elect().await;
                 }
-                let pause = self.timing.heartbeat + random_spread();
+                let pause = self.timing.heartbeat + random_jitter();
                 self.timer.lock().postpone_attempt(self.now(), pause);
             }
         }
@@ -197,7 +197,7 @@ impl Elections {
 
     /// Asks the other voters whether they would elect this member. Returns whether a majority
     /// agrees.
-    async fn is_election_supported(&self) -> bool {
+    async fn run_pre_vote(&self) -> bool {
         let others = self.other_voters();
         let majority = others.len().div_ceil(2) + 1;
         let mut calls = JoinSet::new();
@@ -224,7 +224,7 @@ impl Elections {
     }
 
     /// Whether this member would vote for a candidate with this last log entry.
-    pub(super) fn supports_election(&self, candidate_last_log: Option<LogId>) -> bool {
+    pub(super) fn handle_pre_vote(&self, candidate_last_log: Option<LogId>) -> bool {
         if self.log.last() > candidate_last_log {
             return false;
         }
@@ -273,7 +273,7 @@ impl Elections {
 
     /// Lets another voter lead the group, if this member leads it. Returns whether another one leads
     /// now.
-    pub(super) async fn hand_over_leadership(&self) -> bool {
+    pub(super) async fn transfer_leadership(&self) -> bool {
         let candidates = self.successors();
         if candidates.is_empty() {
             return false;
@@ -322,14 +322,14 @@ impl Elections {
             }
             sleep_until(self.started_at + attempt_at).await;
             // A candidate that is not elected would depose the present leader all the same.
-            if self.is_election_supported().await {
+            if self.run_pre_vote().await {
                 return self.elect().await;
             }
         }
     }
 }
 
-fn random_spread() -> Duration {
-    let millis = MAX_SPREAD.as_millis() as u64;
+fn random_jitter() -> Duration {
+    let millis = MAX_JITTER.as_millis() as u64;
     Duration::from_millis(RaftRng.gen_range(0..millis))
 }

@@ -70,9 +70,9 @@ impl<S: StateMachine> Clone for RaftGroup<S> {
     }
 }
 
-fn raft_error(doing: &'static str) -> impl Fn(&dyn std::fmt::Display) -> RaftGroupError {
+fn raft_error(operation: &'static str) -> impl Fn(&dyn std::fmt::Display) -> RaftGroupError {
     move |reason| RaftGroupError::Raft {
-        doing,
+        operation,
         error: reason.to_string(),
     }
 }
@@ -331,7 +331,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 RaftResponse::Vote(response)
             }
             RaftRequest::PreVote { last_log } => {
-                RaftResponse::PreVote(self.elections.supports_election(last_log))
+                RaftResponse::PreVote(self.elections.handle_pre_vote(last_log))
             }
             RaftRequest::TakeLeadership => {
                 RaftResponse::TakeLeadership(self.elections.take_leadership().await)
@@ -389,8 +389,8 @@ impl<S: StateMachine> RaftGroup<S> {
 
     /// Lets another voter lead the group, if this member leads it. Returns whether another one leads
     /// now. The present leader continues meanwhile.
-    pub async fn hand_over_leadership(&self) -> bool {
-        self.elections.hand_over_leadership().await
+    pub async fn transfer_leadership(&self) -> bool {
+        self.elections.transfer_leadership().await
     }
 
     /// Adds a node that replicates the log without a vote. Only works on the leader.

@@ -68,10 +68,10 @@ pub enum RaftGroupError {
     #[error("open the group's directory: {0}")]
     Disk(#[from] std::io::Error),
     /// openraft returned an error.
-    #[error("{doing}: {error}")]
+    #[error("{operation}: {error}")]
     Raft {
         /// The action that failed.
-        doing: &'static str,
+        operation: &'static str,
         /// The error from openraft.
         error: String,
     },

@@ -57,6 +57,10 @@ impl Registry {
                 next.revision = Revision(next.revision.0 + 1);
                 if changes_definitions {
                     next.definitions_revision = next.revision;
+                    let sources = next.sources.values_mut();
+                    for source in sources.filter(|source| source.topic_since_millis.is_none()) {
+                        Arc::make_mut(source).topic_since_millis = Some(command.at_millis);
+                    }
                 }
                 let completes_restore =
                     self.restore_progress.is_some() && next.restore_progress.is_none();

@@ -100,7 +100,7 @@ pub enum SourceStart {
     /// At the first record that the topic still has.
     #[default]
     Earliest,
-    /// After the last record.
+    /// At the first record after the source was applied.
     Latest,
     /// At the first record of this time or later.
     At(Timestamp),
@@ -164,7 +164,23 @@ pub struct Source {
     /// under two names.
     pub value_region: RegionId,
     pub settings: SourceOptions,
+    /// When the source was given its topic, in milliseconds since 1970. `None` only in a plan.
+    pub topic_since_millis: Option<u64>,
     pub revisions: ObjectRevisions,
+}
+
+impl Source {
+    /// The time at which a reader without a checkpoint starts, in milliseconds since 1970; `None`
+    /// for the first record. `latest` is a fixed time too: otherwise each failover before the first
+    /// checkpoint, each restore and each move to another region would skip records.
+    #[must_use]
+    pub fn start_millis(&self) -> Option<u64> {
+        match self.settings.start {
+            SourceStart::Earliest => None,
+            SourceStart::Latest => self.topic_since_millis,
+            SourceStart::At(time) => u64::try_from(time.as_millisecond()).ok(),
+        }
+    }
 }
 
 /// The settings of a source.

@@ -123,8 +123,8 @@ impl Primary {
         if write.request.is_ahead(now, ctx.clock.max_offset()) {
             return Err(ShardWriteError::RequestIdAhead);
         }
-        // Both conditions, because one clock may have been wrong: an id that was issued ahead may
-        // be forgotten before ids of the present, and a clock that is ahead makes new ids look old.
+        // Refuse only if the id looks old and may have been evicted. If a clock was wrong, either
+        // test alone would refuse new requests.
         if write.request.is_older_than_window(now) && core.log.may_have_forgotten(write.request) {
             return Err(ShardWriteError::RequestIdExpired);
         }
@@ -148,7 +148,7 @@ impl Primary {
         let Some(configuration) = &core.configuration else {
             return Err(ShardWriteError::NotReady);
         };
-        let silent = self.silent_in_sync(ctx.now.monotonic).len();
+        let silent = self.failed_in_sync_members(ctx.now.monotonic).len();
         let in_sync = configuration.in_sync.len() - silent;
         let needed = configuration.min_in_sync.max(1);
         if in_sync < needed {
@@ -176,7 +176,7 @@ impl Primary {
             effects.push(ReplicaEffect::Reply { to, outcome });
             return Ok(());
         };
-        // Admission counts the clock's time, also in a log that is ahead of it.
+        // Check `max_late` against the clock, not against the log's timestamps, which may be ahead.
         if ctx.clock.last() > write.max_write_time {
             let outcome = ShardWriteOutcome::Retry;
             effects.push(ReplicaEffect::Reply { to, outcome });

@@ -30,7 +30,7 @@ impl Primary {
         remote: RemoteEntry,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
-        if core.damaged || !self.is_open(core) {
+        if core.damaged || !self.is_epoch_committed(core) {
             return Ok(());
         }
         let entry = remote_entry(core, remote);
@@ -47,7 +47,7 @@ impl Primary {
         command: StreamCommand,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
-        if core.damaged || !self.is_open(core) {
+        if core.damaged || !self.is_epoch_committed(core) {
             return Ok(());
         }
         let entry = match command {

@@ -149,7 +149,7 @@ impl Primary {
 
     /// Whether the epoch entry is committed. From then on the primary may close timestamps and
     /// propose joining replicas.
-    pub(crate) fn is_open(&self, core: &ReplicaCore) -> bool {
+    pub(crate) fn is_epoch_committed(&self, core: &ReplicaCore) -> bool {
         let committed = core.log.committed().position;
         self.epoch_entry_position
             .is_some_and(|position| position <= committed)

@@ -34,7 +34,7 @@ impl Primary {
         initial_residency: ResidencyId,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
-        if core.damaged || !self.is_open(core) {
+        if core.damaged || !self.is_epoch_committed(core) {
             return Ok(());
         }
         let changed = streams_to_change(core, drain_state, initial_residency);

@@ -46,7 +46,7 @@ impl Primary {
         for peer in self.peers.values_mut() {
             ship::send_progress_or_reconnect(core, peer, self.last_complete_round, effects);
         }
-        if self.is_open(core) {
+        if self.is_epoch_committed(core) {
             self.start_close_round(core, ctx, effects);
             self.advance(core, ctx, effects);
         }

@@ -1,14 +1,14 @@
 //! Grows and shrinks the in-sync set, one proposal at a time.
 //!
 //! Only the next configuration reveals the outcome of a proposal: a response may be lost, and a
-//! copy of the proposal may still be in transit. Commits therefore require a joining replica from
-//! its first proposal until another epoch begins. If it becomes silent, the primary proposes an
-//! epoch without it, and whichever proposal is committed first wins.
+//! copy of the proposal may still be in transit. Commits therefore wait for the acknowledgement of
+//! a joining replica from its first proposal until another epoch begins. If it fails, the primary
+//! proposes an epoch without it, and whichever proposal is committed first wins.
 
 use super::{
     Primary,
     open::{assign_timestamps, epoch_entry},
-    peer::{ClosedBinding, JoinProgress, Peer},
+    peer::{JoinProgress, Peer, TimestampBoundSource},
 };
 use crate::{
     configuration::{ConfigProposal, MemberId, MemberRole, ReplicaSetConfig},
@@ -20,12 +20,12 @@ use crate::{
 use proto::id::Position;
 
 impl Primary {
-    /// The silent members of the in-sync set.
-    pub(super) fn silent_in_sync(&self, now: MonotonicMicros) -> Vec<MemberId> {
-        let is_silent_member =
-            |peer: &&Peer| peer.role == MemberRole::InSync && peer.is_silent(now);
-        let silent = self.peers.values().filter(is_silent_member);
-        silent.map(|peer| peer.member).collect()
+    /// The members of the in-sync set that do not respond or make no progress.
+    pub(super) fn failed_in_sync_members(&self, now: MonotonicMicros) -> Vec<MemberId> {
+        let is_failed_member =
+            |peer: &&Peer| peer.role == MemberRole::InSync && peer.is_failed(now);
+        let failed = self.peers.values().filter(is_failed_member);
+        failed.map(|peer| peer.member).collect()
     }
 
     /// Proposes the next change of the in-sync set, at limited intervals.
@@ -53,17 +53,21 @@ impl Primary {
         }
     }
 
-    /// Makes commits require a joining replica that has caught up, and stops requiring one that
-    /// became silent before it was proposed. Only one replica joins at a time.
+    /// Makes commits wait for a joining replica that has caught up, and no longer for one that
+    /// failed before it was proposed. Only one replica joins at a time.
     ///
-    /// If the epoch entry waits for a lost member that the in-sync set cannot do without, a joining
-    /// replica that has the entry can replace that member. This is safe: no close round was
-    /// completed in the epoch, and every replica that has the epoch entry assigns larger timestamps
-    /// than all earlier ones.
+    /// If the epoch entry waits for a failed member that cannot be removed because of
+    /// `min_in_sync`, a joining replica that has the entry can replace that member. This is safe:
+    /// no close round was completed in the epoch, and every replica that has the epoch entry
+    /// assigns larger timestamps than all earlier ones.
     fn update_join_progress(&mut self, core: &ReplicaCore, now: MonotonicMicros) {
-        let is_open = self.is_open(core);
+        let is_epoch_committed = self.is_epoch_committed(core);
         let position = core.log.end().position;
-        let round = if is_open { self.last_sent_round + 1 } else { 0 };
+        let round = if is_epoch_committed {
+            self.last_sent_round + 1
+        } else {
+            0
+        };
         let required_position = core
             .log
             .committed()
@@ -72,9 +76,9 @@ impl Primary {
         let mut is_another_joining = self
             .peers
             .values()
-            .any(|peer| peer.join_progress != JoinProgress::None && !peer.is_silent(now));
+            .any(|peer| peer.join_progress != JoinProgress::None && !peer.is_failed(now));
         for peer in self.peers.values_mut() {
-            let cannot_join = peer.is_silent(now) || peer.role != MemberRole::Joining;
+            let cannot_join = peer.is_failed(now) || peer.role != MemberRole::Joining;
             match peer.join_progress {
                 JoinProgress::Required { .. } if cannot_join => {
                     peer.join_progress = JoinProgress::None;
@@ -87,7 +91,7 @@ impl Primary {
                     peer.join_progress = JoinProgress::Required {
                         position,
                         round,
-                        binding: ClosedBinding::Promise,
+                        bound_source: TimestampBoundSource::Promise,
                     };
                     is_another_joining = true;
                 }
@@ -96,19 +100,20 @@ impl Primary {
         }
     }
 
-    /// Appends an entry for a joining replica whose clock is too far behind to promise what is
-    /// already closed. A replica that has the entry assigns larger timestamps in this log.
-    pub(super) fn bind_joining_replica(
+    /// If a joining replica's clock is behind the closed timestamp, appends an entry that forces
+    /// the replica's later timestamps above it.
+    pub(super) fn append_timestamp_barrier(
         &mut self,
         core: &mut ReplicaCore,
         ctx: &mut StepContext<'_>,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
         let closed = self.last_complete_round.closed;
-        let is_unbound = |peer: &&mut Peer| {
-            has_caught_up(peer) == Some(ClosedBinding::Promise) && peer.promised < closed
+        let needs_barrier = |peer: &&mut Peer| {
+            bound_source_if_caught_up(peer) == Some(TimestampBoundSource::Promise)
+                && peer.promised < closed
         };
-        let Some(peer) = self.peers.values_mut().find(is_unbound) else {
+        let Some(peer) = self.peers.values_mut().find(needs_barrier) else {
             return Ok(());
         };
         let Some(hlc) = assign_timestamps(core, ctx, 1, effects) else {
@@ -118,7 +123,7 @@ impl Primary {
         peer.join_progress = JoinProgress::Required {
             position: entry.header().position,
             round: peer.promised_round,
-            binding: ClosedBinding::Entry,
+            bound_source: TimestampBoundSource::Entry,
         };
         core.append(ctx, entry, effects)?;
         self.replicate_to_all(core, ctx, effects);
@@ -130,29 +135,28 @@ impl Primary {
         configuration: &ReplicaSetConfig,
         now: MonotonicMicros,
     ) -> Option<ConfigProposal> {
-        // Removes as many silent members as possible: one of them may rejoin and replace the next
-        // one that fails.
-        let mut lost_member_ids = self.silent_in_sync(now);
-        lost_member_ids.truncate(configuration.spare_members());
+        // Removes as many failed members as `min_in_sync` allows. Only a removed member can rejoin.
+        let mut lost_member_ids = self.failed_in_sync_members(now);
+        lost_member_ids.truncate(configuration.removable_member_count());
         if !lost_member_ids.is_empty() {
             return Some(configuration.without_members(&lost_member_ids));
         }
         if self.awaits_new_epoch {
-            return Some(configuration.without_members(&[]));
+            return Some(configuration.with_next_epoch());
         }
         let is_proposed = |peer: &&mut Peer| peer.join_progress == JoinProgress::Proposed;
         if let Some(peer) = self.peers.values_mut().find(is_proposed) {
-            return Some(if peer.is_silent(now) {
-                configuration.without_members(&[])
+            return Some(if peer.is_failed(now) {
+                configuration.with_next_epoch()
             } else {
                 configuration.with_member(peer.member)
             });
         }
         let closed = self.last_complete_round.closed;
         let is_ready = |peer: &&mut Peer| {
-            has_caught_up(peer).is_some_and(|binding| match binding {
-                ClosedBinding::Promise => peer.promised >= closed,
-                ClosedBinding::Entry => true,
+            bound_source_if_caught_up(peer).is_some_and(|bound_source| match bound_source {
+                TimestampBoundSource::Promise => peer.promised >= closed,
+                TimestampBoundSource::Entry => true,
             })
         };
         let peer = self.peers.values_mut().find(is_ready)?;
@@ -161,15 +165,15 @@ impl Primary {
     }
 }
 
-/// Whether a required peer has the log and the promise that it needs to join, and what binds it to
-/// earlier closed timestamps.
-fn has_caught_up(peer: &Peer) -> Option<ClosedBinding> {
+/// Whether a required peer has the log and the promise that it needs to join, and what keeps its
+/// timestamps above the closed ones.
+fn bound_source_if_caught_up(peer: &Peer) -> Option<TimestampBoundSource> {
     match peer.join_progress {
         JoinProgress::Required {
             position,
             round,
-            binding,
-        } if has_log_through(peer, position) && peer.promised_round >= round => Some(binding),
+            bound_source,
+        } if has_log_through(peer, position) && peer.promised_round >= round => Some(bound_source),
         JoinProgress::None | JoinProgress::Required { .. } | JoinProgress::Proposed => None,
     }
 }

@@ -36,7 +36,7 @@ pub(super) enum JoinProgress {
     Required {
         position: Position,
         round: u64,
-        binding: ClosedBinding,
+        bound_source: TimestampBoundSource,
     },
     /// The peer is proposed. Commits require it until another epoch begins, because the proposal
     /// may still be committed.
@@ -46,7 +46,7 @@ pub(super) enum JoinProgress {
 /// What makes a joining peer assign only timestamps above those that were closed before it was
 /// required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClosedBinding {
+pub(super) enum TimestampBoundSource {
     /// Its promise.
     Promise,
     /// An entry with a larger timestamp, because the peer's clock is too far behind to promise it.
@@ -131,7 +131,7 @@ impl Peer {
     }
 
     /// Whether the peer does not respond, makes no progress, or cannot catch up.
-    pub(super) fn is_silent(&self, now: MonotonicMicros) -> bool {
+    pub(super) fn is_failed(&self, now: MonotonicMicros) -> bool {
         let stalled = |since| now.since(since) >= PEER_PROGRESS_TIMEOUT;
         let response_timeout = match self.transfer_mode {
             TransferMode::Down => DISCONNECTED_PEER_TIMEOUT,

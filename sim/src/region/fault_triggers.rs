@@ -21,8 +21,8 @@ pub struct FaultTriggers {
     read_line_count: usize,
     /// The newest known epoch of each shard, with the number of in-sync replicas in it.
     newest_epochs: BTreeMap<u64, (u64, u64)>,
-    /// The repairs of active partitions, with their times.
-    scheduled_repairs: Vec<(Duration, HostFault)>,
+    /// When each network partition heals.
+    scheduled_heals: Vec<(Duration, HostFault)>,
     fired_count: Rc<RefCell<usize>>,
 }
 
@@ -40,14 +40,14 @@ impl FaultTriggers {
             node_log,
             read_line_count: 0,
             newest_epochs: BTreeMap::new(),
-            scheduled_repairs: Vec::new(),
+            scheduled_heals: Vec::new(),
             fired_count,
         }
     }
 
     /// Reads the new log lines and returns the faults to inject now.
     pub fn take_due_faults(&mut self, now: Duration) -> Vec<HostFault> {
-        let due = self.scheduled_repairs.extract_if(.., |(at, _)| *at <= now);
+        let due = self.scheduled_heals.extract_if(.., |(at, _)| *at <= now);
         let mut faults: Vec<HostFault> = due.map(|(_, fault)| fault).collect();
         let lines = self.node_log.lines_from(self.read_line_count);
         self.read_line_count += lines.len();
@@ -96,7 +96,7 @@ impl FaultTriggers {
         let repairs = others
             .iter()
             .map(|other| (until, HostFault::Repair(host, *other)));
-        self.scheduled_repairs.extend(repairs);
+        self.scheduled_heals.extend(repairs);
         let partitions = others
             .into_iter()
             .map(|other| HostFault::Partition(host, other));

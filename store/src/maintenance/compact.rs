@@ -1,5 +1,6 @@
-//! Compaction copies the live rows of mostly dead segments to base segments. The rows are sorted by
-//! hash and keep their log positions. The index points at the copies once they are durable.
+//! Compaction copies the live rows of segments that are more than 20 % dead to base segments. The
+//! rows are sorted by hash and keep their log positions. The index points at the copies once they
+//! are durable.
 
 use super::{BaseSegmentWriter, MaintenanceError, MaintenanceState};
 use crate::{hint::HintRow, index::index_order, segment_table::TrackedSegment, store::Store};
@@ -23,8 +24,8 @@ pub struct CompactionOutcome {
     pub freed_bytes: u64,
     /// No segment is worth compacting now.
     pub is_idle: bool,
-    /// All rows are copied, but the commits of some of them are not durable. Log the commits and
-    /// sync the log to continue.
+    /// All rows are copied, but the commits of some of them are not durable. The caller must append
+    /// the commit records and sync the log before compaction can finish.
     pub waits_for_sync: bool,
 }
 
@@ -47,7 +48,7 @@ impl Store {
     /// Continues compaction until about `budget_bytes` of records are copied, and deletes segments
     /// that are no longer needed.
     pub fn compact_step(&self, budget_bytes: u64) -> Result<CompactionOutcome, MaintenanceError> {
-        let while_doing = MaintenanceError::while_doing;
+        let with_context = MaintenanceError::with_context;
         let mut maintenance = self.maintenance.lock();
         self.enforce_retention_limit();
         let mut outcome = CompactionOutcome {
@@ -57,7 +58,7 @@ impl Store {
         if maintenance.compaction.is_none() {
             maintenance.compaction = self
                 .plan_compaction(&maintenance)
-                .map_err(while_doing("planning compaction"))?;
+                .map_err(with_context("planning compaction"))?;
         }
         let Some(mut job) = maintenance.compaction.take() else {
             outcome.is_idle = outcome.freed_bytes == 0;
@@ -71,7 +72,7 @@ impl Store {
             Err(error) => {
                 job.abandon();
                 return Err(MaintenanceError {
-                    doing: "copying rows",
+                    operation: "copying rows",
                     error,
                 });
             }
@@ -87,7 +88,7 @@ impl Store {
         }
         if let Some(output) = job.output.take() {
             self.publish_base_segment(output)
-                .map_err(while_doing("publishing a base segment"))?;
+                .map_err(with_context("publishing a base segment"))?;
         }
         // Delete the old rows only after their replacements, and the commits of these, are durable.
         let last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
@@ -101,8 +102,8 @@ impl Store {
         Ok(outcome)
     }
 
-    /// The number of bytes to compact for this number of appended bytes: half of them if a fifth of
-    /// the stored bytes is dead, and up to four times as many if the disk is nearly full.
+    /// The compaction budget for this number of appended bytes: 0.5 times as many at 20 % garbage,
+    /// and up to 4 times on a nearly full disk.
     #[must_use]
     pub fn compaction_budget(&self, appended_bytes: u64) -> u64 {
         let (used, live) = self.used_and_live_bytes();

@@ -22,7 +22,7 @@ impl Store {
         // disk only by a failed write. Measure it after the file was created, since a spare file
         // counts as free space.
         self.refresh_disk_space();
-        created.map_err(MaintenanceError::while_doing("creating a spare segment"))
+        created.map_err(MaintenanceError::with_context("creating a spare segment"))
     }
 
     /// Deletes the compacted segments that are no longer needed. Returns the size of the deleted
@@ -51,7 +51,7 @@ impl Store {
             if let Err(error) = deletion {
                 maintenance.compacted.extend(retained);
                 return Err(MaintenanceError {
-                    doing: "deleting a segment",
+                    operation: "deleting a segment",
                     error,
                 });
             }

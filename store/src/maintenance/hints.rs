@@ -39,7 +39,7 @@ impl Store {
             return Ok(false);
         };
         self.write_hint(tracked)
-            .map_err(MaintenanceError::while_doing("writing a hint file"))?;
+            .map_err(MaintenanceError::with_context("writing a hint file"))?;
         Ok(true)
     }
 

@@ -33,16 +33,16 @@ pub(crate) struct MaintenanceState {
 /// A background step failed. It can be retried.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{doing} failed: {error}; free some disk space or check the disk, the step will be retried"
+    "{operation} failed: {error}; free some disk space or check the disk, the step will be retried"
 )]
 pub struct MaintenanceError {
     /// The operation that failed.
-    pub doing: &'static str,
+    pub operation: &'static str,
     pub error: io::Error,
 }
 
 impl MaintenanceError {
-    fn while_doing(doing: &'static str) -> impl FnOnce(io::Error) -> Self {
-        move |error| Self { doing, error }
+    fn with_context(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self { operation, error }
     }
 }

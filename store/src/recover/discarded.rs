@@ -56,7 +56,7 @@ pub(super) fn discard_segments(
         directory.sync()?;
         delete_oldest(directory)
     };
-    rename_segments().map_err(StoreOpenError::while_doing("renaming a discarded segment"))
+    rename_segments().map_err(StoreOpenError::with_context("renaming a discarded segment"))
 }
 
 fn delete_oldest(directory: &SegmentDirectory) -> io::Result<()> {

@@ -52,23 +52,23 @@ impl HintFileMap {
 
 /// Opens all hint files. Corrupt ones are left out: their segments are read instead.
 pub(super) fn open_hints(disk: &dyn Disk, directory: &str) -> Result<HintFileMap, StoreOpenError> {
-    let while_doing = StoreOpenError::while_doing;
+    let with_context = StoreOpenError::with_context;
     let mut hints = BTreeMap::new();
     for name in disk
         .list(directory)
-        .map_err(while_doing("listing the store"))?
+        .map_err(with_context("listing the store"))?
     {
         let Some((id, "hint")) = parse_file_name(&name) else {
             continue;
         };
         let hint = HintFile::open(disk, &format!("{directory}/{name}"))
-            .map_err(while_doing("reading a hint file"))?;
+            .map_err(with_context("reading a hint file"))?;
         let Some(hint) = hint.filter(|hint| hint.summary.segment == id.0) else {
             continue;
         };
         if hint
             .is_valid()
-            .map_err(while_doing("reading a hint file"))?
+            .map_err(with_context("reading a hint file"))?
         {
             hints.insert(id, Arc::new(hint));
         }
@@ -107,11 +107,11 @@ pub(super) fn open_base_segments(
     hints: &HintFileMap,
     identity: &StoreIdentity,
 ) -> Result<BaseSegmentScan, StoreOpenError> {
-    let while_doing = StoreOpenError::while_doing;
+    let with_context = StoreOpenError::with_context;
     let disk = store.directory.disk();
     let names = disk
         .list(&store.settings.directory)
-        .map_err(while_doing("listing the store"))?;
+        .map_err(with_context("listing the store"))?;
     let mut scan = BaseSegmentScan::default();
     for (id, extension) in names
         .iter()
@@ -149,7 +149,7 @@ pub(super) fn open_base_segments(
             .add(|slot| TrackedSegment::new(slot, Arc::clone(&segment), true, lifecycle));
         if !is_hinted {
             read_base_segment(store, &tracked, &mut scan)
-                .map_err(while_doing("reading a base segment"))?;
+                .map_err(with_context("reading a base segment"))?;
         }
     }
     Ok(scan)
@@ -167,16 +167,16 @@ fn open_without_header(
     hints: &HintFileMap,
     scan: &mut BaseSegmentScan,
 ) -> Result<Option<Segment>, StoreOpenError> {
-    let while_doing = StoreOpenError::while_doing;
+    let with_context = StoreOpenError::with_context;
     scan.corrupt_ranges.push(CorruptRange {
         segment: id,
         from: 0,
         to: FILE_HEADER_BYTES,
     });
     let file = store.directory.disk().open(&path);
-    let file = file.map_err(while_doing("opening a segment"))?;
+    let file = file.map_err(with_context("opening a segment"))?;
     let size_bytes = file.size_bytes();
-    let size_bytes = size_bytes.map_err(while_doing("measuring a segment"))?;
+    let size_bytes = size_bytes.map_err(with_context("measuring a segment"))?;
     let hint = hints.get(id).filter(|hint| hint.summary.end <= size_bytes);
     let created_after_group = hint
         .as_ref()
@@ -185,11 +185,11 @@ fn open_without_header(
     let segment = Segment::with_file(header, path, size_bytes, file);
     if hint.is_some() {
         let restored = segment.restore_header();
-        restored.map_err(while_doing("writing a segment's header again"))?;
+        restored.map_err(with_context("writing a segment's header again"))?;
         return Ok(Some(segment));
     }
     let affected_shards =
-        shards_in(store, Arc::new(segment)).map_err(while_doing("reading a base segment"))?;
+        shards_in(store, Arc::new(segment)).map_err(with_context("reading a base segment"))?;
     let loss = |shard| CorruptionLoss {
         shard,
         through_group: u64::MAX,
@@ -300,7 +300,7 @@ pub(super) fn delete_orphans(store: &Store) -> Result<(), StoreOpenError> {
     let disk = store.directory.disk();
     let names = disk
         .list(&store.settings.directory)
-        .map_err(StoreOpenError::while_doing("listing the store"))?;
+        .map_err(StoreOpenError::with_context("listing the store"))?;
     let segments: BTreeSet<_> = store
         .segments
         .all()
@@ -322,7 +322,7 @@ pub(super) fn delete_orphans(store: &Store) -> Result<(), StoreOpenError> {
         if is_orphan {
             let path = format!("{}/{name}", store.settings.directory);
             disk.delete(&path)
-                .map_err(StoreOpenError::while_doing("deleting a file"))?;
+                .map_err(StoreOpenError::with_context("deleting a file"))?;
         }
     }
     Ok(())

@@ -17,11 +17,11 @@ pub(super) fn check_format(disk: &dyn Disk, directory: &str) -> Result<(), Store
             let mut bytes = vec![
                 0;
                 file.size_bytes()
-                    .map_err(StoreOpenError::while_doing("reading the format"))?
+                    .map_err(StoreOpenError::with_context("reading the format"))?
                     as usize
             ];
             file.read_at(0, &mut bytes)
-                .map_err(StoreOpenError::while_doing("reading the format"))?;
+                .map_err(StoreOpenError::with_context("reading the format"))?;
             let text = String::from_utf8_lossy(&bytes);
             let found = text
                 .trim_end()
@@ -42,13 +42,13 @@ pub(super) fn check_format(disk: &dyn Disk, directory: &str) -> Result<(), Store
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             write_format(disk, directory, &path)
         }
-        Err(error) => Err(StoreOpenError::while_doing("reading the format")(error)),
+        Err(error) => Err(StoreOpenError::with_context("reading the format")(error)),
     }
 }
 
 fn write_format(disk: &dyn Disk, directory: &str, path: &str) -> Result<(), StoreOpenError> {
     write_format_file(disk, directory, path)
-        .map_err(StoreOpenError::while_doing("writing the format"))
+        .map_err(StoreOpenError::with_context("writing the format"))
 }
 
 /// Writes the file under a temporary name first: an incomplete file would make the directory

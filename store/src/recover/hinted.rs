@@ -28,7 +28,7 @@ impl ReplayedStoreLog {
             let mut committed = Vec::new();
             for tracked in store.segments.all() {
                 let read = collect_committed(&tracked, *id, replayed, &mut committed);
-                read.map_err(StoreOpenError::while_doing("reading a hint file"))?;
+                read.map_err(StoreOpenError::with_context("reading a hint file"))?;
             }
             replayed.apply_committed(committed);
         }
@@ -47,7 +47,9 @@ impl ReplayedStoreLog {
                 continue;
             };
             let content = attachment.read(&store.directory);
-            match content.map_err(StoreOpenError::while_doing("reading a snapshot attachment"))? {
+            match content.map_err(StoreOpenError::with_context(
+                "reading a snapshot attachment",
+            ))? {
                 Some(content) => attachments.push((*id, content)),
                 None => replayed.quarantine(),
             }

@@ -87,7 +87,7 @@ pub(super) fn read_id(disk: &dyn Disk, directory: &str) -> Result<Option<StoreId
         file.read_at(0, &mut bytes)?;
         Ok(decode_id(&bytes))
     };
-    read().map_err(StoreOpenError::while_doing("reading the store's id"))
+    read().map_err(StoreOpenError::with_context("reading the store's id"))
 }
 
 /// Makes the id durable and sets it as the owner of all files that are created from now on.
@@ -100,7 +100,7 @@ pub(super) fn persist_identity(
     if stored_id == Some(id) {
         return Ok(());
     }
-    write_id_file(directory, id).map_err(StoreOpenError::while_doing("writing the store's id"))
+    write_id_file(directory, id).map_err(StoreOpenError::with_context("writing the store's id"))
 }
 
 /// Writes the file under a temporary name first, so that a crash leaves either the new file or the

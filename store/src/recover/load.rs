@@ -27,7 +27,7 @@ pub(super) fn load_indexes(
         let mut rows = Vec::new();
         if replayed.state.health != ShardHealth::Installing {
             rows = stored_rows(store, &segments, *id, replayed.state.reset_group)
-                .map_err(StoreOpenError::while_doing("reading a hint file"))?;
+                .map_err(StoreOpenError::with_context("reading a hint file"))?;
             rows.extend(scanned);
         }
         let loaded = build_index(store, rows, replayed);

@@ -106,7 +106,7 @@ impl Store {
             ));
         }
         disk.create_dir(&settings.directory)
-            .map_err(StoreOpenError::while_doing(
+            .map_err(StoreOpenError::with_context(
                 "creating the store's directory",
             ))?;
         format::check_format(disk.as_ref(), &settings.directory)?;

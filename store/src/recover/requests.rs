@@ -41,7 +41,7 @@ pub(super) fn collect_requests(
             }
             for entry in hint
                 .entries(section)
-                .map_err(StoreOpenError::while_doing("reading a hint file"))?
+                .map_err(StoreOpenError::with_context("reading a hint file"))?
             {
                 add_if_recent(&entry, oldest, shards);
             }

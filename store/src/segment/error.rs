@@ -6,10 +6,10 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 pub enum LogOpenError {
     /// The disk failed. The content of the log did not change.
-    #[error("{doing} failed: {error}; check the disk and start again")]
+    #[error("{operation} failed: {error}; check the disk and start again")]
     Disk {
         /// The operation that failed.
-        doing: &'static str,
+        operation: &'static str,
         error: io::Error,
     },
     /// A later version wrote the files.
@@ -48,10 +48,10 @@ pub enum GroupAppendError {
 #[derive(Debug, thiserror::Error)]
 pub enum SegmentWriteError {
     /// This write or sync failed.
-    #[error("{doing} failed: {error}; the log accepts no more writes, restart the process")]
+    #[error("{operation} failed: {error}; the log accepts no more writes, restart the process")]
     Disk {
         /// The operation that failed.
-        doing: &'static str,
+        operation: &'static str,
         error: io::Error,
     },
     /// An earlier write or sync failed.
@@ -60,7 +60,7 @@ pub enum SegmentWriteError {
 }
 
 impl LogOpenError {
-    pub(crate) fn while_doing(doing: &'static str) -> impl FnOnce(io::Error) -> Self {
-        move |error| Self::Disk { doing, error }
+    pub(crate) fn with_context(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::Disk { operation, error }
     }
 }

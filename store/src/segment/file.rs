@@ -180,7 +180,7 @@ impl Segment {
         let file = disk.open(&path);
         Self::from_file(
             path,
-            file.map_err(LogOpenError::while_doing("opening a segment"))?,
+            file.map_err(LogOpenError::with_context("opening a segment"))?,
         )
     }
 
@@ -189,16 +189,16 @@ impl Segment {
         path: String,
         file: Arc<dyn DiskFile>,
     ) -> Result<Option<Self>, LogOpenError> {
-        let while_doing = LogOpenError::while_doing;
+        let with_context = LogOpenError::with_context;
         let size_bytes = file
             .size_bytes()
-            .map_err(while_doing("measuring a segment"))?;
+            .map_err(with_context("measuring a segment"))?;
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         if size_bytes < FILE_HEADER_BYTES {
             return Ok(None);
         }
         file.read_at(0, &mut bytes)
-            .map_err(while_doing("reading a segment's header"))?;
+            .map_err(with_context("reading a segment's header"))?;
         let header = SegmentHeader::decode(&bytes, &path)?;
         Ok(header.map(|header| Self::with_file(header, path, size_bytes, file)))
     }

@@ -67,12 +67,12 @@ impl SegmentLogWriter {
         is_valid: &dyn Fn(&WriteGroup) -> bool,
         visit: &mut dyn FnMut(ScannedGroup<'_>),
     ) -> Result<OpenedLog, LogOpenError> {
-        let while_doing = LogOpenError::while_doing;
+        let with_context = LogOpenError::with_context;
         disk.create_dir(&settings.directory)
-            .map_err(while_doing("creating the log's directory"))?;
+            .map_err(with_context("creating the log's directory"))?;
         let names = disk
             .list(&settings.directory)
-            .map_err(while_doing("listing segments"))?;
+            .map_err(with_context("listing segments"))?;
         let next_id = names
             .iter()
             .filter_map(|name| parse_file_name(name))
@@ -96,10 +96,10 @@ impl SegmentLogWriter {
                 None => {
                     let end = find_end(segment, files.get(index + 1));
                     let scanned = scan::scan(segment, end, is_valid, visit)
-                        .map_err(while_doing("reading a segment"))?;
+                        .map_err(with_context("reading a segment"))?;
                     // A process that died may have left the data only in the page cache.
                     let synced = segment.file().and_then(|file| file.sync());
-                    synced.map_err(while_doing("syncing a segment"))?;
+                    synced.map_err(with_context("syncing a segment"))?;
                     let lost = |&(from, to)| CorruptRange {
                         segment: segment.id,
                         from,
@@ -146,12 +146,12 @@ fn collect_spares(
     for name in names.iter().filter(|name| name.ends_with(".spare")) {
         let path = format!("{}/{name}", settings.directory);
         let size = disk.open(&path).and_then(|file| file.size_bytes());
-        let size = size.map_err(LogOpenError::while_doing("measuring a spare file"))?;
+        let size = size.map_err(LogOpenError::with_context("measuring a spare file"))?;
         if size == settings.segment_bytes && spares.len() < settings.spare_count {
             spares.push(path);
         } else {
             disk.delete(&path)
-                .map_err(LogOpenError::while_doing("deleting a spare file"))?;
+                .map_err(LogOpenError::with_context("deleting a spare file"))?;
         }
     }
     Ok(spares)
@@ -193,7 +193,7 @@ fn open_files(
             None => directory
                 .disk
                 .delete(&path)
-                .map_err(LogOpenError::while_doing("deleting a file"))?,
+                .map_err(LogOpenError::with_context("deleting a file"))?,
         }
     }
     Ok(segments)
@@ -208,14 +208,14 @@ fn open_without_header(
     path: String,
     has_successor: bool,
 ) -> Result<Option<Segment>, LogOpenError> {
-    let while_doing = LogOpenError::while_doing;
+    let with_context = LogOpenError::with_context;
     let file = directory
         .disk
         .open(&path)
-        .map_err(while_doing("opening a segment"))?;
+        .map_err(with_context("opening a segment"))?;
     let size_bytes = file
         .size_bytes()
-        .map_err(while_doing("measuring a segment"))?;
+        .map_err(with_context("measuring a segment"))?;
     let header = SegmentHeader {
         kind: SegmentKind::Log,
         id,
@@ -227,7 +227,7 @@ fn open_without_header(
     };
     let segment = Segment::with_file(header, path.clone(), size_bytes, Arc::clone(&file));
     let groups =
-        scan::later_headers(&segment, 0, size_bytes).map_err(while_doing("reading a segment"))?;
+        scan::later_headers(&segment, 0, size_bytes).map_err(with_context("reading a segment"))?;
     let Some(first_group) = groups.iter().map(|group| group.number).min() else {
         return Ok(None);
     };

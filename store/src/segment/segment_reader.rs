@@ -38,7 +38,7 @@ impl SegmentFileReader {
             return Ok(Some(Self { header, segment }));
         }
         let first = scan::first_header(file.as_ref());
-        let first = first.map_err(LogOpenError::while_doing("reading a segment"))?;
+        let first = first.map_err(LogOpenError::with_context("reading a segment"))?;
         let Some((first, size_bytes)) = first else {
             return Ok(None);
         };

@@ -362,12 +362,12 @@ impl SegmentWriteBatch {
 
     fn poison_on_error(
         &self,
-        doing: &'static str,
+        operation: &'static str,
         result: io::Result<()>,
     ) -> Result<(), SegmentWriteError> {
         result.map_err(|error| {
             self.poisoned.store(true, Ordering::Release);
-            SegmentWriteError::Disk { doing, error }
+            SegmentWriteError::Disk { operation, error }
         })
     }
 }

@@ -5,8 +5,9 @@
 //! consumer group only shows them to people.
 
 use super::{
-    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, RecordStream, SourceTopic, SourceTopicConfig,
-    SourceTopicError, TopicDescription, TopicProvider, TopicRecord, description::describe_topic,
+    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
+    SourceTopicConfig, SourceTopicError, TopicDescription, TopicProvider, TopicRecord,
+    native::{describe_topic, read_headers},
 };
 use crate::region_log::kafka::{BrokerConfig, LastError};
 use async_trait::async_trait;
@@ -19,14 +20,16 @@ use rdkafka::{
     client::DefaultClientContext,
     consumer::{CommitMode, Consumer, StreamConsumer, stream_consumer::StreamPartitionQueue},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
-    message::{BorrowedMessage, Header, Headers as _, OwnedHeaders},
-    producer::{DeliveryFuture, FutureProducer, FutureRecord},
+    message::{BorrowedMessage, Header, OwnedHeaders},
+    producer::{FutureProducer, FutureRecord},
 };
 use std::{collections::BTreeMap, ops::Range, sync::Arc, thread, time::Duration};
 use tokio::sync::OnceCell;
 
 /// The timeout of requests to a broker.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A record that was compressed in its topic may be much larger than the brokers' default limit.
+const MAX_DEAD_LETTER_BYTES: &str = "16000000";
 
 /// Opens topics in Kafka.
 #[derive(Debug, Clone, Copy, Default)]
@@ -128,7 +131,8 @@ impl TopicClients {
             let mut config = self.brokers.config();
             let admin: AdminClient<DefaultClientContext> = config.create()?;
             // -1 means the default of the brokers.
-            let topic = NewTopic::new(&self.dead_letter_topic, 1, TopicReplication::Fixed(-1));
+            let topic = NewTopic::new(&self.dead_letter_topic, 1, TopicReplication::Fixed(-1))
+                .set("max.message.bytes", MAX_DEAD_LETTER_BYTES);
             let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
             // If the topic can neither be found nor created, the first dead letter fails.
             admin.create_topics(&[topic], &options).await?;
@@ -136,7 +140,8 @@ impl TopicClients {
                 .set("enable.idempotence", "true")
                 .set("acks", "all")
                 .set("message.timeout.ms", "30000")
-                .set("message.max.bytes", "16000000")
+                .set("compression.type", "lz4")
+                .set("message.max.bytes", MAX_DEAD_LETTER_BYTES)
                 .create()
         };
         self.producer.get_or_try_init(open).await
@@ -204,7 +209,7 @@ impl SourceTopic for KafkaTopic {
         &self,
         partition: SourcePartition,
         offset: u64,
-    ) -> Result<Box<dyn RecordStream>, SourceTopicError> {
+    ) -> Result<Box<dyn PartitionStream>, SourceTopicError> {
         let (clients, consumer) = (&self.0, self.0.consumer());
         let number = i32::try_from(partition.0).unwrap_or(i32::MAX);
         // The queue is separated first. Otherwise the first records would go to the common queue.
@@ -226,14 +231,17 @@ impl SourceTopic for KafkaTopic {
         }))
     }
 
-    async fn divert(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
+    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
         let clients = &self.0;
         let producer = clients.producer().await.map_err(to_topic_error)?;
         let deliveries = letters.iter().map(|letter| async move {
-            match send_letter(producer, &clients.dead_letter_topic, letter)?.await {
-                Ok(Ok(_)) => Ok(()),
-                Ok(Err((error, _))) => Err(error),
-                Err(_) => Err(KafkaError::Canceled),
+            let topic = &clients.dead_letter_topic;
+            match send_letter(producer, topic, letter).await {
+                // It would block its partition for ever. Its headers say where the original is.
+                Err(KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge)) => {
+                    send_letter(producer, topic, &letter.without_contents()).await
+                }
+                result => result,
             }
         });
         let delivered = try_join_all(deliveries).await;
@@ -264,11 +272,11 @@ impl SourceTopic for KafkaTopic {
     }
 }
 
-fn send_letter(
+async fn send_letter(
     producer: &FutureProducer,
     topic: &str,
     letter: &DeadLetter,
-) -> KafkaResult<DeliveryFuture> {
+) -> KafkaResult<()> {
     let mut headers = OwnedHeaders::new();
     for (name, value) in &letter.record.headers {
         let value = value.as_deref();
@@ -283,7 +291,9 @@ fn send_letter(
     let mut record = FutureRecord::<[u8], [u8]>::to(topic).headers(headers);
     record.key = letter.record.key.as_deref();
     record.payload = letter.record.value.as_deref();
-    producer.send_result(record).map_err(|(error, _)| error)
+    let delivery = producer.send_result(record).map_err(|(error, _)| error)?;
+    let result = delivery.await.map_err(|_| KafkaError::Canceled)?;
+    result.map(drop).map_err(|(error, _)| error)
 }
 
 /// The records of one partition. The fields are dropped in this order, so the clients close the
@@ -298,7 +308,7 @@ struct KafkaRecords {
 }
 
 #[async_trait]
-impl RecordStream for KafkaRecords {
+impl PartitionStream for KafkaRecords {
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -343,18 +353,12 @@ impl Drop for KafkaRecords {
 
 fn to_record(message: &BorrowedMessage<'_>) -> TopicRecord {
     let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
-    let headers = message
-        .headers()
-        .into_iter()
-        .flat_map(|headers| headers.iter());
     TopicRecord {
         offset: to_offset(message.offset()),
         timestamp_millis: message.timestamp().to_millis(),
         key: copy(message.key()),
         value: copy(message.payload()),
-        headers: headers
-            .map(|header| (header.key.to_owned(), copy(header.value)))
-            .collect(),
+        headers: read_headers(message),
     }
 }
 

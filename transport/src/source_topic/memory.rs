@@ -1,8 +1,8 @@
 //! Topics in the memory of the process, for the demo and for tests.
 
 use super::{
-    DeadLetter, MAX_BATCH_RECORDS, RecordStream, SourceTopic, SourceTopicConfig, SourceTopicError,
-    TopicDescription, TopicProvider, TopicRecord,
+    DeadLetter, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, SourceTopicConfig,
+    SourceTopicError, TopicDescription, TopicProvider, TopicRecord,
 };
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -184,7 +184,7 @@ impl SourceTopic for OpenMemoryTopic {
         &self,
         partition: SourcePartition,
         offset: u64,
-    ) -> Result<Box<dyn RecordStream>, SourceTopicError> {
+    ) -> Result<Box<dyn PartitionStream>, SourceTopicError> {
         Ok(Box::new(MemoryRecords {
             topics: self.topics.clone(),
             name: self.name.clone(),
@@ -194,7 +194,7 @@ impl SourceTopic for OpenMemoryTopic {
         }))
     }
 
-    async fn divert(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
+    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
         self.topics
             .with_topic(&self.name, |topic| topic.dead_letters.extend(letters))
     }
@@ -212,7 +212,7 @@ struct MemoryRecords {
 }
 
 #[async_trait]
-impl RecordStream for MemoryRecords {
+impl PartitionStream for MemoryRecords {
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut published = self.topics.published.subscribe();
         loop {

@@ -20,8 +20,8 @@ pub const UNSAFE: &[UnsafeException] = &[
                  Miri has both of its own and calls neither",
     },
     UnsafeException {
-        path: "transport/src/source_topic/description.rs",
-        reason: "asks librdkafka for the id of a topic, for which rdkafka has no function; Miri cannot \
+        path: "transport/src/source_topic/native.rs",
+        reason: "asks librdkafka for the id of a topic and the headers of a record; Miri cannot \
                  call C code, and the test with a real broker does",
     },
 ];

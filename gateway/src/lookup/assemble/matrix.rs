@@ -27,7 +27,7 @@ const MAX_NAMED_FEATURES: usize = 10;
 pub struct MatrixLayout {
     number_type: NumberType,
     row_count: usize,
-    /// The numbers in each row.
+    /// The number of elements in each row.
     row_length: usize,
     /// The columns of the selection.
     columns: Vec<MatrixColumn>,
@@ -49,7 +49,7 @@ struct MatrixColumn {
     staged_offset: usize,
     format: NumberFormat,
     /// The indexes of the column's numbers in each row of the matrix.
-    numbers: Range<usize>,
+    element_range: Range<usize>,
 }
 
 /// How the numbers of a feature are stored.
@@ -62,7 +62,7 @@ enum NumberFormat {
     Float16,
     Float32,
     Float64,
-    /// A float64 of a feature that was widened, for a service that still has it as float32.
+    /// Stored as float64, but the feature service was defined when the feature was float32.
     Float64AsFloat32,
 }
 
@@ -79,7 +79,7 @@ impl MatrixColumn {
                     ScalarType::Float32 => NumberFormat::Float32,
                     ScalarType::Float64 if column.ty != staged.ty => NumberFormat::Float64AsFloat32,
                     ScalarType::Float64 => NumberFormat::Float64,
-                    // A float32 cannot represent the current time to the minute.
+                    // As float32, a timestamp would be accurate to only about two minutes.
                     ScalarType::Timestamp | ScalarType::String | ScalarType::Bytes => return None,
                 };
                 (format, 1)
@@ -98,7 +98,7 @@ impl MatrixColumn {
             view: column.view,
             staged_offset: staged.offset,
             format,
-            numbers: start..start + length,
+            element_range: start..start + length,
         })
     }
 }
@@ -120,10 +120,10 @@ impl MatrixLayout {
         for column in &selection.columns {
             let column = MatrixColumn::new(selection, column, row_length)
                 .ok_or_else(|| not_numeric_error(selection))?;
-            row_length = column.numbers.end;
+            row_length = column.element_range.end;
             columns.push(column);
         }
-        // Without rows, there is still the shared entity, whose features are one row for a model.
+        // A request with only shared keys yields one row.
         let row_count = if request.rows.is_empty() {
             1
         } else {
@@ -157,8 +157,8 @@ impl MatrixLayout {
         self.row_count * self.row_length * width
     }
 
-    /// Fills `matrix`, which has [`Self::byte_count`] bytes. `status_indexes` has the index of each
-    /// column's statuses in `statuses`, from 1; 0 if all its values are present.
+    /// Fills `matrix`, which has [`Self::byte_count`] bytes. `status_indexes` has a 1-based index
+    /// into `statuses` for each column; 0 means that the column has no missing values.
     pub(super) fn fill(
         &self,
         matrix: &mut [u8],
@@ -187,8 +187,8 @@ impl MatrixLayout {
 
 fn not_numeric_error(selection: &FeatureSelection) -> ApiError {
     let columns = selection.columns.iter();
-    let others = columns.filter(|column| MatrixColumn::new(selection, column, 0).is_none());
-    let names: Vec<String> = others
+    let non_numeric = columns.filter(|column| MatrixColumn::new(selection, column, 0).is_none());
+    let names: Vec<String> = non_numeric
         .clone()
         .take(MAX_NAMED_FEATURES)
         .map(|column| format!("{} ({})", column.label, column.ty))
@@ -198,7 +198,7 @@ fn not_numeric_error(selection: &FeatureSelection) -> ApiError {
          with columns, which can have all types",
         names.join(", ")
     );
-    let first = others.map(|column| column.label.to_string()).next();
+    let first = non_numeric.map(|column| column.label.to_string()).next();
     ApiError::for_field(ErrorReason::WrongType, first.unwrap_or_default(), message)
 }
 
@@ -271,7 +271,7 @@ fn fill_matrix<'a, N: MatrixNumber>(
 
 impl ColumnSource<'_> {
     fn fill<N: MatrixNumber>(&self, matrix: &mut [N::Bytes], row_length: usize) {
-        let numbers = &mut matrix[self.column.numbers.start..];
+        let numbers = &mut matrix[self.column.element_range.start..];
         match self.column.format {
             NumberFormat::Bool => {
                 self.convert(numbers, row_length, |[byte]| N::from_integer(byte.into()));
@@ -300,7 +300,7 @@ impl ColumnSource<'_> {
         }
         for (row, status) in self.statuses.iter().enumerate() {
             if !has_value(*status) {
-                numbers[row * row_length..][..self.column.numbers.len()].fill(N::MISSING);
+                numbers[row * row_length..][..self.column.element_range.len()].fill(N::MISSING);
             }
         }
     }
@@ -313,7 +313,7 @@ impl ColumnSource<'_> {
         row_length: usize,
         convert: impl Fn([u8; WIDTH]) -> T,
     ) {
-        let length = self.column.numbers.len();
+        let length = self.column.element_range.len();
         for (rows, staging) in &self.view.rows_by_node {
             let staged_rows = staging
                 .fixed_bytes()

@@ -1,3 +1,5 @@
+//! Tests of the rows that a batch of records writes.
+
 use super::*;
 use gateway::write::writer::WriteRow;
 use proptest::prelude::*;
@@ -136,8 +138,8 @@ fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMa
         };
         let outcomes = parts.iter().map(outcome).collect();
         let after = pending.record_outcomes(&parts, outcomes, &mut refusals);
-        assert_eq!(after, AfterAttempt::Complete);
-        next = pending.uncovered_rows(changes);
+        assert_eq!(after, AttemptOutcome::Complete);
+        next = pending.superseded_rows_to_resend(changes);
     }
     (row, refusals)
 }
@@ -182,7 +184,7 @@ fn parts_without_an_outcome_are_repeated_with_their_numbers() {
     let after = pending.record_outcomes(&parts, outcomes, &mut RefusalMap::new());
     assert_eq!(
         after,
-        AfterAttempt::Repeat {
+        AttemptOutcome::Retry {
             after: Duration::from_millis(50),
             error
         }
@@ -194,7 +196,7 @@ fn parts_without_an_outcome_are_repeated_with_their_numbers() {
 #[test]
 fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
     use RecordResult::{Refused, Skipped, Written};
-    let mut run = RefusalRun::default();
+    let mut run = ConsecutiveRejections::default();
     let mut batch = vec![Refused; 60];
     batch.push(Written);
     batch.extend([Refused; 40]);
@@ -204,8 +206,14 @@ fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
     assert_eq!(run.continue_with(&[Refused, Written], 0), Some(0));
     let mut next_batch = vec![Refused, Written];
     next_batch.extend([Refused; 100]);
-    assert_eq!(RefusalRun::default().continue_with(&next_batch, 0), Some(2));
-    assert_eq!(RefusalRun::default().continue_with(&next_batch, 3), None);
+    assert_eq!(
+        ConsecutiveRejections::default().continue_with(&next_batch, 0),
+        Some(2)
+    );
+    assert_eq!(
+        ConsecutiveRejections::default().continue_with(&next_batch, 3),
+        None
+    );
 }
 
 proptest! {

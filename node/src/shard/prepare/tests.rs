@@ -176,14 +176,14 @@ pub fn set(cells: &[(u16, i64)]) -> RowChange {
 }
 
 fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> PreparedPart {
-    let terms = AdmissionTerms {
+    let context = ValidationContext {
         catalog,
         region: RegionId(1),
         value_region: RegionId(1),
         min_write_time: Hlc::from_millis(NOW_MILLIS),
         default_event_time: Hlc::from_millis(NOW_MILLIS + 7).event_time(),
     };
-    prepare(&[row], &terms, rows)
+    prepare(&[row], &context, rows)
 }
 
 /// Prepares a row, sets its write time, and stores it as a commit would. Returns the kinds of its

@@ -5,7 +5,7 @@
 use super::{ShardDriver, outgoing_stream::OutgoingStream, step_time};
 use crate::{
     failpoint,
-    shard::log_reads::{CommittedRange, OwnStream, read_stream},
+    shard::log_reads::{CommittedRange, LocalStreamId, read_stream},
 };
 use proto::{
     entry::EntryView,
@@ -87,7 +87,7 @@ impl ShardDriver {
             from: through.next(),
             through: committed.unwrap_or_default().position,
         };
-        let stream = OwnStream {
+        let stream = LocalStreamId {
             region: self.host.region,
             residency,
         };

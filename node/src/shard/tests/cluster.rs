@@ -187,7 +187,7 @@ impl TestCluster {
     pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<PartWriteResponse> {
         let primary = self.nodes[self.primary()].running.as_ref()?;
         let prepared = primary.preparer.prepare(batch, 0).await;
-        self.send_prepared(batch, prepared).await
+        self.send_prepared(batch, prepared, Hlc::ZERO).await
     }
 
     /// Sends a request whose rows were prepared before.
@@ -195,13 +195,14 @@ impl TestCluster {
         &self,
         batch: &Arc<WriteBatch>,
         prepared: Option<PreparedWrite>,
+        after_hlc: Hlc,
     ) -> Option<PartWriteResponse> {
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
             batch: Arc::clone(batch),
             part_index: 0,
             fence: self.region.configuration().fence,
-            after_hlc: Hlc::ZERO,
+            after_hlc,
             prepared: prepared.map(Box::new),
             reply,
         };

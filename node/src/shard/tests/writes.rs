@@ -2,7 +2,12 @@
 
 use super::cluster::TestCluster;
 use crate::shard::{PartWriteResponse, prepare::tests::set};
-use proto::row::{Cell, CellValue, Row};
+use proto::{
+    hlc::Hlc,
+    row::{Cell, CellValue, Row},
+};
+use std::sync::Arc;
+use transport::components::Clock as _;
 
 /// Creates a cluster with one replica, in which customers 0 and 1 have the values 1 and 1.
 async fn new_cluster() -> TestCluster {
@@ -39,7 +44,9 @@ async fn row_that_changed_after_it_was_prepared_is_merged_again() {
     let prepared = preparer.prepare(&prepared_first, 0).await;
     assert!(prepared.is_some());
     cluster.send(&written_first).await;
-    let response = cluster.send_prepared(&prepared_first, prepared).await;
+    let response = cluster
+        .send_prepared(&prepared_first, prepared, Hlc::ZERO)
+        .await;
     assert_eq!(accepted_rows(response), 2);
     let mut rows: Vec<_> = cluster.rows()[0].values().map(values).collect();
     rows.sort();
@@ -54,8 +61,28 @@ async fn log_thread_does_not_read_rows_that_were_prepared() {
     let primary = &cluster.nodes[cluster.primary()];
     let prepared = primary.running().preparer.prepare(&one, 0).await;
     primary.corrupt_rows(&[0, 1]);
-    let response = cluster.send_prepared(&one, prepared).await;
+    let response = cluster.send_prepared(&one, prepared, Hlc::ZERO).await;
     assert_eq!(accepted_rows(response), 1);
-    let response = cluster.send_prepared(&other, None).await;
+    let response = cluster.send_prepared(&other, None, Hlc::ZERO).await;
     assert_eq!(accepted_rows(response), 0, "the stored row cannot be read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn prepared_row_without_an_event_time_is_dated_after_its_token() {
+    let mut cluster = new_cluster().await;
+    let mut batch = cluster.request(5..6, &|_| set(&[(0, 7)]));
+    Arc::get_mut(&mut batch).unwrap().parts[0].rows[0].event_time = None;
+    let token = Hlc::from_millis(cluster.clock.now().wall_millis() + 400);
+    let preparer = &cluster.nodes[cluster.primary()].running().preparer;
+    let prepared = preparer.prepare(&batch, 0).await;
+    assert_eq!(
+        accepted_rows(cluster.send_prepared(&batch, prepared, token).await),
+        1
+    );
+    let rows = cluster.rows().remove(0);
+    let row = rows.values().find(|row| values(row)[0] == Some(7)).unwrap();
+    let Some(Cell::Latest { version, .. }) = &row.cells[0] else {
+        panic!("{row:?}");
+    };
+    assert!(version.event_time >= token.event_time(), "{version:?}");
 }

@@ -221,7 +221,7 @@ impl LogFile {
                 directory
                     .remove_segment(segment)
                     .map_err(|error| SegmentWriteError::Disk {
-                        doing: "deleting an old segment of the raft log",
+                        operation: "deleting an old segment of the raft log",
                         error,
                     })?;
             }

@@ -106,6 +106,7 @@ impl PlanDraft {
             region,
             value_region: region,
             settings,
+            topic_since_millis: None,
             revisions: Default::default(),
         };
         self.registry.sources.insert(id, Arc::new(source));
@@ -133,8 +134,10 @@ impl PlanDraft {
         for (field, from, to) in std::iter::once(regions).chain(fields) {
             self.add_setting_change(present.project, object, field, from, to);
         }
+        let has_same_topic = settings.topic == present.settings.topic;
         let source = Source {
             region,
+            topic_since_millis: present.topic_since_millis.filter(|_| has_same_topic),
             settings,
             ..Source::clone(present)
         };

@@ -54,7 +54,7 @@ pub fn build_atoll() -> anyhow::Result<PathBuf> {
 pub fn run_node(config_file: &Path, program: &Path, address: SocketAddr) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     command.args(["serve", "--config"]).arg(config_file);
-    run_until_closed(command, address)
+    run_until_stdin_closes(command, address)
 }
 
 /// Runs a cluster with one node, which listens on `port` and the next one, until standard input is
@@ -63,10 +63,10 @@ pub fn run_single_node(data_dir: &Path, program: &Path, port: u16) -> anyhow::Re
     let mut command = Command::new(program);
     command.args(["serve", "--single", "--port", &port.to_string()]);
     command.arg("--data-dir").arg(data_dir);
-    run_until_closed(command, SocketAddr::from(([127, 0, 0, 1], port)))
+    run_until_stdin_closes(command, SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
-fn run_until_closed(mut command: Command, address: SocketAddr) -> anyhow::Result<()> {
+fn run_until_stdin_closes(mut command: Command, address: SocketAddr) -> anyhow::Result<()> {
     let own = env::vars_os().filter(|(name, _)| is_setting(name));
     for (name, _) in own {
         command.env_remove(name);
@@ -114,7 +114,7 @@ pub fn run_broker(
 }
 
 /// Whether Kafka is installed.
-pub fn has_brokers() -> anyhow::Result<bool> {
+pub fn is_kafka_installed() -> anyhow::Result<bool> {
     let output = Command::new(KAFKA_SCRIPT).arg("path").output();
     let output = output.with_context(|| format!("start {KAFKA_SCRIPT}"))?;
     Ok(Path::new(String::from_utf8(output.stdout)?.trim()).exists())

@@ -16,28 +16,29 @@ use std::{
     task::{Context, Waker},
 };
 
-/// The last lookup of a connection. Clones share it.
+/// The most recently received lookup, which runs on the connection's own task. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct LastLookup(Arc<LastLookupState>);
+pub(super) struct InlineLookup(Arc<InlineLookupState>);
 
 #[derive(Default)]
-struct LastLookupState {
-    /// Whether the call that was announced last is a lookup.
-    is_next: AtomicBool,
+struct InlineLookupState {
+    /// Whether the call that starts next is a lookup.
+    next_call_is_lookup: AtomicBool,
     call: Mutex<Option<BoxFuture<'static, ()>>>,
 }
 
-impl LastLookup {
-    /// Announces the next call by its path.
-    pub(super) fn announce_call(&self, path: &str) {
+impl InlineLookup {
+    /// Notes the path of the call that starts next.
+    pub(super) fn set_next_call_path(&self, path: &str) {
         self.0
-            .is_next
+            .next_call_is_lookup
             .store(path == lookup::PATH, Ordering::Relaxed);
     }
 
-    /// Continues a call that has started, now or when the connection's task is ready for it.
-    pub(super) fn continue_call(&self, call: BoxFuture<'static, ()>) {
-        let on_own_task = if self.0.is_next.load(Ordering::Relaxed) {
+    /// Spawns a call that has started. A lookup is kept for [`Self::run`] instead, and the one that
+    /// was kept before is spawned.
+    pub(super) fn spawn_or_defer(&self, call: BoxFuture<'static, ()>) {
+        let on_own_task = if self.0.next_call_is_lookup.load(Ordering::Relaxed) {
             self.0.call.lock().replace(call)
         } else {
             Some(call)

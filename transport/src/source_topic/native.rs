@@ -1,14 +1,15 @@
-//! Asks the brokers for the id of a topic and the number of its partitions.
+//! What only the C interface of librdkafka provides: the id of a topic, and the headers of any record.
 //!
 //! The id tells a topic from one that was deleted and created again under the same name. Offsets of
-//! the old topic would skip records of the new one without an error. The library provides the id only
-//! in its C interface.
+//! the old topic would skip records of the new one without an error.
 
 use super::{SourceTopicError, TopicDescription};
+use bytes::Bytes;
 use raft::placement::source::TopicIdentity;
 use rdkafka::{
     bindings as c,
     client::{Client, ClientContext},
+    message::BorrowedMessage,
 };
 use std::{
     ffi::{CStr, CString, c_char},
@@ -113,4 +114,35 @@ unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> Result<(String, usize),
         let id = c::rd_kafka_TopicDescription_topic_id(topic);
         Ok((to_text(c::rd_kafka_Uuid_base64str(id)), partitions))
     }
+}
+
+/// Copies the headers of a record. The iterator of `rdkafka` 0.39 panics on some records, and a record
+/// of another program must never stop a node.
+#[expect(unsafe_code, reason = "calls C functions with raw pointers")]
+pub(super) fn read_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Bytes>)> {
+    const OK: c::rd_kafka_resp_err_t = c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
+    let mut copies = Vec::new();
+    let mut headers = std::ptr::null_mut();
+    let (mut name, mut value, mut size) = (std::ptr::null(), std::ptr::null(), 0);
+    // SAFETY: the headers belong to `message`, which outlives this function. A name ends with a null
+    // byte, and a value is null or has `size` bytes.
+    unsafe {
+        if c::rd_kafka_message_headers(message.ptr(), &raw mut headers) != OK {
+            return copies;
+        }
+        while c::rd_kafka_header_get_all(
+            headers,
+            copies.len(),
+            &raw mut name,
+            &raw mut value,
+            &raw mut size,
+        ) == OK
+        {
+            let bytes =
+                (!value.is_null()).then(|| std::slice::from_raw_parts(value.cast::<u8>(), size));
+            let name = CStr::from_ptr(name).to_string_lossy().into_owned();
+            copies.push((name, bytes.map(Bytes::copy_from_slice)));
+        }
+    }
+    copies
 }

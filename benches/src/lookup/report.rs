@@ -1,0 +1,275 @@
+//! Compares the server CPU time of a feed lookup with that of other servers and of other kinds of
+//! requests. All workloads take turns, so that other load on the machine affects them equally.
+
+use super::{
+    client::{LoadClient, RequestRate},
+    dataset::{self, Dataset, RequestForm},
+    http_load::HttpLoad,
+    redis::{RedisLayout, RedisLoad, RedisServer},
+    region, start_null_server,
+    write_load::{ArticleWriteLoad, ROWS_PER_WRITE},
+};
+use crate::{
+    machine::read_process_cpu,
+    results::{Latencies, ResultRow, average, ratio},
+    server_process::ServerProcess,
+};
+use std::{path::Path, time::Duration};
+use tokio::runtime::Runtime;
+
+const ROUNDS: u32 = 5;
+const WARM_UP_DURATION: Duration = Duration::from_millis(200);
+/// The rates at which the effect of writes on the latency of lookups is measured.
+const LOOKUPS_PER_SECOND: u32 = 1_000;
+const WRITTEN_ROWS_PER_SECOND: u32 = 10_000;
+
+const NULL_SERVER: &str = "gRPC server that returns the same bytes";
+const NULL_SERVER_500: &str = "the same server, 1 + 500 rows";
+const ATOLL: &str = "Atoll, gRPC";
+const REDIS: &str = "Redis, MGET of packed rows";
+
+/// How much is measured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReportScope {
+    /// One customer and 50 articles on one node, and the same in Redis.
+    Quick,
+    Full,
+}
+
+/// Sends as many requests of one kind as the server answers.
+enum LoadGenerator {
+    Grpc(LoadClient),
+    Http(HttpLoad),
+    Redis(RedisLoad),
+    Writes(ArticleWriteLoad),
+}
+
+struct Workload {
+    name: &'static str,
+    generator: LoadGenerator,
+    /// The processes whose CPU time counts.
+    processes: Vec<u32>,
+    /// The workload that this one is compared with.
+    reference: Option<&'static str>,
+    cpu: Duration,
+    /// Lookups, or written rows.
+    count: u64,
+}
+
+/// The workloads and the servers that they need.
+struct Comparison<'a> {
+    runtime: &'a Runtime,
+    folder: &'a Path,
+    workloads: Vec<Workload>,
+    servers: Vec<ServerProcess>,
+}
+
+/// Measures each workload for `duration`.
+pub fn measure(scope: ReportScope, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
+    let folder = tempfile::tempdir()?;
+    let runtime = Runtime::new()?;
+    let redis = RedisServer::start()?;
+    println!("{}\n", redis.version);
+    let node = ServerProcess::node(&folder.path().join("node"))?;
+    let data = runtime.block_on(Dataset::load(node.address()))?;
+    let mut comparison = Comparison {
+        runtime: &runtime,
+        folder: folder.path(),
+        workloads: Vec::new(),
+        servers: Vec::new(),
+    };
+    let lookups = comparison.connect(&node, data.build_requests(RequestForm::Sdk))?;
+    dataset::check_response(&runtime.block_on(lookups.call_once())?)?;
+    comparison.add_with_null_server(ATOLL, NULL_SERVER, &node, lookups.clone())?;
+    for (name, layout) in [
+        (REDIS, RedisLayout::PackedRows),
+        ("Redis, Feast's layout", RedisLayout::Feast),
+    ] {
+        let load = LoadGenerator::Redis(runtime.block_on(redis.fill(layout, &data))?);
+        comparison.add(name, load, vec![redis.id()], Some(ATOLL));
+    }
+    if scope == ReportScope::Quick {
+        return comparison.run(duration);
+    }
+    comparison.add_other_lookups(&node, &data)?;
+    let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
+    let generator = LoadGenerator::Writes(writes.clone());
+    comparison.add(
+        "Atoll, durable write, each row",
+        generator,
+        vec![node.id()],
+        None,
+    );
+    let mut rows = comparison.run(duration)?;
+    rows.extend(runtime.block_on(measure_latency_during_writes(&lookups, &writes, duration))?);
+    Ok(rows)
+}
+
+impl Comparison<'_> {
+    fn connect(
+        &self,
+        server: &ServerProcess,
+        requests: Vec<bytes::Bytes>,
+    ) -> anyhow::Result<LoadClient> {
+        self.runtime
+            .block_on(LoadClient::new(server.address(), requests))
+    }
+
+    fn add(
+        &mut self,
+        name: &'static str,
+        generator: LoadGenerator,
+        processes: Vec<u32>,
+        reference: Option<&'static str>,
+    ) {
+        self.workloads.push(Workload {
+            name,
+            generator,
+            processes,
+            reference,
+            cpu: Duration::ZERO,
+            count: 0,
+        });
+    }
+
+    /// Adds lookups of a node, and the same requests to a server that only returns one response.
+    fn add_with_null_server(
+        &mut self,
+        name: &'static str,
+        null_name: &'static str,
+        node: &ServerProcess,
+        client: LoadClient,
+    ) -> anyhow::Result<()> {
+        let response = self.runtime.block_on(client.call_once())?;
+        let null_server = start_null_server(&self.folder.join(null_name), &response)?;
+        let null_client = self
+            .runtime
+            .block_on(client.connect_to(null_server.address()))?;
+        self.add(
+            null_name,
+            LoadGenerator::Grpc(null_client),
+            vec![null_server.id()],
+            None,
+        );
+        self.add(
+            name,
+            LoadGenerator::Grpc(client),
+            vec![node.id()],
+            Some(null_name),
+        );
+        self.servers.push(null_server);
+        Ok(())
+    }
+
+    fn add_other_lookups(&mut self, node: &ServerProcess, data: &Dataset) -> anyhow::Result<()> {
+        let matrix = self.connect(node, data.build_requests(RequestForm::Matrix))?;
+        self.add(
+            "Atoll, float32 matrix",
+            LoadGenerator::Grpc(matrix),
+            vec![node.id()],
+            Some(ATOLL),
+        );
+        let http = LoadGenerator::Http(HttpLoad::new(node.address(), data));
+        self.add("Atoll, HTTP and JSON", http, vec![node.id()], Some(ATOLL));
+
+        let members = region::start(&self.folder.join("region"))?;
+        let gateway = members.last().expect("a region has a gateway");
+        self.runtime
+            .block_on(region::wait_until_fully_replicated(gateway.address()))?;
+        self.runtime.block_on(Dataset::load(gateway.address()))?;
+        let client = self.connect(gateway, data.build_requests(RequestForm::Sdk))?;
+        dataset::check_response(&self.runtime.block_on(client.call_once())?)?;
+        let processes = members.iter().map(ServerProcess::id).collect();
+        self.add(
+            "Atoll, a gateway and 3 nodes",
+            LoadGenerator::Grpc(client),
+            processes,
+            Some(NULL_SERVER),
+        );
+        self.servers.extend(members);
+
+        let client = self.connect(
+            node,
+            data.build_requests_with_candidates(RequestForm::Sdk, 500),
+        )?;
+        self.add_with_null_server("Atoll, 1 + 500 rows", NULL_SERVER_500, node, client)
+    }
+
+    fn run(mut self, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
+        for _ in 0..ROUNDS {
+            for workload in &mut self.workloads {
+                self.runtime
+                    .block_on(workload.run_round(duration / ROUNDS))?;
+            }
+        }
+        let to_row = |workload: &Workload| {
+            let row = ResultRow::new(workload.name).cpu(workload.cpu_each());
+            let mut all = self.workloads.iter();
+            match all.find(|other| Some(other.name) == workload.reference) {
+                Some(other) => {
+                    row.compared_with(other.name, ratio(workload.cpu_each(), other.cpu_each()))
+                }
+                None => row,
+            }
+        };
+        Ok(self.workloads.iter().map(to_row).collect())
+    }
+}
+
+impl Workload {
+    async fn run_round(&mut self, window: Duration) -> anyhow::Result<()> {
+        self.generator.run(WARM_UP_DURATION).await?;
+        let before = self.read_cpu()?;
+        self.count += self.generator.run(window).await?;
+        self.cpu += self.read_cpu()? - before;
+        Ok(())
+    }
+
+    fn read_cpu(&self) -> anyhow::Result<Duration> {
+        self.processes.iter().copied().map(read_process_cpu).sum()
+    }
+
+    fn cpu_each(&self) -> Duration {
+        average(self.cpu, self.count)
+    }
+}
+
+impl LoadGenerator {
+    /// Returns the number of lookups, or of written rows.
+    async fn run(&self, window: Duration) -> anyhow::Result<u64> {
+        match self {
+            Self::Grpc(client) => {
+                let result = client.run(RequestRate::Saturating, window).await?;
+                Ok(result.latencies.count())
+            }
+            Self::Http(load) => load.run(window).await,
+            Self::Redis(load) => load.run(window).await,
+            Self::Writes(load) => load.run_saturating(window).await,
+        }
+    }
+}
+
+async fn measure_latency_during_writes(
+    lookups: &LoadClient,
+    writes: &ArticleWriteLoad,
+    duration: Duration,
+) -> anyhow::Result<[ResultRow; 2]> {
+    let (rate, window) = (RequestRate::Steady(LOOKUPS_PER_SECOND), duration / ROUNDS);
+    let writes_per_second = WRITTEN_ROWS_PER_SECOND / ROWS_PER_WRITE;
+    let (mut alone, mut with_writes) = (Latencies::default(), Latencies::default());
+    for _ in 0..ROUNDS {
+        alone.add(&lookups.run(rate, window).await?.latencies);
+        let (result, ()) = tokio::try_join!(
+            lookups.run(rate, window),
+            writes.run_at_rate(writes_per_second, window)
+        )?;
+        with_writes.add(&result.latencies);
+    }
+    let p99_ratio = ratio(with_writes.quantile(0.99), alone.quantile(0.99));
+    Ok([
+        ResultRow::new("Atoll, 1,000 lookups/s").latency(&alone),
+        ResultRow::new("the same while 10,000 rows/s are written")
+            .latency(&with_writes)
+            .compared_with("p99 without writes", p99_ratio),
+    ])
+}

@@ -1,0 +1,183 @@
+//! Records of real producers, from a real broker and a real schema registry to a lookup.
+
+use super::{
+    broker::KafkaBroker,
+    client,
+    process::{ChildProcess, NodeProcess, free_ports, wait_for},
+    topic::UserTopic,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rustix::process::Signal;
+use serde_json::{Value as Json, json};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
+
+const SCRIPT: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../deploy/dev/schema_registry.sh"
+);
+const API: &str = "/apis/ccompat/v6";
+/// What Confluent's serializers wrote, and the schemas that they registered.
+const RECORDING: &str = include_str!("../../../ingest/tests/records/confluent.jsonl");
+const FORMATS: [&str; 3] = ["avro", "protobuf", "json"];
+const ENTITY: &str =
+    "project: lab\nentities: [{ name: thing, keys: [{ name: id, type: int64 }] }]\n";
+const CLICK_FEATURES: &str = r#"[
+    { name: orders, type: int32 }, { name: spend, type: float64 }, { name: views, type: int64 },
+    { name: active, type: bool }, { name: name, type: string }, { name: picture, type: bytes },
+    { name: tags, type: list<string> }, { name: embedding, type: "vector<float32, 2>" }]"#;
+
+/// Starts the schema registry, or returns `None` if it is not installed.
+fn start_registry(port: u16) -> Option<ChildProcess> {
+    let folder = Command::new(SCRIPT).arg("path").output().unwrap().stdout;
+    if !Path::new(String::from_utf8(folder).unwrap().trim()).exists() {
+        let reason = "no schema registry is installed: run deploy/dev/schema_registry.sh install";
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
+        eprintln!("skipped: {reason}");
+        return None;
+    }
+    let mut command = Command::new(SCRIPT);
+    command
+        .args(["start", &port.to_string()])
+        .stdout(Stdio::null());
+    let registry = ChildProcess::spawn(&mut command);
+    wait_for("the schema registry", || {
+        client::get(port, &format!("{API}/subjects")).filter(|(status, _)| *status == 200)
+    });
+    Some(registry)
+}
+
+/// Registers the recorded schema of a format, and returns the recorded record with the schema's id.
+fn register(port: u16, format: &str) -> Vec<u8> {
+    let mut lines = RECORDING
+        .lines()
+        .map(|line| serde_json::from_str::<Json>(line).unwrap());
+    let record = lines
+        .find(|line| line["name"] == format!("{format} by prefix"))
+        .unwrap();
+    let subject = format!("{format}-value");
+    let schema = &lines
+        .find(|line| line["schema"]["subject"] == subject)
+        .unwrap()["schema"];
+    let body = json!({ "schema": schema["schema"], "schemaType": schema["schemaType"] });
+    let path = format!("{API}/subjects/{subject}/versions");
+    let headers = "content-type: application/json\r\n";
+    let (status, response) = client::post_with(port, &path, headers, &body.to_string()).unwrap();
+    assert_eq!(status, 200, "{response}");
+    let mut bytes = STANDARD.decode(record["value"].as_str().unwrap()).unwrap();
+    let id = u32::try_from(response["id"].as_u64().unwrap()).unwrap();
+    bytes[1..5].copy_from_slice(&id.to_be_bytes());
+    bytes
+}
+
+fn start_node(broker: &KafkaBroker, registry_port: u16) -> NodeProcess {
+    NodeProcess::start_with(|mut command| {
+        command
+            .env(
+                "ATOLL_KAFKA__LAB__BROKERS",
+                format!("[\"{}\"]", broker.address()),
+            )
+            .env(
+                "ATOLL_SCHEMA_REGISTRY__LAB__URL",
+                format!("http://127.0.0.1:{registry_port}{API}"),
+            );
+        command
+    })
+}
+
+fn status_text(node: &NodeProcess) -> String {
+    node.atoll(&["ingest", "status"]).expect_success()
+}
+
+#[test]
+fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry() {
+    let port = free_ports();
+    let (Some(registry), Some(broker)) = (start_registry(port), KafkaBroker::start("formats"))
+    else {
+        return;
+    };
+    let records = FORMATS.map(|format| {
+        (
+            UserTopic::create(&broker, format, 1),
+            register(port, format),
+        )
+    });
+    let node = start_node(&broker, port);
+    for format in FORMATS {
+        node.apply(&format!(
+            "{ENTITY}sources: [{{ name: {format}, topic: {format}, brokers: lab, registry: lab }}]\n\
+             views: [{{ name: {format}, entity: thing, features: {CLICK_FEATURES},\n    \
+             from: {{ source: {format}, keys: {{ id: user.id }}, event_time: {{ field: at }} }} }}]"
+        ));
+    }
+    registry.signal(Signal::STOP);
+    for (topic, record) in &records {
+        topic.send_bytes("none", record);
+    }
+    wait_for("a problem with the registry", || {
+        status_text(&node).contains("schema registry").then_some(())
+    });
+    registry.signal(Signal::CONT);
+    let expected = json!({
+        "orders": -3, "spend": 12.5, "views": 9_007_199_254_740_993_i64, "active": true,
+        "name": "blue mug", "picture": "AP8=", "tags": ["red", ""], "embedding": [0.5, -1.0],
+    });
+    for format in FORMATS {
+        let row = wait_for("the row of a record", || {
+            Some(node.row(format, 17_850)).filter(|row| row["orders"][0] == -3)
+        });
+        for (feature, value) in expected.as_object().unwrap() {
+            assert_eq!(row[feature][0], *value, "{format}: {row}");
+        }
+    }
+}
+
+#[test]
+fn source_continues_after_any_codec_a_large_invalid_record_and_a_widened_feature() {
+    let Some(broker) = KafkaBroker::start("changes") else {
+        return;
+    };
+    let topic = UserTopic::create(&broker, "counts", 1);
+    let node = start_node(&broker, 1);
+    let define = |ty: &str| {
+        node.apply(&format!(
+            "{ENTITY}sources: [{{ name: counts, topic: counts, brokers: lab }}]\n\
+             views: [{{ name: counts, entity: thing, from: {{ source: counts }},\n    \
+             features: [{{ name: total, type: {ty} }}] }}]"
+        ));
+    };
+    let wait_for_total = |id, total: u64| {
+        wait_for("the value of a record", || {
+            (node.row("counts", id)["total"][0] == total).then_some(())
+        });
+    };
+    define("int32");
+
+    // Compressed, this record is within the broker's limit of about 1 MB.
+    let large = json!({ "id": "x".repeat(3 << 20) }).to_string();
+    topic.send_bytes("zstd", large.as_bytes());
+    for (codec, id) in ["gzip", "snappy", "lz4", "zstd"].into_iter().zip(1..) {
+        let record = json!({ "id": id, "total": 7, "padding": "x".repeat(1_000) });
+        topic.send_bytes(codec, record.to_string().as_bytes());
+        wait_for_total(id, 7);
+    }
+    assert!(topic.dead_letters("counts", 1)[0].value == large);
+
+    let is_widened = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in (0..2_000).take_while(|_| !is_widened.load(Ordering::Relaxed)) {
+                topic.send((0..500).map(|id| (0, json!({ "id": id, "total": 8 }))));
+            }
+        });
+        wait_for_total(1, 8);
+        define("int64");
+        is_widened.store(true, Ordering::Relaxed);
+    });
+    topic.send([(0, json!({ "id": 1, "total": 1_u64 << 40 }))]);
+    wait_for_total(1, 1 << 40);
+}
