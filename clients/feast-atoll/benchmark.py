@@ -5,6 +5,7 @@
 
 One lookup reads one user and 50 or 500 items: 58 features for each row, 18 of the user and 40 of the item.
 CPU time is that of this process with all its threads, without the servers. Run it on an idle machine.
+ROUNDS=1 makes a short run.
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from feast import Entity, FeatureService, FeatureStore, FeatureView, Field, File
 from feast.types import Float64, Int64
 
 sys.path.append(str(Path(__file__).parents[1] / "python" / "tests"))
-from server import run_server
+from server import FIRST_PORT, run_server
 
 ITEMS = 500
 USER_FEATURES = [f"u{number}" for number in range(18)]
 ITEM_FEATURES = [f"i{number}" for number in range(40)]
-REDIS_PORT = 26399
-ROUNDS = 15
+REDIS_PORT = FIRST_PORT + 100
+ROUNDS = int(os.environ.get("ROUNDS", "15"))
 SECONDS_PER_ROUND = 0.2
 
 Call = Callable[[], Any]

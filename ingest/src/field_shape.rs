@@ -5,7 +5,7 @@ use crate::{
     convert::{ConversionRules, convert},
     field_value::FieldValue,
 };
-use proto::types::FeatureType;
+use proto::types::{FeatureType, ScalarType};
 use std::borrow::Cow;
 
 /// A field in a schema.
@@ -57,7 +57,12 @@ impl FieldShape {
     /// Compares the field with the type of a feature.
     #[must_use]
     pub fn find_problem(&self, ty: FeatureType, rules: ConversionRules) -> Option<FieldProblem> {
-        let results = self.samples.iter().map(|sample| match (sample, ty) {
+        // A field for times has no integers of the largest size.
+        let is_time = ty == FeatureType::Scalar(ScalarType::Timestamp);
+        let samples = self.samples.iter();
+        let samples =
+            samples.filter(|sample| !is_time || **sample != FieldValue::Integer(i64::MAX));
+        let results = samples.map(|sample| match (sample, ty) {
             // The length of a list is not in its schema.
             (FieldValue::List(items), FeatureType::Vector(_, dimension)) if items.len() == 1 => {
                 let items = vec![items[0].clone(); dimension as usize];

@@ -43,10 +43,14 @@ pub fn parse_scalar(scalar: ScalarType, text: &str) -> Result<TypedValue, Invali
             .parse()
             .map(TypedValue::Int32)
             .map_err(|_| integer_error(scalar, text)),
-        ScalarType::Int64 => strip_zero_fraction(text)
-            .parse()
-            .map(TypedValue::Int64)
-            .map_err(|_| integer_error(scalar, text)),
+        ScalarType::Int64 => match strip_zero_fraction(text).parse::<i64>() {
+            Ok(number) if text.ends_with(".0") && number.unsigned_abs() >= 1 << 53 => {
+                let problem = "may have lost digits, because a float is exact only below 2^53; write the column as integers";
+                Err(InvalidValueError::new(text, problem))
+            }
+            Ok(number) => Ok(TypedValue::Int64(number)),
+            Err(_) => Err(integer_error(scalar, text)),
+        },
         ScalarType::Float32 => {
             let value: f32 = text.parse().map_err(|_| float_error(scalar, text))?;
             is_within_range(value.is_infinite(), text)
@@ -94,9 +98,14 @@ pub fn parse_micros(text: &str) -> Result<i64, InvalidValueError> {
 /// is in UTC, and a date is its first moment.
 pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
     parse_micros(text).or_else(|error| {
-        let is_date = text.len() == "2026-11-20".len();
-        let zone = if is_date { "T00:00:00Z" } else { "Z" };
-        parse_micros(&format!("{text}{zone}")).map_err(|_| error)
+        let complete = match text.rsplit_once(' ') {
+            _ if text.len() == "2026-11-20".len() => format!("{text}T00:00:00Z"),
+            // Snowflake and BigQuery write a blank before the zone.
+            Some((time, "UTC" | "Z")) => format!("{time}Z"),
+            Some((time, zone)) if zone.starts_with(['+', '-']) => format!("{time}{zone}"),
+            _ => format!("{text}Z"),
+        };
+        parse_micros(&complete).map_err(|_| error)
     })
 }
 

@@ -9,7 +9,8 @@ use anyhow::Result;
 
 use crate::cargo::{self, CargoOutcome, cargo, workspace_arguments};
 use crate::finding::{self, Finding};
-use crate::{deps, test_run, tidy};
+use crate::test_run::{self, TestScope};
+use crate::{deps, tidy};
 
 /// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +23,7 @@ enum StepResult {
     },
 }
 
+#[derive(Clone, Copy)]
 struct Step {
     name: &'static str,
     run: fn(&Path) -> Result<StepResult>,
@@ -43,6 +45,7 @@ struct StepReport {
 
 const DEPS: &str = "deps";
 
+/// The steps before the tests.
 const STEPS: &[Step] = &[
     Step {
         name: "tidy",
@@ -65,11 +68,6 @@ const STEPS: &[Step] = &[
         needs: StepInput::Workspace,
     },
     Step {
-        name: "tests",
-        run: run_tests,
-        needs: StepInput::Workspace,
-    },
-    Step {
         name: "docs",
         run: run_docs,
         needs: StepInput::Workspace,
@@ -77,8 +75,17 @@ const STEPS: &[Step] = &[
 ];
 
 /// Runs every step; returns true if all passed.
-pub fn run(root: &Path) -> Result<bool> {
-    let reports = run_steps(STEPS, root);
+pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
+    let mut steps = STEPS.to_vec();
+    steps.push(Step {
+        name: "tests",
+        run: match scope {
+            TestScope::Short => |root| run_tests(root, TestScope::Short),
+            TestScope::Full => |root| run_tests(root, TestScope::Full),
+        },
+        needs: StepInput::Workspace,
+    });
+    let reports = run_steps(&steps, root);
     print!("{}", summary(&reports));
     Ok(reports.iter().all(|step| step.result == StepResult::Passed))
 }
@@ -176,8 +183,8 @@ fn run_docs(root: &Path) -> Result<StepResult> {
     run_quietly(root, &arguments, &[("RUSTDOCFLAGS", "--deny warnings")])
 }
 
-fn run_tests(root: &Path) -> Result<StepResult> {
-    Ok(from_success(test_run::run(root)?))
+fn run_tests(root: &Path, scope: TestScope) -> Result<StepResult> {
+    Ok(from_success(test_run::run(root, scope)?))
 }
 
 fn run_quietly(root: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<StepResult> {

@@ -20,12 +20,14 @@ use std::process::ExitCode;
 use anyhow::Context;
 
 use crate::finding::Finding;
+use crate::test_run::TestScope;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
   check   run all checks: tidy, deps, fmt, clippy, tests, docs; writes nothing to the tree
   test    run the tests
+          both leave out the long simulations and fault scenarios, unless --full follows
   fix     apply the corrections of rustfmt and clippy
   tidy    check file headers, file and function lengths, unfinished code, links, lint exceptions
   deps    check dependencies between crates, licences, duplicate versions, banned crates
@@ -33,14 +35,19 @@ usage: cargo xtask <command>
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [command] = arguments.as_slice() else {
-        eprint!("{USAGE}");
-        return ExitCode::from(2);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let (command, scope) = match arguments[..] {
+        [command] => (command, TestScope::Short),
+        [command @ ("check" | "test"), "--full"] => (command, TestScope::Full),
+        _ => {
+            eprint!("{USAGE}");
+            return ExitCode::from(2);
+        }
     };
     let root = workspace_root();
-    let outcome = match command.as_str() {
-        "check" => check::run(&root),
-        "test" => test_run::run(&root),
+    let outcome = match command {
+        "check" => check::run(&root, scope),
+        "test" => test_run::run(&root, scope),
         "fix" => fix::run(&root).map(|()| true),
         "tidy" => tidy::run(&root).map(|findings| print_all("tidy", &findings)),
         "deps" => deps::run(&root).map(|findings| print_all("deps", &findings)),

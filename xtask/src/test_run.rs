@@ -16,6 +16,37 @@ use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
 /// The packages whose tests do not depend on real time.
 const SIMULATED_PACKAGES: [&str; 2] = ["sim", "replication"];
 
+/// The tests that take minutes and run only with `--full`: the name of a program, and a part of the
+/// names of its tests. The empty text is part of every name.
+const LONG_TESTS: &[(&str, &[&str])] = &[
+    ("chaos one_way", &[""]),
+    ("chaos operations", &[""]),
+    ("chaos slow_clients", &[""]),
+    ("chaos slow_disk", &[""]),
+    ("cli ingest", &["failures::"]),
+    (
+        "cli links",
+        &[
+            "concurrent_faults::",
+            "consistency_check::",
+            "deletions::",
+            "failpoints::",
+            "operations::",
+            "snapshots::",
+        ],
+    ),
+    ("sim region", &["no_seed_violates", "every_injected_bug"]),
+    ("sim regions", &["every_injected_bug"]),
+];
+
+/// Which tests run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TestScope {
+    /// All except [`LONG_TESTS`].
+    Short,
+    Full,
+}
+
 /// A program with the tests of one cargo target.
 struct TestBinary {
     /// The package and the target.
@@ -41,7 +72,7 @@ impl TestBinary {
     }
 
     /// Runs the tests and prints the lines of their output that matter. Returns true if all passed.
-    fn run(&self) -> Result<bool> {
+    fn run(&self, scope: TestScope) -> Result<bool> {
         let mut command = if self.is_simulated {
             let mut command = Command::new("nice");
             command.args(["-n", "19"]).arg(&self.executable);
@@ -49,6 +80,10 @@ impl TestBinary {
         } else {
             Command::new(&self.executable)
         };
+        let long_tests = LONG_TESTS.iter().find(|(name, _)| *name == self.name);
+        if let Some((_, names)) = long_tests.filter(|_| scope == TestScope::Short) {
+            command.args(names.iter().flat_map(|name| ["--skip", name]));
+        }
         command.current_dir(&self.package_dir);
         remove_package_variables(&mut command);
         let start = Instant::now();
@@ -77,14 +112,18 @@ impl TestBinary {
 }
 
 /// Builds and runs all tests. Returns true if all passed.
-pub fn run(root: &Path) -> Result<bool> {
+pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
     let binaries = build(root)?;
+    for (name, _) in LONG_TESTS {
+        let exists = binaries.iter().any(|binary| binary.name == *name);
+        ensure!(exists, "LONG_TESTS names {name}, which does not exist");
+    }
     let (simulated, real): (Vec<_>, Vec<_>) =
         binaries.iter().partition(|binary| binary.is_simulated);
     let run_lane = |binaries: Vec<&TestBinary>| -> Result<bool> {
         let mut all_passed = true;
         for binary in binaries {
-            all_passed &= binary.run()?;
+            all_passed &= binary.run(scope)?;
         }
         Ok(all_passed)
     };
@@ -97,6 +136,9 @@ pub fn run(root: &Path) -> Result<bool> {
         .args(workspace_arguments())
         .status()
         .context("run the tests in the documentation")?;
+    if scope == TestScope::Short {
+        println!("The tests that are filtered out take minutes each; --full runs them too.");
+    }
     Ok(simulated? & real? & documentation.success())
 }
 

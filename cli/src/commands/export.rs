@@ -15,6 +15,7 @@ use client::{
     },
     value_text,
 };
+use proto::types::{ElementType, FeatureType};
 use serde_json::json;
 use transport::object_location::ObjectLocation;
 use wire::v1::GetClusterRequest;
@@ -55,6 +56,12 @@ pub struct ExportArguments {
 /// Exports the rows and prints a summary.
 pub async fn run(context: &CommandContext, arguments: ExportArguments) -> anyhow::Result<()> {
     let options = build_options(context, &arguments).await?;
+    let mut features = options.view_schema.view.features.iter();
+    let has_float16 =
+        features.any(|feature| matches!(feature.ty, FeatureType::Vector(ElementType::Float16, _)));
+    if has_float16 && !arguments.float16_as_float32 {
+        context.output.print_note("Spark cannot read the float16 vectors of this view; --float16-as-float32 writes them as float32");
+    }
     let mut part_progress = PartProgress::new(context.output, "shards");
     let progress =
         |completed, total, rows| part_progress.show(u64::from(completed), u64::from(total), rows);

@@ -142,7 +142,7 @@ impl ScreenExample {
         } = self;
         format!(
             "Try it in another terminal:\n  {program} status\n  {program} get --project {PROJECT} \\\n    \
-             --service {ITEM_SERVICE} --shared customer_id={customer} --rows stock_code={item}"
+             --service {ITEM_SERVICE} \\\n    --shared customer_id={customer} --rows stock_code={item}"
         )
     }
 }

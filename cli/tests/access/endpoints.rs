@@ -66,7 +66,8 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
     let method = path.rsplit('/').next().unwrap();
     let body = match method {
         // The project is the first field of each of these requests.
-        "Lookup" | "Write" | "WriteStream" | "Delete" | "Explain" => v1::LookupRequest {
+        "Lookup" | "Write" | "WriteStream" | "Delete" | "Explain" | "ListSources"
+        | "OperateSource" | "PeekSource" => v1::LookupRequest {
             project: project_name(),
             ..Default::default()
         }

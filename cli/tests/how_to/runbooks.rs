@@ -8,7 +8,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Blocks that other tests or nobody can run, each with the reason.
 const NOT_RUN: [(&str, &str, &str); 7] = [
-    ("create-a-cluster", "cargo build", "it takes minutes"),
+    ("create-a-cluster", "deploy/package.sh", "it takes minutes"),
     (
         "create-a-cluster",
         "atoll serve --config examples",

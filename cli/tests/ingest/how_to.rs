@@ -57,7 +57,7 @@ fn page_about_kafka_topics_is_right() {
     };
 
     let applied = run(&node, apply);
-    assert!(applied.contains("create source activity"), "{applied}");
+    assert!(applied.starts_with("applied 4 changes"), "{applied}");
     topic.send([(1, record.clone())]);
     let output = wait_for("the row of the record", || {
         let output = run(&node, check);

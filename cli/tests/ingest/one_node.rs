@@ -112,7 +112,7 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
 
     // The new topic has more records than the checkpoint of the old one.
     topic.delete();
-    topic.create_again(PARTITIONS);
+    let topic = UserTopic::create(&broker, "counts", PARTITIONS);
     topic.send((RECORDS..2 * RECORDS + KEYS).map(record));
     wait_for_last_records(&node, 2 * RECORDS + KEYS);
     let status = wait_for("a source without lag", || {

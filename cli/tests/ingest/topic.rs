@@ -7,7 +7,7 @@ use rdkafka::{
     client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer as _},
     message::Headers as _,
-    producer::{BaseProducer, BaseRecord, Producer as _},
+    producer::{FutureProducer, FutureRecord},
 };
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, time::Duration};
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct UserTopic {
     config: ClientConfig,
     name: String,
-    producer: BaseProducer,
+    producer: FutureProducer,
 }
 
 /// A record that Atoll could not use.
@@ -33,18 +33,18 @@ impl UserTopic {
         config
             .set("bootstrap.servers", broker.address())
             .set("group.id", "tests")
+            .set("enable.idempotence", "true")
             .set("auto.offset.reset", "earliest");
         let topic = Self {
             producer: config.create().unwrap(),
             config,
             name: name.to_owned(),
         };
-        topic.create_again(partitions);
+        topic.create_in_broker(partitions);
         topic
     }
 
-    /// Creates the topic, after [`Self::delete`] as another one of the same name.
-    pub fn create_again(&self, partitions: i32) {
+    fn create_in_broker(&self, partitions: i32) {
         wait_for("the topic to be created", || {
             let topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1));
             self.with_admin(async |admin, options| {
@@ -54,7 +54,7 @@ impl UserTopic {
         });
     }
 
-    pub fn delete(&self) {
+    pub fn delete(self) {
         self.with_admin(async |admin, options| {
             let results = admin.delete_topics(&[&self.name], options).await;
             results.unwrap().remove(0).unwrap();
@@ -73,13 +73,27 @@ impl UserTopic {
 
     /// Sends records, and waits until Kafka has them.
     pub fn send(&self, records: impl IntoIterator<Item = (i32, Json)>) {
-        for (partition, value) in records {
-            let value = value.to_string();
-            let record = BaseRecord::<(), str>::to(&self.name);
-            let record = record.partition(partition).payload(&value);
-            self.producer.send(record).unwrap();
+        let records = records.into_iter();
+        self.deliver(
+            &self.producer,
+            records.map(|(partition, value)| (partition, value.to_string().into())),
+        );
+    }
+
+    fn deliver(&self, producer: &FutureProducer, records: impl Iterator<Item = (i32, Vec<u8>)>) {
+        let send = |(partition, value): (i32, Vec<u8>)| {
+            let record = FutureRecord::<(), [u8]>::to(&self.name);
+            let sent = producer.send_result(record.partition(partition).payload(&value));
+            sent.map_err(|(error, _)| error).unwrap()
+        };
+        let deliveries: Vec<_> = records.map(send).collect();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        for delivery in deliveries {
+            let result = runtime.block_on(delivery).unwrap();
+            result.map_err(|(error, _)| error).unwrap();
         }
-        self.producer.flush(TIMEOUT).unwrap();
     }
 
     /// Sends one record to the first partition, compressed with `codec`.
@@ -88,10 +102,7 @@ impl UserTopic {
         config
             .set("compression.type", codec)
             .set("message.max.bytes", "10000000");
-        let producer: BaseProducer = config.create().unwrap();
-        let record = BaseRecord::<(), [u8]>::to(&self.name);
-        producer.send(record.partition(0).payload(value)).unwrap();
-        producer.flush(TIMEOUT).unwrap();
+        self.deliver(&config.create().unwrap(), [(0, value.to_vec())].into_iter());
     }
 
     /// Reads the first `count` records that Atoll has rejected from source `source`.

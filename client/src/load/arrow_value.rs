@@ -84,10 +84,11 @@ fn is_text(data_type: &DataType) -> bool {
 /// Whether a column contains timestamps or dates.
 #[must_use]
 pub fn is_time(data_type: &DataType) -> bool {
-    matches!(
-        data_type,
-        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64
-    )
+    match data_type {
+        DataType::Dictionary(_, values) => is_time(values),
+        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 => true,
+        _ => false,
+    }
 }
 
 /// Whether the value is null. Arrays of type null do not say it themselves.
@@ -212,7 +213,7 @@ fn read_scalar(
     .ok_or_else(|| type_error(array, FeatureType::Scalar(scalar)))
 }
 
-/// Reads a row's event time in microseconds, from a timestamp, a whole number in `unit`, or a text.
+/// Reads a row's event time in microseconds, from a timestamp, a number in `unit`, or a text.
 /// `None` if it is null.
 pub fn read_event_time(
     array: &dyn Array,
@@ -222,10 +223,19 @@ pub fn read_event_time(
     if is_null(array, row) {
         return Ok(None);
     }
+    if let Some(dictionary) = array.as_any_dictionary_opt() {
+        return read_event_time(dictionary.values(), dictionary_index(dictionary, row), unit);
+    }
     let event_time = match unit {
-        Some(unit) => {
-            read_integer(array, row, "int64").and_then(|count| event_time::to_micros(unit, count))
-        }
+        Some(unit) => match number_at(array, row) {
+            Some(SourceNumber::Float {
+                value,
+                mantissa_bits: 53,
+            }) if value.fract() != 0.0 => event_time::parse_count(unit, &value.to_string()),
+            Some(SourceNumber::Decimal(text)) => event_time::parse_count(unit, &text),
+            _ => read_integer(array, row, "int64")
+                .and_then(|count| event_time::from_count(unit, count)),
+        },
         None => match text_at(array, row) {
             Some(text) => value_text::parse_time(text),
             None => micros_at(array, row).unwrap_or_else(|| {
@@ -257,7 +267,7 @@ pub fn check_event_time_type(
         ),
         (false, None) if is_usable => Ok(()),
         (false, _) => Err(
-            "contains no times; an event time is a timestamp, a date, a text in RFC 3339, or a whole number with a unit",
+            "contains no times; an event time is a timestamp, a date, a text in RFC 3339, or a number with a unit",
         ),
     }
 }

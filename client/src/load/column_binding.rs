@@ -382,14 +382,24 @@ impl ColumnBinding {
             .iter()
             .map(|column| self.target_of(column))
             .collect();
-        let extra = (0..columns.len()).filter(|index| targets[*index].is_none());
+        // An index of times is probably the event time, which must not be dropped in silence.
+        let has_event_time = targets.iter().flatten().any(|target| target.event_time);
+        let is_unused_time_index = |index: usize| {
+            let is_mapped = self
+                .mappings
+                .iter()
+                .any(|mapping| mapping.column == columns[index]);
+            !has_event_time && !is_mapped && is_index(&columns[index]) && has_times(index)
+        };
+        let extra = (0..columns.len())
+            .filter(|index| targets[*index].is_none() || is_unused_time_index(*index));
         let extra: Vec<usize> = extra.collect();
         if extra.is_empty() {
             return Ok(());
         }
         let names: Vec<&str> = extra.iter().map(|index| columns[*index].as_str()).collect();
         let mut advice = String::new();
-        if !targets.iter().flatten().any(|target| target.event_time) {
+        if !has_event_time {
             let times = extra
                 .iter()
                 .filter(|index| has_times(**index) || is_named_like_a_time(&columns[**index]));
@@ -442,7 +452,7 @@ fn is_index(column: &str) -> bool {
     column.is_empty() || column.starts_with("Unnamed: ") || column.starts_with("__index_level_")
 }
 
-fn is_named_like_a_time(column: &str) -> bool {
+pub(super) fn is_named_like_a_time(column: &str) -> bool {
     let column = column.to_ascii_lowercase();
     let word = column.rsplit(['_', ' ', '.']).next().unwrap_or_default();
     ["at", "date", "datetime", "dt", "time", "timestamp", "ts"].contains(&word)

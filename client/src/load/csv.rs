@@ -10,7 +10,10 @@ use super::{
 use crate::{cell_input::InvalidValueError, rows::TypedRow, value_text};
 use ::csv::{ByteRecord, Reader, ReaderBuilder, StringRecord};
 use proto::{reason::ErrorReason, value::TypedValue};
-use std::{io::Read, sync::Arc};
+use std::{
+    io::{BufReader, Read},
+    sync::Arc,
+};
 
 #[derive(Debug)]
 pub struct CsvSource<R> {
@@ -18,6 +21,8 @@ pub struct CsvSource<R> {
     columns: Arc<[String]>,
     targets: Vec<ColumnTarget>,
     reader: Reader<R>,
+    /// The first record, which was read together with the header.
+    first_record: Option<ByteRecord>,
     row: u64,
 }
 
@@ -33,12 +38,21 @@ impl<R: Read> CsvSource<R> {
         let mut reader = ReaderBuilder::new().flexible(true).from_reader(file);
         let header = reader.headers().map_err(damaged)?;
         let columns: Vec<String> = header.iter().map(str::to_owned).collect();
-        let targets = binding.bind_columns(&columns, |_| false)?;
+        let mut first = ByteRecord::new();
+        let has_record = reader.read_byte_record(&mut first).map_err(damaged)?;
+        let has_times = |index| {
+            let text = first
+                .get(index)
+                .and_then(|field| str::from_utf8(field).ok());
+            text.is_some_and(|text| value_text::parse_time(text).is_ok())
+        };
+        let targets = binding.bind_columns(&columns, has_times)?;
         let mut source = Self {
             binding,
             columns: columns.into(),
             targets,
             reader,
+            first_record: has_record.then_some(first),
             row: 0,
         };
         let mut skipped = ByteRecord::new();
@@ -80,7 +94,13 @@ impl<R: Read> CsvSource<R> {
     }
 
     fn next_record(&mut self, record: &mut ByteRecord) -> Result<bool, FormatError> {
-        let has_record = self.reader.read_byte_record(record).map_err(damaged)?;
+        let has_record = match self.first_record.take() {
+            Some(first) => {
+                *record = first;
+                true
+            }
+            None => self.reader.read_byte_record(record).map_err(damaged)?,
+        };
         self.row += u64::from(has_record);
         Ok(has_record)
     }
@@ -119,6 +139,33 @@ impl<R: Read> CsvSource<R> {
     }
 }
 
+/// Refuses a file that escapes quotes with a backslash, as Spark does by default. Its texts would
+/// be changed in silence. Such a file has `\"` in a quoted field, and is not valid by RFC 4180.
+pub fn check_quotes(file: impl Read) -> Result<(), FormatError> {
+    let (mut is_quoted, mut has_just_closed, mut previous) = (false, false, b'\n');
+    let (mut has_backslash, mut is_invalid) = (false, false);
+    // The reader of rows reports a file that cannot be read to its end.
+    for byte in BufReader::new(file).bytes().map_while(Result::ok) {
+        let was_closed = std::mem::take(&mut has_just_closed);
+        match byte {
+            b'"' if is_quoted => {
+                has_backslash |= previous == b'\\';
+                (is_quoted, has_just_closed) = (false, true);
+            }
+            b'"' => is_quoted = was_closed || matches!(previous, b',' | b'\n' | b'\r'),
+            b',' | b'\n' | b'\r' => {}
+            _ => is_invalid |= was_closed,
+        }
+        previous = byte;
+    }
+    if has_backslash && (is_invalid || is_quoted) {
+        return Err(FormatError::Damaged(
+            r#"it escapes quotes as \" instead of ""; in Spark, write it with .option("escape", '"'), or as Parquet"#.to_owned(),
+        ));
+    }
+    Ok(())
+}
+
 fn damaged(error: ::csv::Error) -> FormatError {
     FormatError::Damaged(error.to_string())
 }
@@ -127,6 +174,22 @@ fn damaged(error: ::csv::Error) -> FormatError {
 mod tests {
     use super::super::column_binding::parse_text;
     use proto::types::{FeatureType, ScalarType};
+
+    #[test]
+    fn quotes_with_a_backslash_are_refused_unless_the_file_is_valid() {
+        let is_accepted = |text: &str| super::check_quotes(text.as_bytes()).is_ok();
+        for spark in [r#"1,"5\" disk""#, r#"1,"say \"hi\"""#, r#"1,"a\"""#] {
+            assert!(!is_accepted(&format!("id,note\n{spark}\n2,b\n")), "{spark}");
+        }
+        for valid in [
+            r#"1,"5"" disk""#,
+            r#""C:\",2"#,
+            r#"1,"{""a"": ""\""b""}""#,
+            r#"1,5" disk"#,
+        ] {
+            assert!(is_accepted(&format!("id,note\n{valid}\n2,b\n")), "{valid}");
+        }
+    }
 
     /// Each row of the table has types, and examples of text that is exact, that is rounded, and that
     /// is refused.

@@ -17,15 +17,44 @@ pub struct EventTimeColumn {
 impl EventTimeColumn {
     /// Reads an event time that is given as text, in microseconds since 1970.
     pub fn parse_text(&self, text: &str) -> Result<i64, InvalidValueError> {
-        let Some(unit) = self.unit else {
-            return value_text::parse_time(text);
-        };
-        let count = value_text::strip_zero_fraction(text).parse();
-        let count = count.map_err(|_| {
-            let unit = unit.symbol();
-            InvalidValueError::new(text, format_args!("is not a whole number in {unit}"))
-        })?;
-        to_micros(unit, count)
+        match self.unit {
+            Some(unit) => parse_count(unit, text),
+            None => value_text::parse_time(text),
+        }
+    }
+}
+
+/// Parses a number of `unit` since 1970 as an event time. Clocks of scripting languages return
+/// seconds with a fraction, which is rounded down to microseconds.
+pub fn parse_count(unit: TimeUnit, text: &str) -> Result<i64, InvalidValueError> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let count = whole
+        .parse()
+        .ok()
+        .filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
+    let count = count.ok_or_else(|| {
+        InvalidValueError::new(text, format_args!("is not a number of {}", unit.as_str()))
+    })?;
+    let mut micros = from_count(unit, count)?;
+    let mut place = unit.to_micros(1).unwrap_or_default();
+    for digit in fraction.bytes() {
+        place /= 10;
+        micros = micros.saturating_add(i64::from(digit - b'0') * place);
+    }
+    Ok(micros)
+}
+
+/// Converts a number of `unit` since 1970 to an event time. Refuses one that is plausible only in
+/// another unit.
+pub fn from_count(unit: TimeUnit, count: i64) -> Result<i64, InvalidValueError> {
+    match TimeUnit::guess(count).filter(|(guess, _)| *guess != unit) {
+        None => to_micros(unit, count),
+        Some((guess, _)) => Err(InvalidValueError(format!(
+            "{count} is no plausible time in {}; it looks like {}, so use --event-time COLUMN:{}",
+            unit.as_str(),
+            guess.as_str(),
+            guess.symbol()
+        ))),
     }
 }
 
@@ -73,6 +102,26 @@ mod tests {
     fn assert_parsed(text: &str, column: &str, unit: Option<TimeUnit>) {
         let parsed: EventTimeColumn = text.parse().unwrap();
         assert_eq!((parsed.column.as_str(), parsed.unit), (column, unit));
+    }
+
+    #[test]
+    fn fraction_is_rounded_down_and_another_unit_is_named() {
+        let micros = 1_795_168_800_123_456;
+        assert_eq!(
+            parse_count(TimeUnit::Seconds, "1795168800.1234569"),
+            Ok(micros)
+        );
+        assert_eq!(
+            parse_count(TimeUnit::Milliseconds, "1795168800123.456"),
+            Ok(micros)
+        );
+        let message = parse_count(TimeUnit::Milliseconds, "1795168800")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            message.ends_with("looks like seconds, so use --event-time COLUMN:s"),
+            "{message}"
+        );
     }
 
     #[test]

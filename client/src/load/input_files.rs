@@ -60,6 +60,21 @@ pub enum InputFileError {
     /// The folder contains no files with rows.
     #[error("{0} contains no files whose names end in .parquet, .csv or .jsonl")]
     NoFiles(String),
+    /// The folder contains a file that may have rows, in a format that cannot be read.
+    #[error(
+        "{folder} contains {name}, which is not Parquet, CSV or JSON lines, plain or with gzip; convert it, or begin \
+         its name with _ to leave it out"
+    )]
+    UnknownFile { folder: String, name: String },
+    /// The folder is a table whose log says which of its files count.
+    #[error(
+        "{folder} is a table of {format}, whose files also contain overwritten and deleted rows; write its current rows \
+         to Parquet, and load these"
+    )]
+    Table {
+        folder: String,
+        format: &'static str,
+    },
 }
 
 /// Returns all files that `file` stands for, in order.
@@ -135,18 +150,26 @@ async fn find_remote(url: &str) -> Result<Vec<InputFile>, InputFileError> {
     Ok(names.iter().map(file).collect())
 }
 
-/// Selects the files with rows, which have a known format. Names that begin with an underscore or a
-/// dot belong to tools.
+/// Selects the files with rows. No other file that may have rows is left out in silence.
 fn select_files(folder: &str, mut names: Vec<String>) -> Result<Vec<String>, InputFileError> {
     let is_progress = |name: &String| name.starts_with(COMPLETED_SHARD_PREFIX);
     if names.iter().any(is_progress) {
         return Err(InputFileError::IncompleteExport(folder.to_owned()));
     }
-    names.retain(|name| {
-        !name.split('/').any(|part| part.starts_with(['_', '.']))
-            && !name.ends_with(".rejects.jsonl")
-            && FileFormat::from_path(Path::new(name)).is_ok()
-    });
+    if let Some(format) = names.iter().find_map(|name| find_table_format(name)) {
+        let folder = folder.to_owned();
+        return Err(InputFileError::Table { folder, format });
+    }
+    names.retain(|name| may_contain_rows(name));
+    // Hive and Athena write Parquet files without an extension.
+    let is_unknown = |name: &&String| {
+        let path = Path::new(name);
+        path.extension().is_some() && FileFormat::from_path(path).is_err()
+    };
+    if let Some(name) = names.iter().find(is_unknown) {
+        let (folder, name) = (folder.to_owned(), name.clone());
+        return Err(InputFileError::UnknownFile { folder, name });
+    }
     // Beside files of another format, a .json file describes them.
     let is_json = |name: &String| name.ends_with(".json");
     if !names.iter().all(is_json) {
@@ -155,8 +178,51 @@ fn select_files(folder: &str, mut names: Vec<String>) -> Result<Vec<String>, Inp
     if names.is_empty() {
         return Err(InputFileError::NoFiles(folder.to_owned()));
     }
-    names.sort();
+    names.sort_by_cached_key(|name| pad_numbers(name));
     Ok(names)
+}
+
+fn find_table_format(name: &str) -> Option<&'static str> {
+    name.split('/').find_map(|part| match part {
+        "_delta_log" => Some("Delta"),
+        ".hoodie" => Some("Hudi"),
+        _ => part.ends_with(".metadata.json").then_some("Iceberg"),
+    })
+}
+
+/// False for documentation, and for files of tools. Their names begin with an underscore or a dot.
+fn may_contain_rows(name: &str) -> bool {
+    const ENDINGS: [&str; 12] = [
+        ".rejects.jsonl",
+        ".rejects.jsonl.old",
+        ".atoll-load",
+        ".crc",
+        ".md",
+        ".py",
+        ".sh",
+        ".sql",
+        ".yaml",
+        ".yml",
+        "LICENSE",
+        "README",
+    ];
+    !name.split('/').any(|part| part.starts_with(['_', '.']))
+        && !ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Gives all numbers the same width, so that `part-2` is sorted before `part-10`.
+fn pad_numbers(name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    for run in name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit())
+    {
+        if run[0].is_ascii_digit() {
+            key.resize(key.len() + 20_usize.saturating_sub(run.len()), b'0');
+        }
+        key.extend(run);
+    }
+    key
 }
 
 /// Reads the columns of a path such as `day=2026-11-20/country=DE/part-0.parquet`.
@@ -232,6 +298,39 @@ mod tests {
     async fn find_names(file: &Path) -> Vec<String> {
         let found = find(file).await.unwrap();
         found.iter().map(InputFile::display_name).collect()
+    }
+
+    fn select(names: &[&str]) -> Result<Vec<String>, String> {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        select_files("rows", names).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn no_file_with_rows_is_left_out_and_numbers_are_in_order() {
+        let selected = select(&[
+            "part-10.parquet.gzip",
+            "README.md",
+            "part-2.parquet",
+            "000000_0",
+        ]);
+        assert_eq!(
+            selected.unwrap(),
+            ["000000_0", "part-2.parquet", "part-10.parquet.gzip"]
+        );
+        let error = select(&["a.csv", "b.csv.zst"]).unwrap_err();
+        assert!(error.starts_with("rows contains b.csv.zst"), "{error}");
+    }
+
+    #[test]
+    fn table_with_a_log_is_refused() {
+        for (name, format) in [
+            ("_delta_log/0.json", "Delta"),
+            (".hoodie/hoodie.properties", "Hudi"),
+            ("metadata/v1.metadata.json", "Iceberg"),
+        ] {
+            let error = select(&["a.parquet", name]).unwrap_err();
+            assert!(error.contains(format), "{error}");
+        }
     }
 
     #[tokio::test]

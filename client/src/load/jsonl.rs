@@ -2,7 +2,7 @@
 //! stored value unchanged; null is written as a value.
 
 use super::{
-    column_binding::ColumnBinding,
+    column_binding::{ColumnBinding, is_named_like_a_time},
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
@@ -10,6 +10,7 @@ use crate::{cell_input::InvalidValueError, rows::TypedRow, value_json, value_tex
 use proto::{
     limits::MESSAGE_BYTES,
     reason::ErrorReason,
+    time::TimeUnit,
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
@@ -21,6 +22,8 @@ use std::{
 
 /// The maximum length of a line. A row in a longer line could not fit in a request.
 const MAX_LINE_BYTES: u64 = MESSAGE_BYTES as u64;
+/// The text `NaN` in a form that no tool writes, so that it differs from a text in the file.
+const BARE_NAN: &str = r#""\u004eaN""#;
 
 #[derive(Debug)]
 pub struct JsonlSource<R> {
@@ -106,16 +109,27 @@ impl<R: BufRead> JsonlSource<R> {
     }
 
     fn parse_row(&self, text: &str) -> Result<(TypedRow, Vec<TypedRow>), RowError> {
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|error| {
-            RowError::new(
-                ErrorReason::InvalidRequest,
-                "",
-                format!("the line is not a JSON object: {error}"),
-            )
+        let quoted;
+        let fields: Result<BTreeMap<String, &RawValue>, _> = match serde_json::from_str(text) {
+            Err(_) => {
+                quoted = quote_non_finite_numbers(text);
+                serde_json::from_str(&quoted)
+            }
+            fields => fields,
+        };
+        let fields = fields.map_err(|error| {
+            let advice = match text.trim_start().starts_with('[') {
+                true => "; write one object in each line, in pandas with to_json(orient=\"records\", lines=True)",
+                false => "",
+            };
+            RowError::new(ErrorReason::InvalidRequest, "", format!("the line is not a JSON object: {error}{advice}"))
         })?;
         let mut row = RowBuilder::new(&self.binding)?;
         for (name, json) in &fields {
-            self.read_field(&mut row, name, json.get())?;
+            let json = json.get();
+            // pandas has NaN where a text or a whole number is missing.
+            let is_missing = json == BARE_NAN && !self.is_float(name);
+            self.read_field(&mut row, name, if is_missing { "null" } else { json })?;
         }
         let missing = row
             .row()
@@ -141,13 +155,31 @@ impl<R: BufRead> JsonlSource<R> {
         Ok(row.finish())
     }
 
+    fn is_float(&self, name: &str) -> bool {
+        let field = self.binding.target_of(name).and_then(|target| target.value);
+        let ty = field.map(|field| self.binding.type_of(field));
+        matches!(
+            ty,
+            Some(FeatureType::Scalar(
+                ScalarType::Float32 | ScalarType::Float64
+            ))
+        )
+    }
+
     fn read_field(&self, row: &mut RowBuilder<'_>, name: &str, json: &str) -> Result<(), RowError> {
         // A line has one event time. Values with other times are in lines of their own.
         let target = self.binding.target_of(name);
         let target = target.filter(|target| target.feature_time.is_none());
         let Some(target) = target else {
+            let is_time = is_named_like_a_time(name) || parse_time(json).is_ok();
+            let advice = match is_time && !self.binding.event_time_required {
+                true => format!(
+                    "if it says when the row was true, name it event_time, or use atoll load --event-time {name}; else "
+                ),
+                false => String::new(),
+            };
             let message = format!(
-                "view {} has no join key or feature of this name; leave it out of the row, or add it to the view first",
+                "view {} has no join key or feature of this name; {advice}leave it out of the row, or add it to the view first",
                 self.binding.view
             );
             return Err(RowError::new(ErrorReason::UnknownFeature, name, message));
@@ -162,8 +194,15 @@ impl<R: BufRead> JsonlSource<R> {
             return Ok(());
         };
         let value = match self.binding.type_of(field) {
-            FeatureType::Scalar(ScalarType::Timestamp) if json.starts_with('"') => {
+            FeatureType::Scalar(ScalarType::Timestamp) if json != "null" => {
                 parse_time(json).map(TypedValue::Timestamp)
+            }
+            FeatureType::List(ScalarType::Timestamp) if json.starts_with('[') => {
+                let items: Vec<&RawValue> = serde_json::from_str(json).expect("the line is JSON");
+                let times = items
+                    .iter()
+                    .map(|item| parse_time(item.get()).map(TypedValue::Timestamp));
+                times.collect::<Result<_, _>>().map(TypedValue::List)
             }
             ty => value_json::parse(ty, json),
         };
@@ -176,15 +215,43 @@ impl<R: BufRead> JsonlSource<R> {
         if self.binding.event_time.unit.is_some() {
             return self.binding.event_time.parse_text(json);
         }
-        parse_time(json)
+        parse_time(json).map_err(|mut error| {
+            if let Some((unit, _)) = json.parse().ok().and_then(TimeUnit::guess) {
+                let (name, symbol) = (unit.as_str(), unit.symbol());
+                error.0 += &format!("; it looks like {name}, which atoll load reads with --event-time COLUMN:{symbol}");
+            }
+            error
+        })
     }
+}
+
+/// Puts quotes around NaN and the infinities, which Python and DuckDB write although JSON has none.
+fn quote_non_finite_numbers(line: &str) -> String {
+    let (mut quoted, mut rest) = (String::new(), line);
+    let (mut is_in_text, mut is_escaped) = (false, false);
+    while let Some(letter) = rest.chars().next() {
+        let mut numbers = ["NaN", "Infinity", "-Infinity"].into_iter();
+        if let Some(number) = numbers.find(|number| !is_in_text && rest.starts_with(number)) {
+            match number {
+                "NaN" => quoted.push_str(BARE_NAN),
+                _ => quoted.extend(["\"", number, "\""]),
+            }
+            rest = &rest[number.len()..];
+            continue;
+        }
+        is_in_text ^= letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        quoted.push(letter);
+        rest = &rest[letter.len_utf8()..];
+    }
+    quoted
 }
 
 fn parse_time(json: &str) -> Result<i64, InvalidValueError> {
     let text: String = serde_json::from_str(json).map_err(|_| {
         InvalidValueError::new(
             json,
-            "is not a time as text, such as \"2026-11-20T10:00:00Z\"; for integers use --event-time COLUMN:UNIT",
+            "is not a time as text, such as \"2026-11-20T10:00:00Z\", which pandas writes with date_format=\"iso\"",
         )
     })?;
     value_text::parse_time(&text)

@@ -66,7 +66,9 @@ impl ParquetSource {
             .collect();
         let range_index = RangeIndex::read(builder.metadata());
         let range_index = range_index.filter(|index| index.is_needed(&binding, &columns));
+        let rows = u64::try_from(builder.metadata().file_metadata().num_rows()).unwrap_or_default();
         if let Some(index) = &range_index {
+            index.check_length(rows)?;
             columns.push(index.name.clone());
             types.push(DataType::Int64);
         }
@@ -85,7 +87,6 @@ impl ParquetSource {
             types[index] = DataType::Null;
         }
         check_types(&binding, &columns, &types, &targets)?;
-        let rows = u64::try_from(builder.metadata().file_metadata().num_rows()).unwrap_or_default();
         let skipped = usize::try_from(loaded_rows).unwrap_or(usize::MAX);
         let batches = builder
             .with_batch_size(batch_rows.min(MAX_ROWS_DECODED))
@@ -217,6 +218,7 @@ impl ParquetSource {
 struct RangeIndex {
     name: String,
     start: i64,
+    stop: i64,
     step: i64,
 }
 
@@ -230,7 +232,8 @@ impl RangeIndex {
         Some(Self {
             name: index["name"].as_str()?.to_owned(),
             start: index["start"].as_i64()?,
-            step: index["step"].as_i64()?,
+            stop: index["stop"].as_i64()?,
+            step: index["step"].as_i64().filter(|step| *step != 0)?,
         })
     }
 
@@ -238,6 +241,24 @@ impl RangeIndex {
     fn is_needed(&self, binding: &ColumnBinding, columns: &[String]) -> bool {
         let target = binding.target_of(&self.name);
         target.is_some_and(|target| target.value.is_some()) && !columns.contains(&self.name)
+    }
+
+    /// Refuses a file with only some rows of the frame, such as a partition. It still describes the
+    /// index of the whole frame, so its rows would get the keys of others.
+    fn check_length(&self, rows: u64) -> Result<(), FormatError> {
+        let (span, step) = (
+            i128::from(self.stop) - i128::from(self.start),
+            i128::from(self.step),
+        );
+        let length = ((span + step - step.signum()) / step).max(0);
+        if length == i128::from(rows) {
+            return Ok(());
+        }
+        Err(FormatError::ColumnTypes(format!(
+            "{} is not stored in the file: pandas described it as an index of {length} numbers, and the file has \
+             {rows} rows; write the file with to_parquet(..., index=True)",
+            self.name
+        )))
     }
 
     /// Adds the index as the last column. `first_row` is the position of the batch in the file.
@@ -255,7 +276,13 @@ impl RangeIndex {
 /// Reads the schema. Timestamps of the type INT96, which Spark writes, are read as microseconds:
 /// as nanoseconds, which is the default, years outside 1677 to 2262 would become other years.
 fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetError> {
-    let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::new())?;
+    // The writer's Arrow schema may have types that only the writer knows, such as Int128 of Polars.
+    let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::new()).or_else(|_| {
+        ArrowReaderMetadata::load(
+            file,
+            ArrowReaderOptions::new().with_skip_arrow_metadata(true),
+        )
+    })?;
     let columns = metadata.parquet_schema().columns();
     if !columns
         .iter()
@@ -298,19 +325,22 @@ fn with_microseconds(data_type: &DataType) -> DataType {
     }
 }
 
-/// The columns that contain only nulls, by their index. Tools give them some type, which says
-/// nothing about the feature.
+/// The columns that contain only nulls and empty lists, by their index. Tools give them some type,
+/// which says nothing about the feature.
 fn columns_without_values(metadata: &ParquetMetaData) -> Vec<usize> {
     let schema = metadata.file_metadata().schema_descr();
     let is_empty = |leaf: &usize| {
         metadata.row_groups().iter().all(|group| {
             let statistics = group.column(*leaf).statistics();
             let nulls = statistics.and_then(Statistics::null_count_opt);
-            nulls.is_some_and(|nulls| i64::try_from(nulls) == Ok(group.num_rows()))
+            nulls.is_some_and(|nulls| i64::try_from(nulls) == Ok(group.column(*leaf).num_values()))
         })
     };
-    let is_scalar = |leaf: &usize| schema.get_column_root(*leaf).is_primitive();
-    let leaves = (0..schema.num_columns()).filter(is_scalar).filter(is_empty);
+    let is_only_leaf =
+        |leaf: &usize| leaf_types(schema, schema.get_column_root_idx(*leaf)).count() == 1;
+    let leaves = (0..schema.num_columns())
+        .filter(is_empty)
+        .filter(is_only_leaf);
     leaves
         .map(|leaf| schema.get_column_root_idx(leaf))
         .collect()

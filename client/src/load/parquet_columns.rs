@@ -4,6 +4,7 @@
 use super::{
     arrow_value,
     column_binding::{ColumnBinding, ColumnTarget, RowField},
+    event_time,
 };
 use crate::{
     cell_input::CellInput,
@@ -72,7 +73,9 @@ fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i6
     match unit {
         Some(unit) => {
             let counts = read_integers(array)?.into_iter();
-            counts.map(|count| unit.to_micros(count)).collect()
+            counts
+                .map(|count| event_time::from_count(unit, count).ok())
+                .collect()
         }
         None => read_times(array),
     }

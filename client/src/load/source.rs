@@ -4,7 +4,7 @@
 use super::{
     batch::BatchLimits,
     column_binding::{ColumnBinding, ColumnBindingError},
-    csv::CsvSource,
+    csv::{self, CsvSource},
     jsonl::JsonlSource,
     parquet::ParquetSource,
     source_row::SourceRow,
@@ -57,10 +57,14 @@ impl FileFormat {
     /// Derives the format from the file's extension. Text can be compressed with gzip.
     pub fn from_path(path: &Path) -> Result<Self, SourceError> {
         let extension = |path: &Path| Some(path.extension()?.to_str()?.to_ascii_lowercase());
-        let format = if is_gzip(path) {
-            extension(&path.with_extension("")).filter(|ending| ending != "parquet")
-        } else {
-            extension(path)
+        let inner = extension(&path.with_extension(""));
+        let format = match extension(path).as_deref() {
+            Some("gz") if inner.as_deref() != Some("parquet") => inner,
+            // These name the codec inside of a Parquet file.
+            Some("gz" | "gzip" | "snappy" | "zstd" | "zst" | "brotli" | "lz4") => {
+                inner.filter(|inner| inner == "parquet")
+            }
+            _ => extension(path),
         };
         format
             .and_then(|ending| ending.parse().ok())
@@ -73,7 +77,7 @@ impl FromStr for FileFormat {
 
     fn from_str(extension: &str) -> Result<Self, ()> {
         match extension {
-            "parquet" | "pq" => Ok(Self::Parquet),
+            "parquet" | "parq" | "pq" => Ok(Self::Parquet),
             "csv" => Ok(Self::Csv),
             "jsonl" | "ndjson" | "json" => Ok(Self::Jsonl),
             _ => Err(()),
@@ -131,6 +135,11 @@ impl Read for TextFile {
     }
 }
 
+fn is_parquet(mut file: File) -> bool {
+    let mut magic = [0; 4];
+    file.read_exact(&mut magic).is_ok() && magic == *b"PAR1"
+}
+
 fn is_gzip(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "gz")
 }
@@ -161,11 +170,22 @@ impl RowSource {
         loaded_rows: u64,
         batch_rows: usize,
     ) -> Result<Self, SourceError> {
-        let format = FileFormat::from_path(path)?;
-        let file = File::open(path).map_err(|cause| SourceError::Io {
-            path: path.to_owned(),
-            cause,
-        })?;
+        let open = || {
+            File::open(path).map_err(|cause| SourceError::Io {
+                path: path.to_owned(),
+                cause,
+            })
+        };
+        let format = match FileFormat::from_path(path) {
+            Err(_) if open().is_ok_and(is_parquet) => FileFormat::Parquet,
+            format => format?,
+        };
+        // A pipe can be read only once.
+        if format == FileFormat::Csv && path.is_file() {
+            let checked = csv::check_quotes(TextFile::new(path, open()?));
+            checked.map_err(|error| source_error(path, format, error))?;
+        }
+        let file = open()?;
         let opened = match format {
             FileFormat::Parquet => ParquetSource::open(file, binding, loaded_rows, batch_rows)
                 .map(FormatReader::Parquet),

@@ -4,7 +4,7 @@ run_blocks.py PAGE GRPC_PORT MODEL_PORT
 
 - A block that begins with the comment `# FILE` is saved as that file.
 - All `sh` blocks run in one shell, except those that build, install or start Atoll.
-- Other `python` blocks are run.
+- Other `python` blocks are run, and their output is printed.
 - A `text` block is the exact output of the block before it.
 """
 
@@ -62,6 +62,7 @@ def run_blocks(shell, text):
             output = run(shell, block)
         elif language == "python":
             output = run(shell, f"python3 - <<'PYTHON'\n{block}PYTHON")
+            print(output, end="")
         elif language == "text" and output != block:
             fail(f"expected this output:\n{block}\ninstead of:\n{output}")
 

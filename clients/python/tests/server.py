@@ -18,6 +18,9 @@ import pytest
 # A debug build on a busy machine needs a while.
 START_SECONDS = 60.0
 
+# The tests use 100 ports from this one on.
+FIRST_PORT = int(os.environ.get("ATOLL_TEST_PORT", "27000"))
+
 
 def find_binary() -> str:
     """Returns the path of the server, or skips the test if there is none."""
@@ -32,7 +35,7 @@ def find_binary() -> str:
 
 def find_port() -> int:
     """Returns a port that is free together with the following one, which HTTP uses."""
-    for port in range(27000, 27100, 2):
+    for port in range(FIRST_PORT, FIRST_PORT + 100, 2):
         with socket.socket() as grpc_socket, socket.socket() as http_socket:
             try:
                 grpc_socket.bind(("127.0.0.1", port))
@@ -40,7 +43,7 @@ def find_port() -> int:
             except OSError:
                 continue
             return port
-    raise RuntimeError("no two free ports from 27000 to 27100")
+    raise RuntimeError(f"no two free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
 
 
 def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:

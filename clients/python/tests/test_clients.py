@@ -62,6 +62,38 @@ def test_client_works_in_forked_processes(client: atoll.Client) -> None:
     assert client.status().region == "local"
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_first_call_of_a_forked_process_needs_no_retry(
+    client: atoll.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.status()
+    monkeypatch.setattr("atoll._calls.MAX_ATTEMPTS", 1)
+    # A child that takes over the connection of its parent fails only now and then.
+    for _ in range(100):
+        child = multiprocessing.get_context("fork").Process(target=client.status)
+        child.start()
+        child.join(20)
+        assert child.exitcode == 0
+
+
+def write_in_child(writer: atoll.Writer) -> None:
+    with pytest.raises(atoll.Error, match="a writer in each process"), writer:
+        writer.write({"user_id": 1, "orders": 10})
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_writer_refuses_rows_in_a_forked_process(client: atoll.Client) -> None:
+    with client.writer("profile") as writer:
+        child = multiprocessing.get_context("fork").Process(target=write_in_child, args=(writer,))
+        child.start()
+        child.join(20)
+    assert child.exitcode == 0
+
+
+def test_infinite_timeout_waits_for_the_answer(client: atoll.Client) -> None:
+    assert client.status(timeout=float("inf")).region == "local"
+
+
 def test_threads_share_a_client(client: atoll.Client) -> None:
     client.write("profile", {"user_id": list(range(20)), "orders": list(range(20))})
 

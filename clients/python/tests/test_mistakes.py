@@ -1,7 +1,9 @@
 """Typical mistakes. Each one raises an exception that names the argument and says what to do."""
 
 import pickle
+import sys
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import numpy as np
@@ -14,6 +16,12 @@ Action = Callable[[atoll.Client], Any]
 
 ROWS = {"code": ["a"]}
 USER = {"user_id": 1}
+ROW = {"user_id": [1], "orders": [1]}
+
+
+def look_up(client: atoll.Client) -> atoll.LookupResult:
+    return client.lookup(features=["profile:orders"], shared=USER, timeout=10)
+
 
 MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
     "misspelled service": (
@@ -167,6 +175,157 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
         "profile:orders",
         lambda c: c.lookup(features=["profile:orders"], shared=USER)["orders"],
     ),
+    "view and data swapped": (
+        atoll.InvalidArgument,
+        "name of a view first",
+        lambda c: c.write(pd.DataFrame(ROW), "profile"),  # type: ignore[arg-type]
+    ),
+    "key as index": (
+        atoll.InvalidArgument,
+        "reset_index",
+        lambda c: c.write("profile", pd.DataFrame(ROW).set_index("user_id")),
+    ),
+    "empty text as table": (
+        atoll.InvalidArgument,
+        "DataFrame",
+        lambda c: c.write("profile", ""),
+    ),
+    "frame as column": (
+        atoll.InvalidArgument,
+        "give one column",
+        lambda c: c.lookup("ranking_v1", shared=USER, rows={"code": pd.DataFrame(ROWS)}),
+    ),
+    "number as column name": (
+        atoll.InvalidArgument,
+        "must be strings",
+        lambda c: c.lookup("ranking_v1", shared=USER, rows=[{1: "a"}]),
+    ),
+    "generator as features": (
+        atoll.InvalidArgument,
+        "give a list",
+        lambda c: c.lookup(features=iter(["profile:orders"]), shared=USER),  # type: ignore[arg-type]
+    ),
+    "timeout of zero": (
+        atoll.InvalidArgument,
+        "more than 0",
+        lambda c: c.status(timeout=0),
+    ),
+    "negative staleness": (
+        atoll.InvalidArgument,
+        "max_staleness",
+        lambda c: c.lookup("ranking_v1", shared=USER, max_staleness=timedelta(seconds=-1)),
+    ),
+    "infinite staleness": (
+        atoll.InvalidArgument,
+        "max_staleness",
+        lambda c: c.lookup("ranking_v1", shared=USER, max_staleness=float("inf")),
+    ),
+    "too large for float32": (
+        atoll.InvalidArgument,
+        "scale the values",
+        lambda c: c.write("profile", {"user_id": 1, "ratio": 1e300}),
+    ),
+    "too large for float16": (
+        atoll.InvalidArgument,
+        "scale the values",
+        lambda c: c.write("profile", {"user_id": 1, "half": [1, 70_000]}),
+    ),
+    "invalid text": (
+        atoll.InvalidArgument,
+        "encoding",
+        lambda c: c.write("profile", {"user_id": 1, "country": "\udc80"}),
+    ),
+    "nanoseconds as seconds": (
+        atoll.InvalidArgument,
+        "smaller unit",
+        lambda c: c.write("profile", {**ROW, "ts": [17 * 10**17]}, event_time="ts:s"),
+    ),
+    "NaT as event time": (
+        atoll.InvalidArgument,
+        "NaT",
+        lambda c: c.write("profile", ROW, event_time=pd.NaT),  # type: ignore[arg-type]
+    ),
+    "number as region": (
+        atoll.InvalidArgument,
+        "name of a region",
+        lambda c: c.write("profile", ROW, value_region=1),  # type: ignore[arg-type]
+    ),
+    "text as delay": (
+        atoll.InvalidArgument,
+        "max_delay .* give seconds",
+        lambda c: c.writer("profile", max_delay="50ms"),  # type: ignore[arg-type]
+    ),
+    "queue without limit": (
+        atoll.InvalidArgument,
+        "queue_rows",
+        lambda c: c.writer("profile", queue_rows=0),
+    ),
+    "no definitions": (
+        atoll.InvalidArgument,
+        "files or folders",
+        lambda c: c.apply(None),  # type: ignore[arg-type]
+    ),
+    "YAML instead of a path": (
+        atoll.InvalidArgument,
+        "several lines",
+        lambda c: c.apply("project: lab\nviews: []\n"),
+    ),
+    "object in definitions": (
+        atoll.InvalidArgument,
+        "only dicts",
+        lambda c: c.apply({"project": object()}),
+    ),
+    "binary file as definitions": (
+        atoll.InvalidArgument,
+        "UTF-8",
+        lambda c: c.apply(sys.executable),
+    ),
+    "plan as revision": (
+        atoll.InvalidArgument,
+        "`revision` of a plan",
+        lambda c: c.apply({"project": "lab"}, expect_revision=c.plan({"project": "lab"})),  # type: ignore[arg-type]
+    ),
+    "result as matrix": (
+        atoll.InvalidArgument,
+        "to_numpy",
+        lambda c: np.asarray(look_up(c)),
+    ),
+    "misspelled dtype": (
+        atoll.InvalidArgument,
+        "float32",
+        lambda c: look_up(c).to_numpy("flaot32"),
+    ),
+    "columns as text": (
+        atoll.InvalidArgument,
+        "give a list",
+        lambda c: look_up(c).to_numpy(columns="profile:orders"),  # type: ignore[arg-type]
+    ),
+    "text for missing values": (
+        atoll.InvalidArgument,
+        "give a number",
+        lambda c: look_up(c).to_numpy(missing="zero"),  # type: ignore[arg-type]
+    ),
+    "list as name of a feature": (
+        atoll.InvalidArgument,
+        "one name",
+        lambda c: look_up(c)[["profile:orders"]],  # type: ignore[arg-type]
+    ),
+    "value instead of a function": (
+        atoll.InvalidArgument,
+        "lambda",
+        lambda c: look_up(c).with_features(bias=1),  # type: ignore[arg-type]
+    ),
+    "line break in access token": (
+        atoll.InvalidArgument,
+        "strip",
+        lambda c: atoll.Client(project="lab", token="secret\n"),
+    ),
+    "True as certificate": (
+        atoll.InvalidArgument,
+        "authority.pem",
+        lambda c: atoll.Client(project="lab", ca_file=True),  # type: ignore[arg-type]
+    ),
+    "pickled client": (atoll.Error, "create it in the process", pickle.dumps),
 }
 
 
@@ -179,6 +338,17 @@ def test_mistake_has_a_helpful_message(client: atoll.Client, name: str) -> None:
     assert type(error.value) is kind
     copy = pickle.loads(pickle.dumps(error.value))
     assert (str(copy), copy.reason) == (str(error.value), error.value.reason)
+
+
+def test_missing_package_is_named(client: atoll.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "polars", None)
+    with pytest.raises(atoll.Error, match="pip install polars"):
+        look_up(client).to_polars()
+
+
+def test_async_client_needs_async_with() -> None:
+    with pytest.raises(atoll.Error, match="async with"), atoll.AsyncClient(project="lab"):  # type: ignore[attr-defined]
+        pass
 
 
 def test_closed_client_says_so(address: str) -> None:

@@ -237,6 +237,24 @@ def test_writer_writes_all_rows_when_it_closes(client: atoll.Client) -> None:
     assert result["profile:orders"].tolist() == list(range(95))
 
 
+def test_writer_keeps_the_values_of_a_row_that_is_reused(client: atoll.Client) -> None:
+    row = {"user_id": 0, "counts": [0]}
+    with client.writer("profile", max_delay=60) as writer:
+        for n in (701, 702):
+            row["user_id"] = row["counts"][0] = n
+            writer.write(row)
+    result = client.lookup(
+        features=["profile:counts"], rows={"user_id": [701, 702]}, token=writer.result.token
+    )
+    assert "profile:counts" in result
+    assert result.to_dict() == {"profile:counts": [[701], [702]]}
+
+
+def test_categories_of_integers_can_be_missing(client: atoll.Client) -> None:
+    written = client.write("profile", {"user_id": [711, 712], "level": pd.Categorical([3, None])})
+    assert read_back(client, written, [711, 712], "level") == [[3, None]]
+
+
 def test_writer_raises_the_error_of_a_batch(client: atoll.Client) -> None:
     writer = client.writer("profile")
     writer.write({"user_id": 1, "colour": "red"})

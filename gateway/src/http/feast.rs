@@ -158,7 +158,7 @@ async fn push(State(gateway): GatewayState, call: FeastCall, body: Body) -> Resp
         return rejection;
     }
     match write::push(&gateway, &call, body).await {
-        Ok(()) => StatusCode::OK.into_response(),
+        Ok(counts) => (StatusCode::OK, counts.to_headers()).into_response(),
         Err(error) => error.into_response(call.compat),
     }
 }
@@ -172,7 +172,7 @@ async fn write_to_online_store(
         return rejection;
     }
     match write::write(&gateway, &call, body).await {
-        Ok(()) => Json(()).into_response(),
+        Ok(counts) => (counts.to_headers(), Json(())).into_response(),
         Err(error) => error.into_response(call.compat),
     }
 }

@@ -105,9 +105,9 @@ pub fn respond(
     let mut fetched_from = fetch_response.regions;
     fetched_from.retain(|region| region != context.region);
     let rest = packed::LookupResponse {
-        // The values are already encoded.
+        // The columns are already encoded.
         columns: Vec::new(),
-        matrix: Bytes::new(),
+        matrix: columns.matrix,
         statuses: columns.arrays.statuses,
         times: columns.arrays.times,
         row_count: u32::try_from(context.row_count).expect("rows of a lookup are limited"),

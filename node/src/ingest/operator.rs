@@ -100,9 +100,13 @@ impl SourceOperator {
     ) -> Result<v1::SourceStatus, ApiError> {
         let key = idempotency_key(&request.request_id, request)?;
         let catalog = self.global.catalog();
-        let source = self.find_own_source(&catalog, &request.project, &request.source)?;
-        let project = catalog.registry().projects[&source.project].as_str();
-        caller.require_in_project(Permission::Define, project)?;
+        let source = self.find_own_source(
+            &catalog,
+            caller,
+            Permission::Define,
+            &request.project,
+            &request.source,
+        )?;
         let command = match request.operation.as_str() {
             "pause" => SourceCommand::Pause,
             "resume" => SourceCommand::Resume {
@@ -171,9 +175,14 @@ impl SourceOperator {
         request: &v1::PeekSourceRequest,
     ) -> Result<v1::PeekSourceResponse, ApiError> {
         let catalog = self.global.catalog();
-        let source = self.find_own_source(&catalog, &request.project, &request.source)?;
+        let source = self.find_own_source(
+            &catalog,
+            caller,
+            Permission::Read,
+            &request.project,
+            &request.source,
+        )?;
         let plan = plan_source(&catalog, source);
-        caller.require_in_project(Permission::Read, plan.project.as_str())?;
         let limit = match request.limit as usize {
             0 => DEFAULT_PEEK_RECORDS,
             limit => limit.min(MAX_PEEK_RECORDS),
@@ -268,16 +277,23 @@ impl SourceOperator {
         })
     }
 
-    /// Finds a source that this region reads.
+    /// Finds a source that this region reads, and for whose project the caller has `permission`. No
+    /// error reveals a source that the caller may not see.
     fn find_own_source<'a>(
         &self,
         catalog: &'a Catalog,
+        caller: &Caller,
+        permission: Permission,
         project: &str,
         name: &str,
     ) -> Result<&'a Arc<Source>, ApiError> {
+        if !project.is_empty() {
+            caller.require_in_project(permission, project)?;
+        }
         let registry = catalog.registry();
         let is_in_project = |source: &&Arc<Source>| {
-            project.is_empty() || registry.projects[&source.project].as_str() == project
+            let owner = registry.projects[&source.project].as_str();
+            caller.can_see(owner) && (project.is_empty() || owner == project)
         };
         let sources = registry.sources.values().filter(is_in_project);
         let mut named = sources
@@ -295,6 +311,7 @@ impl SourceOperator {
                 "several projects have a source {name}; name the project with --project"
             )));
         }
+        caller.require_in_project(permission, registry.projects[&source.project].as_str())?;
         if source.region != self.region.id() {
             let region = &registry.regions[&source.region].settings.name;
             return Err(ApiError::for_field(

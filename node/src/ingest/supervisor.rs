@@ -75,6 +75,12 @@ struct SourceSupervisor {
     tasks: JoinSet<(SourcePartition, ReaderExit)>,
 }
 
+#[derive(PartialEq, Eq)]
+enum TopicCheck {
+    Unchanged,
+    Recreated,
+}
+
 struct RunningReader {
     assignment: PartitionAssignment,
     stop: watch::Sender<bool>,
@@ -103,7 +109,7 @@ impl SourceSupervisor {
         })
     }
 
-    /// Reads until the plan changes. Then all readers have ended.
+    /// Reads until the plan changes or the topic is recreated. Then all readers have ended.
     async fn run(mut self, plans: &mut SourcePlanReceiver) {
         let mut placements = self.service.placements.clone();
         let mut next_check = Instant::now();
@@ -112,7 +118,10 @@ impl SourceSupervisor {
                 _ = plans.changed() => break,
                 _ = placements.changed() => {}
                 () = sleep_until(next_check) => {
-                    self.check_topic().await;
+                    // A new consumer has no records and no positions of the old topic.
+                    if self.check_topic().await == TopicCheck::Recreated {
+                        break;
+                    }
                     next_check = Instant::now() + TOPIC_CHECK_INTERVAL;
                 }
                 Some(ended) = self.tasks.join_next() => {
@@ -147,7 +156,7 @@ impl SourceSupervisor {
 
     /// Checks the topic's id, measures the lag of the readers, and commits the consumer group's
     /// offsets.
-    async fn check_topic(&mut self) {
+    async fn check_topic(&mut self) -> TopicCheck {
         match self.topic.describe().await {
             Ok(description) => {
                 let previous = self.description.replace(description.clone());
@@ -157,10 +166,14 @@ impl SourceSupervisor {
                         topic = description.identity.name,
                         "the topic was deleted and created again; it is read from its beginning"
                     );
+                    return TopicCheck::Recreated;
                 }
                 self.progress.clear_error();
             }
-            Err(error) => return self.service.report_error(&self.progress, &error.0),
+            Err(error) => {
+                self.service.report_error(&self.progress, &error.0);
+                return TopicCheck::Unchanged;
+            }
         }
         let now = self.service.environment.clock.now().wall_millis();
         self.progress.measure_rate(now);
@@ -173,6 +186,7 @@ impl SourceSupervisor {
         if !next_offsets.is_empty() {
             self.topic.commit(&next_offsets);
         }
+        TopicCheck::Unchanged
     }
 
     /// Starts and stops readers as the placement says.

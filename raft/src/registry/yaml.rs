@@ -149,7 +149,7 @@ fn describe_error(error: &Error) -> String {
             return format!("{variant:?} is not allowed here; {hint}");
         }
         Error::SerdeMissingField { field, .. } => {
-            return format!("field {field} is missing here; add it");
+            return format!("field {field} is missing here; add it, or correct its indentation");
         }
         Error::DuplicateMappingKey { key, .. } => {
             let key = key.as_deref().unwrap_or("a field");
@@ -170,6 +170,11 @@ fn describe_error(error: &Error) -> String {
 fn describe_foreign_file(text: &str) -> Option<String> {
     let first = parse_tree(text, 0)?;
     let is_foreign = match &first.value {
+        YamlNode::Map(fields)
+            if fields.contains_key("online_store") || fields.contains_key("provider") =>
+        {
+            return Some("this is the configuration of Feast, not a definition file; leave it out, or convert the repository with `atoll import feast`".to_owned());
+        }
         YamlNode::Map(fields) => {
             let names = fields.keys().map(String::as_str);
             suggestion::find_similar_name("project", names).is_none()
@@ -191,7 +196,7 @@ fn describe_missing_fields(
     const LISTS: [&str; 6] = [
         "entities", "keys", "sources", "views", "features", "services",
     ];
-    if !message.contains("mapping start") {
+    if !message.contains("mapping start") && !message.contains("sequence start") {
         return None;
     }
     let lines_before = text
@@ -209,6 +214,12 @@ fn describe_missing_fields(
     } else {
         "…"
     };
+    if message.contains("sequence start") {
+        // Other fields are lists too.
+        let is_value_of_list = before.trim_end().ends_with(&format!("{list}:"));
+        return is_value_of_list
+            .then(|| format!("{list} is a list; write {list}: [{{ name: NAME, {more} }}]"));
+    }
     Some(format!(
         "{name} is only a name; write {list}: [{{ name: {name}, {more} }}]"
     ))

@@ -318,3 +318,69 @@ async fn files_that_do_not_match_the_view_are_refused_before_the_first_row() {
     check("rows.parquet", "not parquet", "cannot be read as Parquet").await;
     check("rows.txt", "", "must end in .parquet, .csv, .jsonl").await;
 }
+
+/// A partition of a frame has the description of the whole frame's index.
+#[tokio::test]
+async fn index_of_pandas_that_has_other_rows_than_the_file_is_refused() {
+    let test = LoadTest::new(ENTITY, VIEW, "rows.parquet").await;
+    let index =
+        r#"{"index_columns": [{"kind": "range", "name": "id", "start": 1, "stop": 3, "step": 1}]}"#;
+    let metadata = KeyValue::new("pandas".to_owned(), index.to_owned());
+    let properties = WriterProperties::builder().set_key_value_metadata(Some(vec![metadata]));
+    let counts: ArrayRef = Arc::new(Int64Array::from(vec![20]));
+    let batch = RecordBatch::try_from_iter([("count", counts)]).unwrap();
+    let file = File::create(test.path("rows.parquet")).unwrap();
+    let mut writer = ArrowWriter::try_new(file, batch.schema(), Some(properties.build())).unwrap();
+    writer.write(&batch).unwrap();
+    writer.close().unwrap();
+    assert!(test.load_error().await.contains("index=True"));
+}
+
+#[tokio::test]
+async fn parquet_file_without_an_extension_and_with_an_index_of_times_needs_its_event_time() {
+    let mut test = LoadTest::new(ENTITY, VIEW, "000000_0").await;
+    let columns: Vec<(&str, ArrayRef)> = vec![
+        ("id", Arc::new(Int64Array::from(vec![1]))),
+        ("count", Arc::new(Int64Array::from(vec![5]))),
+        (
+            "__index_level_0__",
+            Arc::new(TimestampNanosecondArray::from(vec![20_000])),
+        ),
+    ];
+    write_parquet(&test.path("000000_0"), columns);
+    let error = test.load_error().await;
+    assert!(error.contains("--event-time __index_level_0__"), "{error}");
+    test.options.event_time = Some("__index_level_0__");
+    assert_eq!(test.load().await.unwrap().counts, counts(1, 0));
+}
+
+#[tokio::test]
+async fn column_of_times_is_recognized_by_its_values() {
+    let test =
+        LoadTest::with_text("rows.csv", "id,count,lastSeen\n1,5,2026-11-20T10:00:00Z\n").await;
+    assert!(test.load_error().await.contains("--event-time lastSeen"));
+    let line = r#"{"id": 1, "count": 5, "lastSeen": "2026-11-20T10:00:00Z"}"#;
+    let test = LoadTest::with_text("rows.jsonl", line).await;
+    test.load().await.unwrap();
+    assert!(
+        test.rejects()[0]
+            .to_string()
+            .contains("--event-time lastSeen")
+    );
+}
+
+#[tokio::test]
+async fn bare_nan_in_json_is_a_float_or_null() {
+    let lines = r#"{"id": 1, "count": NaN, "ratio": NaN, "note": NaN}
+        {"id": 2, "ratio": -Infinity, "note": "NaN"}
+        {"id": 3, "ratio": Infinity, "note": "\" NaN"}"#;
+    let test = LoadTest::with_text("rows.jsonl", lines).await;
+    assert_eq!(test.load().await.unwrap().counts, counts(3, 0));
+    let ratio = test.cell("1", "ratio");
+    assert!(
+        matches!(ratio, Some(CellInput::Value(TypedValue::Float64(number))) if number.is_nan())
+    );
+    let notes = ["1", "2", "3"].map(|key| test.cell(key, "note"));
+    assert_eq!(notes, [Some(CellInput::Null), text("NaN"), text("\" NaN")]);
+    assert_eq!(test.cell("1", "count"), Some(CellInput::Null));
+}

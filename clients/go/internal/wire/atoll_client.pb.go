@@ -174,6 +174,57 @@ func (ValueStatus) EnumDescriptor() ([]byte, []int) {
 	return file_atoll_client_proto_rawDescGZIP(), []int{1}
 }
 
+// The type of the numbers in LookupResponse.matrix.
+type MatrixType int32
+
+const (
+	// The values are in `columns`.
+	MatrixType_NO_MATRIX MatrixType = 0
+	MatrixType_FLOAT32   MatrixType = 1
+	MatrixType_FLOAT64   MatrixType = 2
+)
+
+// Enum value maps for MatrixType.
+var (
+	MatrixType_name = map[int32]string{
+		0: "NO_MATRIX",
+		1: "FLOAT32",
+		2: "FLOAT64",
+	}
+	MatrixType_value = map[string]int32{
+		"NO_MATRIX": 0,
+		"FLOAT32":   1,
+		"FLOAT64":   2,
+	}
+)
+
+func (x MatrixType) Enum() *MatrixType {
+	p := new(MatrixType)
+	*p = x
+	return p
+}
+
+func (x MatrixType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MatrixType) Descriptor() protoreflect.EnumDescriptor {
+	return file_atoll_client_proto_enumTypes[2].Descriptor()
+}
+
+func (MatrixType) Type() protoreflect.EnumType {
+	return &file_atoll_client_proto_enumTypes[2]
+}
+
+func (x MatrixType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MatrixType.Descriptor instead.
+func (MatrixType) EnumDescriptor() ([]byte, []int) {
+	return file_atoll_client_proto_rawDescGZIP(), []int{2}
+}
+
 // What to do if the replicas do not satisfy the token or max_staleness_us by the deadline.
 type OnStale int32
 
@@ -207,11 +258,11 @@ func (x OnStale) String() string {
 }
 
 func (OnStale) Descriptor() protoreflect.EnumDescriptor {
-	return file_atoll_client_proto_enumTypes[2].Descriptor()
+	return file_atoll_client_proto_enumTypes[3].Descriptor()
 }
 
 func (OnStale) Type() protoreflect.EnumType {
-	return &file_atoll_client_proto_enumTypes[2]
+	return &file_atoll_client_proto_enumTypes[3]
 }
 
 func (x OnStale) Number() protoreflect.EnumNumber {
@@ -220,7 +271,7 @@ func (x OnStale) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnStale.Descriptor instead.
 func (OnStale) EnumDescriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{2}
+	return file_atoll_client_proto_rawDescGZIP(), []int{3}
 }
 
 // When a write is acknowledged.
@@ -260,11 +311,11 @@ func (x Ack) String() string {
 }
 
 func (Ack) Descriptor() protoreflect.EnumDescriptor {
-	return file_atoll_client_proto_enumTypes[3].Descriptor()
+	return file_atoll_client_proto_enumTypes[4].Descriptor()
 }
 
 func (Ack) Type() protoreflect.EnumType {
-	return &file_atoll_client_proto_enumTypes[3]
+	return &file_atoll_client_proto_enumTypes[4]
 }
 
 func (x Ack) Number() protoreflect.EnumNumber {
@@ -273,7 +324,7 @@ func (x Ack) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Ack.Descriptor instead.
 func (Ack) EnumDescriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{3}
+	return file_atoll_client_proto_rawDescGZIP(), []int{4}
 }
 
 // The values of one join key for all rows. Exactly one of these is set: `ints`, `strings`, `blobs`,
@@ -669,7 +720,9 @@ type LookupRequest struct {
 	NoDefaults     bool    `protobuf:"varint,10,opt,name=no_defaults,json=noDefaults,proto3" json:"no_defaults,omitempty"`
 	// Leaves out the names of the columns. The client knows them from the service, whose order at
 	// `revision` applies.
-	OmitNames     bool `protobuf:"varint,11,opt,name=omit_names,json=omitNames,proto3" json:"omit_names,omitempty"`
+	OmitNames bool `protobuf:"varint,11,opt,name=omit_names,json=omitNames,proto3" json:"omit_names,omitempty"`
+	// Returns the values as one matrix of numbers, in the form that models take.
+	Matrix        MatrixType `protobuf:"varint,12,opt,name=matrix,proto3,enum=atoll.client.v1.MatrixType" json:"matrix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -792,6 +845,13 @@ func (x *LookupRequest) GetOmitNames() bool {
 	return false
 }
 
+func (x *LookupRequest) GetMatrix() MatrixType {
+	if x != nil {
+		return x.Matrix
+	}
+	return MatrixType_NO_MATRIX
+}
+
 type isLookupRequest_Select interface {
 	isLookupRequest_Select()
 }
@@ -831,8 +891,13 @@ type LookupResponse struct {
 	// Regions that `staleness` does not cover, since they are evacuated or lost. They may have
 	// written some of these values.
 	ExcludedRegions []string `protobuf:"bytes,11,rep,name=excluded_regions,json=excludedRegions,proto3" json:"excluded_regions,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Only with LookupRequest.matrix: the values of all rows, row by row, little endian. Shared
+	// features are repeated in each row, and a vector takes one number for each element. A missing
+	// value is NaN, and booleans are 0 and 1. If the request has no `rows`, the matrix has one row.
+	// `columns` describe the features as always, but have no values.
+	Matrix        []byte `protobuf:"bytes,12,opt,name=matrix,proto3" json:"matrix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LookupResponse) Reset() {
@@ -938,6 +1003,13 @@ func (x *LookupResponse) GetFetchedFrom() []string {
 func (x *LookupResponse) GetExcludedRegions() []string {
 	if x != nil {
 		return x.ExcludedRegions
+	}
+	return nil
+}
+
+func (x *LookupResponse) GetMatrix() []byte {
+	if x != nil {
+		return x.Matrix
 	}
 	return nil
 }
@@ -2137,7 +2209,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +
-	"\x06micros\x18\x01 \x03(\fR\x06micros\"\xdc\x03\n" +
+	"\x06micros\x18\x01 \x03(\fR\x06micros\"\x91\x04\n" +
 	"\rLookupRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
 	"\aservice\x18\x02 \x01(\tH\x00R\aservice\x127\n" +
@@ -2153,9 +2225,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"noDefaults\x12\x1d\n" +
 	"\n" +
-	"omit_names\x18\v \x01(\bR\tomitNamesB\b\n" +
+	"omit_names\x18\v \x01(\bR\tomitNames\x123\n" +
+	"\x06matrix\x18\f \x01(\x0e2\x1b.atoll.client.v1.MatrixTypeR\x06matrixB\b\n" +
 	"\x06selectB\x13\n" +
-	"\x11_max_staleness_us\"\x98\x03\n" +
+	"\x11_max_staleness_us\"\xb0\x03\n" +
 	"\x0eLookupResponse\x121\n" +
 	"\acolumns\x18\x01 \x03(\v2\x17.atoll.client.v1.ColumnR\acolumns\x12\x1a\n" +
 	"\bstatuses\x18\x02 \x03(\fR\bstatuses\x12,\n" +
@@ -2168,7 +2241,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x05token\x18\t \x01(\fR\x05token\x12!\n" +
 	"\ffetched_from\x18\n" +
 	" \x03(\tR\vfetchedFrom\x12)\n" +
-	"\x10excluded_regions\x18\v \x03(\tR\x0fexcludedRegions\"Q\n" +
+	"\x10excluded_regions\x18\v \x03(\tR\x0fexcludedRegions\x12\x16\n" +
+	"\x06matrix\x18\f \x01(\fR\x06matrix\"Q\n" +
 	"\x0fOriginStaleness\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x1b\n" +
 	"\x06micros\x18\x02 \x01(\x04H\x00R\x06micros\x88\x01\x01B\t\n" +
@@ -2299,7 +2373,12 @@ const file_atoll_client_proto_rawDesc = "" +
 	"NULL_VALUE\x10\x02\x12\r\n" +
 	"\tNOT_FOUND\x10\x03\x12\x13\n" +
 	"\x0fOUTSIDE_MAX_AGE\x10\x04\x12\x0f\n" +
-	"\vUNAVAILABLE\x10\x05*\x1e\n" +
+	"\vUNAVAILABLE\x10\x05*5\n" +
+	"\n" +
+	"MatrixType\x12\r\n" +
+	"\tNO_MATRIX\x10\x00\x12\v\n" +
+	"\aFLOAT32\x10\x01\x12\v\n" +
+	"\aFLOAT64\x10\x02*\x1e\n" +
 	"\aOnStale\x12\b\n" +
 	"\x04FAIL\x10\x00\x12\t\n" +
 	"\x05SERVE\x10\x01*)\n" +
@@ -2321,61 +2400,63 @@ func file_atoll_client_proto_rawDescGZIP() []byte {
 	return file_atoll_client_proto_rawDescData
 }
 
-var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_atoll_client_proto_goTypes = []any{
 	(Type)(0),               // 0: atoll.client.v1.Type
 	(ValueStatus)(0),        // 1: atoll.client.v1.ValueStatus
-	(OnStale)(0),            // 2: atoll.client.v1.OnStale
-	(Ack)(0),                // 3: atoll.client.v1.Ack
-	(*KeyColumn)(nil),       // 4: atoll.client.v1.KeyColumn
-	(*Column)(nil),          // 5: atoll.client.v1.Column
-	(*Features)(nil),        // 6: atoll.client.v1.Features
-	(*Times)(nil),           // 7: atoll.client.v1.Times
-	(*LookupRequest)(nil),   // 8: atoll.client.v1.LookupRequest
-	(*LookupResponse)(nil),  // 9: atoll.client.v1.LookupResponse
-	(*OriginStaleness)(nil), // 10: atoll.client.v1.OriginStaleness
-	(*ViewRows)(nil),        // 11: atoll.client.v1.ViewRows
-	(*WriteRequest)(nil),    // 12: atoll.client.v1.WriteRequest
-	(*WriteResponse)(nil),   // 13: atoll.client.v1.WriteResponse
-	(*RejectedRow)(nil),     // 14: atoll.client.v1.RejectedRow
-	(*WriteAck)(nil),        // 15: atoll.client.v1.WriteAck
-	(*WriteError)(nil),      // 16: atoll.client.v1.WriteError
-	(*EraseRequest)(nil),    // 17: atoll.client.v1.EraseRequest
-	(*EraseResponse)(nil),   // 18: atoll.client.v1.EraseResponse
-	(*ErasedRegion)(nil),    // 19: atoll.client.v1.ErasedRegion
-	(*DeleteRequest)(nil),   // 20: atoll.client.v1.DeleteRequest
-	(*ScanRequest)(nil),     // 21: atoll.client.v1.ScanRequest
-	(*ScanPage)(nil),        // 22: atoll.client.v1.ScanPage
+	(MatrixType)(0),         // 2: atoll.client.v1.MatrixType
+	(OnStale)(0),            // 3: atoll.client.v1.OnStale
+	(Ack)(0),                // 4: atoll.client.v1.Ack
+	(*KeyColumn)(nil),       // 5: atoll.client.v1.KeyColumn
+	(*Column)(nil),          // 6: atoll.client.v1.Column
+	(*Features)(nil),        // 7: atoll.client.v1.Features
+	(*Times)(nil),           // 8: atoll.client.v1.Times
+	(*LookupRequest)(nil),   // 9: atoll.client.v1.LookupRequest
+	(*LookupResponse)(nil),  // 10: atoll.client.v1.LookupResponse
+	(*OriginStaleness)(nil), // 11: atoll.client.v1.OriginStaleness
+	(*ViewRows)(nil),        // 12: atoll.client.v1.ViewRows
+	(*WriteRequest)(nil),    // 13: atoll.client.v1.WriteRequest
+	(*WriteResponse)(nil),   // 14: atoll.client.v1.WriteResponse
+	(*RejectedRow)(nil),     // 15: atoll.client.v1.RejectedRow
+	(*WriteAck)(nil),        // 16: atoll.client.v1.WriteAck
+	(*WriteError)(nil),      // 17: atoll.client.v1.WriteError
+	(*EraseRequest)(nil),    // 18: atoll.client.v1.EraseRequest
+	(*EraseResponse)(nil),   // 19: atoll.client.v1.EraseResponse
+	(*ErasedRegion)(nil),    // 20: atoll.client.v1.ErasedRegion
+	(*DeleteRequest)(nil),   // 21: atoll.client.v1.DeleteRequest
+	(*ScanRequest)(nil),     // 22: atoll.client.v1.ScanRequest
+	(*ScanPage)(nil),        // 23: atoll.client.v1.ScanPage
 }
 var file_atoll_client_proto_depIdxs = []int32{
 	0,  // 0: atoll.client.v1.Column.type:type_name -> atoll.client.v1.Type
-	6,  // 1: atoll.client.v1.LookupRequest.features:type_name -> atoll.client.v1.Features
-	4,  // 2: atoll.client.v1.LookupRequest.shared:type_name -> atoll.client.v1.KeyColumn
-	4,  // 3: atoll.client.v1.LookupRequest.rows:type_name -> atoll.client.v1.KeyColumn
-	2,  // 4: atoll.client.v1.LookupRequest.on_stale:type_name -> atoll.client.v1.OnStale
-	5,  // 5: atoll.client.v1.LookupResponse.columns:type_name -> atoll.client.v1.Column
-	7,  // 6: atoll.client.v1.LookupResponse.times:type_name -> atoll.client.v1.Times
-	10, // 7: atoll.client.v1.LookupResponse.staleness:type_name -> atoll.client.v1.OriginStaleness
-	4,  // 8: atoll.client.v1.ViewRows.keys:type_name -> atoll.client.v1.KeyColumn
-	5,  // 9: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
-	11, // 10: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
-	3,  // 11: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
-	14, // 12: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
-	13, // 13: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
-	16, // 14: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
-	4,  // 15: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	19, // 16: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
-	4,  // 17: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	3,  // 18: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
-	4,  // 19: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
-	5,  // 20: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
-	7,  // 21: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	7,  // 1: atoll.client.v1.LookupRequest.features:type_name -> atoll.client.v1.Features
+	5,  // 2: atoll.client.v1.LookupRequest.shared:type_name -> atoll.client.v1.KeyColumn
+	5,  // 3: atoll.client.v1.LookupRequest.rows:type_name -> atoll.client.v1.KeyColumn
+	3,  // 4: atoll.client.v1.LookupRequest.on_stale:type_name -> atoll.client.v1.OnStale
+	2,  // 5: atoll.client.v1.LookupRequest.matrix:type_name -> atoll.client.v1.MatrixType
+	6,  // 6: atoll.client.v1.LookupResponse.columns:type_name -> atoll.client.v1.Column
+	8,  // 7: atoll.client.v1.LookupResponse.times:type_name -> atoll.client.v1.Times
+	11, // 8: atoll.client.v1.LookupResponse.staleness:type_name -> atoll.client.v1.OriginStaleness
+	5,  // 9: atoll.client.v1.ViewRows.keys:type_name -> atoll.client.v1.KeyColumn
+	6,  // 10: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
+	12, // 11: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
+	4,  // 12: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
+	15, // 13: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
+	14, // 14: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
+	17, // 15: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
+	5,  // 16: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	20, // 17: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
+	5,  // 18: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	4,  // 19: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
+	5,  // 20: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
+	6,  // 21: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
+	8,  // 22: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_atoll_client_proto_init() }
@@ -2405,7 +2486,7 @@ func file_atoll_client_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_atoll_client_proto_rawDesc), len(file_atoll_client_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,

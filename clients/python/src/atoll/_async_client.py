@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc
 import grpc.aio
@@ -160,6 +160,14 @@ class AsyncClient:
         self._is_closed = True
         for channel in self._channels.take_all():
             await channel.close()
+
+    if not TYPE_CHECKING:
+        # Only for the message: type checkers must still refuse a plain `with`.
+        def __enter__(self):
+            raise Error("an AsyncClient needs `async with`; without asyncio, use atoll.Client")
+
+        def __exit__(self, *exception):
+            pass
 
     async def __aenter__(self) -> AsyncClient:
         return self

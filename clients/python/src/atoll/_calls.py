@@ -32,6 +32,9 @@ TIMEOUTS_BEFORE_FAILOVER = 3
 MAX_ATTEMPTS = 5
 FIRST_BACKOFF_SECONDS = 0.05
 
+# gRPC ends a call at once if its deadline is after the year 2262. A year is as good as no limit.
+MAX_TIMEOUT_SECONDS = 365 * 86_400.0
+
 # Keeps retries apart even if a gateway asks for none.
 MIN_PAUSE_SECONDS = 0.005
 
@@ -55,7 +58,7 @@ class Method(Generic[Response]):
     is_write: bool = False
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Call:
     """One attempt of a call."""
 
@@ -87,6 +90,8 @@ class AddressSelector:
 
     def select(self, tried: set[str]) -> str:
         """Returns the address for the next attempt. Addresses in `tried` are the last choice."""
+        if len(self.addresses) == 1:
+            return self.addresses[0]
         now = self._clock()
         return min(
             self.addresses,
@@ -133,7 +138,9 @@ class Caller:
         With `only_first`, the client calls only the first address, even if it fails.
         """
         require_type("timeout", timeout, (int, float), "give seconds")
-        deadline = self._clock() + timeout
+        if not timeout > 0:
+            raise InvalidArgument(f"timeout is {timeout}; give more than 0 seconds", argument="timeout")
+        deadline = self._clock() + min(timeout, MAX_TIMEOUT_SECONDS)
         tried: set[str] = set()
         address = self._addresses.addresses[0] if only_first else self._addresses.select(tried)
         is_unknown = False
@@ -209,7 +216,7 @@ def parse_addresses(address: str | list[str]) -> list[str]:
         port = text.removeprefix("http://").removeprefix("https://").rpartition(":")[2]
         if not port.isdigit():
             raise InvalidArgument(
-                f"address {text!r} has no port; use HOST:PORT, such as localhost:6570",
+                f"address {text!r} does not end with a port; use HOST:PORT, such as localhost:6570",
                 argument="address",
             )
     return list(dict.fromkeys(addresses))

@@ -6,12 +6,12 @@ import os
 import threading
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import grpc
 
 from ._calls import Call, parse_addresses
-from .errors import CallFailure, InvalidArgument, parse_failure, require_type
+from .errors import CallFailure, Error, InvalidArgument, parse_failure, require_type
 
 # A fork does not wait longer for calls than this. Only writes and definitions can take longer.
 FORK_WAIT_SECONDS = 5.0
@@ -24,6 +24,9 @@ CHANNEL_OPTIONS = [
     ("grpc.max_send_message_length", 64 * 1024 * 1024),
     # The client decides on retries itself, since only it knows which ones are safe.
     ("grpc.enable_retries", 0),
+    # Otherwise a new channel after `fork` can take over the parent's connection. Its first call then
+    # fails, and the process leaves the nearest gateway.
+    ("grpc.use_local_subchannel_pool", 1),
     # A gateway that restarts is used again within a second.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
@@ -55,11 +58,20 @@ class ConnectionConfig:
         address = address or os.environ.get("ATOLL_GATEWAY") or DEFAULT_ADDRESS
         if token is not None:
             require_type("token", token, str, "give the access token, as `atoll token create` prints it")
+        token = token or os.environ.get("ATOLL_TOKEN")
+        if token and not (token.isascii() and token.isprintable()):
+            raise InvalidArgument(
+                "the access token has a line break or another invalid character; remove it, for example"
+                " with token.strip()",
+                argument="token",
+            )
+        if ca_file is not None:
+            require_type("ca_file", ca_file, (str, os.PathLike), "give the path of authority.pem")
         ca_file = ca_file or os.environ.get("ATOLL_CA_FILE") or None
         if ca_file is not None and not Path(ca_file).is_file():
             raise InvalidArgument(f"there is no file {ca_file}", argument="ca_file")
         certificates = None if ca_file is None else Path(ca_file).read_bytes()
-        return cls(parse_addresses(address), token or os.environ.get("ATOLL_TOKEN"), certificates)
+        return cls(parse_addresses(address), token, certificates)
 
     def open_channel(self, library: Any, address: str) -> Any:
         """Opens a channel of `grpc` or `grpc.aio`. It connects with the first call."""
@@ -82,7 +94,8 @@ class ForkGate:
     """
 
     def __init__(self) -> None:
-        self._condition = threading.Condition()
+        self._lock = threading.Lock()
+        self._condition = threading.Condition(self._lock)
         self._calls = 0
         self._is_forking = False
         os.register_at_fork(
@@ -90,13 +103,13 @@ class ForkGate:
         )
 
     def __enter__(self) -> None:
-        with self._condition:
+        with self._lock:
             while self._is_forking:
                 self._condition.wait()
             self._calls += 1
 
     def __exit__(self, *exception: object) -> None:
-        with self._condition:
+        with self._lock:
             self._calls -= 1
             if self._is_forking:
                 self._condition.notify_all()
@@ -113,7 +126,8 @@ class ForkGate:
 
     def _open_in_child(self) -> None:
         # The threads that were in a call, or held the lock, do not exist here.
-        self._condition = threading.Condition()
+        self._lock = threading.Lock()
+        self._condition = threading.Condition(self._lock)
         self._calls = 0
         self._is_forking = False
 
@@ -133,6 +147,10 @@ class Channels:
         self._owner: object = None
         self._channels: dict[str, Any] = {}
         self._methods: dict[tuple[str, str], Any] = {}
+
+    def __reduce__(self) -> NoReturn:
+        # Also keeps the access token out of saved models.
+        raise Error("a client cannot be pickled; create it in the process that uses it")
 
     def method(self, call: Call, loop: object = None) -> Any:
         """Returns the function that sends `call`."""

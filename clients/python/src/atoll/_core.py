@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import re
+import struct
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -96,7 +97,10 @@ class Core:
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""
+        _check_view(view)
         _check_token(options.token)
+        if options.value_region is not None:
+            require_type("value_region", options.value_region, str, "give the name of a region")
         is_cached = view in self._schemas
         try:
             return (yield from self._write_rows(view, data, options, timeout))
@@ -177,6 +181,8 @@ class Core:
         expect_revision: int | None,
         timeout: float,
     ) -> Operation[ApplyResult]:
+        if expect_revision is not None:
+            require_type("expect_revision", expect_revision, int, "give the `revision` of a plan")
         request = messages.ApplyRequest(
             files=read_definitions(paths),
             prune=prune,
@@ -202,7 +208,7 @@ class Core:
 
     def _get_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the types of a view's keys and features, which the client then remembers."""
-        require_type("view", view, str, 'give the name of a view, such as "customer_activity"')
+        _check_view(view)
         schema = self._schemas.get(view)
         if schema is None:
             request = messages.GetRequest(project=self.project, object="view", name=view)
@@ -265,6 +271,8 @@ def new_lookup_request(
         raise InvalidArgument(
             f'features is a string; give a list, such as features=["{features}"]', argument="features"
         )
+    if features is not None:
+        require_type("features", features, Collection, 'give a list, such as ["view:feature"]')
     for feature in () if features is None else features:
         require_type("features", feature, str, 'give names, such as "view:feature"')
     if shared is not None:
@@ -293,12 +301,43 @@ def new_lookup_request(
     )
     if max_staleness is not None:
         request.max_staleness_us = round(parse_seconds(max_staleness, "max_staleness") * 1e6)
-    if rows is not None:
+    if rows is not None and not _add_plain_keys(request, rows):
         table = read_table(rows, "rows")
         request.rows.extend(
             encode_key(name, column, f"rows[{name!r}]") for name, column in table.columns.items()
         )
     return request
+
+
+def _add_plain_keys(request: messages.LookupRequest, rows: object) -> bool:
+    """Adds the usual `rows`, one list of integers or of strings, without the cost of a table.
+
+    Returns False and adds nothing in any other case, also if a key is invalid.
+    """
+    if type(rows) is not dict or len(rows) != 1:
+        return False
+    ((name, values),) = rows.items()
+    if type(name) is not str:
+        return False
+    if type(values) is np.ndarray and values.ndim == 1 and values.dtype.str == "<i8" and len(values):
+        request.rows.add(name=name, ints=[values.tobytes()])
+        return True
+    kinds = set(map(type, values)) if type(values) is list else None
+    try:
+        if kinds == {int}:
+            column = messages.KeyColumn(name=name, ints=[struct.pack(f"<{len(values)}q", *values)])
+        elif kinds == {str}:
+            column = messages.KeyColumn(name=name, strings=values)
+        else:
+            return False
+    except (struct.error, ValueError):
+        return False
+    request.rows.append(column)
+    return True
+
+
+def _check_view(view: object) -> None:
+    require_type("view", view, str, 'give the name of a view first, such as "customer_activity"')
 
 
 def _check_token(token: object) -> None:
@@ -323,13 +362,13 @@ def _encode_shared(name: str, value: object) -> messages.KeyColumn:
 
 def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
     """Reads a duration: "5s", "20ms", seconds as a number, or a timedelta."""
-    if isinstance(duration, timedelta):
+    if isinstance(duration, timedelta) and duration >= timedelta(0):
         return duration.total_seconds()
     if isinstance(duration, str):
         match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)
         if match:
             return float(match[1]) * DURATION_SECONDS[match[2]]
-    elif isinstance(duration, (int, float)) and duration >= 0:
+    elif isinstance(duration, (int, float)) and 0 <= duration * 1e6 < 2**63:
         return float(duration)
     raise InvalidArgument(
         f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms"', argument=argument
@@ -376,7 +415,8 @@ def _check_keys(table: Table, schema: ViewSchema) -> None:
     if missing:
         raise InvalidArgument(
             f"the data has no column {missing[0]!r}, which is a join key of view {schema.name}; its columns"
-            f" are {', '.join(table.columns) or 'none'}",
+            f" are {', '.join(table.columns) or 'none'}. Add the column, or use reset_index() if it is the"
+            " index of a DataFrame",
             reason="MISSING_KEY",
             argument=missing[0],
         )
@@ -468,6 +508,13 @@ def _encode_event_times(table: Table, options: WriteOptions) -> list[bytes]:
         micros = to_fixed_width(name, column.values, None, FeatureType("timestamp"))
     else:
         numbers = to_fixed_width(name, column.values, None, FeatureType("int64"))
+        # An overflow would give an arbitrary time, which Atoll may accept.
+        if unit != "ns" and (np.abs(numbers) > (2**63 - 1) // UNITS[unit]).any():
+            raise InvalidArgument(
+                f"column {name!r} has numbers that are too large for the unit {unit}; name a smaller unit"
+                " (ms, us or ns)",
+                argument="event_time",
+            )
         micros = numbers // 1000 if unit == "ns" else numbers * UNITS[unit]
     return [micros.astype("<i8", copy=False).tobytes()]
 

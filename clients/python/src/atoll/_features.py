@@ -169,7 +169,7 @@ def _fill(
 ) -> None:
     if feature.element in ("string", "bytes"):
         items = to_text(name, values, nulls, feature)
-        (encoded.strings if feature.element == "string" else encoded.blobs).extend(items)
+        _extend(encoded.strings if feature.element == "string" else encoded.blobs, items, name)
         return
     field, dtype = PACKED_FIELDS[feature.element]
     packed = to_fixed_width(name, values, nulls, feature).astype(dtype, copy=False).tobytes()
@@ -177,6 +177,16 @@ def _fill(
         encoded.raw = packed
     elif packed:
         getattr(encoded, field).append(packed)
+
+
+def _extend(field: Any, items: list[Any], name: str) -> None:
+    try:
+        field.extend(items)
+    except ValueError as error:
+        raise InvalidArgument(
+            f"{name} has a text that is not valid Unicode; read the data with its right encoding",
+            argument=name,
+        ) from error
 
 
 def to_text(name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType) -> list[Any]:
@@ -207,8 +217,9 @@ def to_fixed_width(
         values = np.where(nulls, values.dtype.type(0), values)
     if values.dtype.kind not in "biuf":
         row = next((i for i, value in enumerate(values.tolist()) if not isinstance(value, (int, float))), 0)
-        raise wrong_type(name, feature, f"row {row} is {describe(values.tolist()[row])}")
+        raise wrong_type(name, feature, f"row {row} is {describe(values.tolist()[row])}", "give numbers")
     if feature.element.startswith("float"):
+        _check_floats(name, values, feature)
         return values
     _check_integers(name, values, feature)
     return values.astype(np.bool_ if feature.element == "bool" else np.int64)
@@ -223,6 +234,17 @@ def _infer_numbers(values: npt.NDArray[Any], nulls: Mask | None) -> npt.NDArray[
     if not all(isinstance(item, (int, float, np.number, np.bool_)) for item in items):
         return values
     return np.array(items)
+
+
+def _check_floats(name: str, values: npt.NDArray[Any], feature: FeatureType) -> None:
+    """Refuses numbers that would become infinite in the type of the feature."""
+    if np.can_cast(values.dtype, feature.element):
+        return
+    with np.errstate(over="ignore"):
+        is_wrong = np.isinf(values.astype(feature.element)) & np.isfinite(values)
+    if is_wrong.any():
+        found = f"{values[is_wrong][0]} is too large for it"
+        raise wrong_type(name, feature, found, "scale the values, or use a feature with larger floats")
 
 
 def _check_integers(name: str, values: npt.NDArray[Any], feature: FeatureType) -> None:
@@ -268,6 +290,9 @@ def _to_micros(
 
 def datetime_to_micros(value: datetime) -> int:
     """Returns microseconds since 1970. A datetime without a time zone is in UTC."""
+    # pandas.NaT is a datetime.
+    if value != value:
+        raise InvalidArgument("the time is NaT; give a datetime that is not missing", argument="event_time")
     if value.tzinfo is None:
         value = value.replace(tzinfo=timezone.utc)
     return (value - EPOCH) // timedelta(microseconds=1)
@@ -292,7 +317,7 @@ def _flatten(
         flat = _concatenate(rows)
     if feature.dimension and (lengths != feature.dimension).any():
         row = int(np.argmax(lengths != feature.dimension))
-        raise wrong_type(name, feature, f"row {row} has {lengths[row]} elements")
+        raise wrong_type(name, feature, f"row {row} has {lengths[row]} elements", f"give {feature.dimension}")
     return flat, np.cumsum(lengths)
 
 
@@ -332,7 +357,7 @@ def encode_key(
     key_type = key_type or FeatureType(_infer_key_type(values))
     encoded = messages.KeyColumn(name=name)
     if key_type.element == "string":
-        encoded.strings.extend(to_text(argument, values, None, key_type))
+        _extend(encoded.strings, to_text(argument, values, None, key_type), argument)
     elif key_type.element == "bytes":
         encoded.blobs.extend(to_text(argument, values, None, key_type))
     elif len(values):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import IntEnum
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import numpy as np
 import numpy.typing as npt
@@ -15,7 +16,7 @@ import numpy.typing as npt
 from . import _messages as messages
 from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureType
 from ._tables import Mask
-from .errors import Error, InvalidArgument, NotFound
+from .errors import Error, InvalidArgument, NotFound, require_type
 
 if TYPE_CHECKING:
     import pandas
@@ -147,6 +148,12 @@ class LookupResult:
     def __repr__(self) -> str:
         return f"<LookupResult: {self.row_count} rows × {len(self.columns)} features>"
 
+    def __contains__(self, feature: object) -> bool:
+        return feature in self.columns
+
+    def __array__(self, dtype: object = None, copy: object = None) -> NoReturn:
+        raise InvalidArgument("a LookupResult is not an array; call to_numpy() and pass that matrix")
+
     def __getitem__(self, feature: str) -> npt.NDArray[Any]:
         """Returns one feature for all rows, for example `result["item_sales:units_24h"]`.
 
@@ -220,6 +227,10 @@ class LookupResult:
         result._added = dict(self._added)
         result.columns = list(self.columns)
         for name, function in functions.items():
+            if not callable(function):
+                raise InvalidArgument(
+                    f"{name} is not a function; give one, such as {name}=lambda result: …", argument=name
+                )
             values = np.asarray(function(self))
             if values.shape not in ((), (self.row_count,)) or values.dtype.kind not in "biuf":
                 raise InvalidArgument(
@@ -255,7 +266,15 @@ class LookupResult:
         Raises:
             InvalidArgument: A feature is not numeric.
         """
-        target = np.dtype(dtype)
+        try:
+            target = np.dtype(dtype)
+        except TypeError:
+            raise InvalidArgument(
+                f'dtype is {dtype!r}; use "float32" or "float64"', argument="dtype"
+            ) from None
+        if isinstance(columns, str):
+            raise InvalidArgument(f'columns is a string; give a list: ["{columns}"]', argument="columns")
+        require_type("missing", missing, (int, float, np.number), "give a number")
         if target.kind != "f":
             raise InvalidArgument(
                 f'dtype {target} has no NaN for missing values; use "float32" or "float64", or'
@@ -342,6 +361,7 @@ class LookupResult:
 
     def to_arrow(self) -> pyarrow.Table:
         """Returns an Arrow table with the exact types; missing values are null."""
+        _require_package("pyarrow")
         import pyarrow as pa
 
         element_types = {
@@ -370,6 +390,7 @@ class LookupResult:
         Integers and booleans with missing values have the types "Int64", "Int32" and "boolean", which
         keep them exact. Timestamps are in UTC. Missing floats are NaN.
         """
+        _require_package("pandas")
         import pandas as pd
 
         series: dict[str, Any] = {}
@@ -394,6 +415,7 @@ class LookupResult:
 
     def to_polars(self) -> polars.DataFrame:
         """Returns a DataFrame with the exact types; missing values are null."""
+        _require_package("polars")
         import polars as pl
 
         series = []
@@ -451,6 +473,7 @@ class LookupResult:
         return numbers.reshape(0, sum(column.dimension or 1 for column in self._response.columns))
 
     def _column(self, name: str) -> FeatureColumn:
+        require_type("feature", name, str, 'give one name, such as "view:feature", or use to_numpy()')
         if name in self._added:
             return self._added[name]
         index = self._positions.get(name)
@@ -493,6 +516,13 @@ class LookupResult:
         elif column.list:
             values = _split_lists(values, column.ends)
         return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
+
+
+def _require_package(name: str) -> None:
+    try:
+        importlib.import_module(name)
+    except ImportError as error:
+        raise Error(f"cannot import {name} ({error}); install it: pip install {name}") from error
 
 
 def _as_slice(positions: list[int]) -> list[int] | slice:

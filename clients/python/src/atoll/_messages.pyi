@@ -433,18 +433,50 @@ class PlanRequest(_message.Message):
     def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ...) -> None: ...
 
 class PlanResponse(_message.Message):
-    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers")
+    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings")
     BASE_REVISION_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     UNLISTED_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
     BREAKS_READERS_FIELD_NUMBER: _ClassVar[int]
+    MAPPINGS_FIELD_NUMBER: _ClassVar[int]
     base_revision: int
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     unlisted: _containers.RepeatedScalarFieldContainer[str]
     errors: _containers.RepeatedCompositeFieldContainer[PlanError]
     breaks_readers: bool
-    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ...) -> None: ...
+    mappings: _containers.RepeatedCompositeFieldContainer[SourceMapping]
+    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ..., mappings: _Optional[_Iterable[_Union[SourceMapping, _Mapping]]] = ...) -> None: ...
+
+class SourceMapping(_message.Message):
+    __slots__ = ("project", "source", "view", "format", "fields", "warnings")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    FORMAT_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    source: str
+    view: str
+    format: str
+    fields: _containers.RepeatedCompositeFieldContainer[MappedField]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., source: _Optional[str] = ..., view: _Optional[str] = ..., format: _Optional[str] = ..., fields: _Optional[_Iterable[_Union[MappedField, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class MappedField(_message.Message):
+    __slots__ = ("name", "type", "field", "field_type", "problem")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    FIELD_TYPE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    type: str
+    field: str
+    field_type: str
+    problem: str
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., field: _Optional[str] = ..., field_type: _Optional[str] = ..., problem: _Optional[str] = ...) -> None: ...
 
 class Change(_message.Message):
     __slots__ = ("action", "project", "object", "field", "to", "breaks_readers", "read_by", "summary")
@@ -610,6 +642,126 @@ class ClusterIdentity(_message.Message):
     id: str
     region: str
     def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., region: _Optional[str] = ...) -> None: ...
+
+class ListSourcesRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class ListSourcesResponse(_message.Message):
+    __slots__ = ("region", "sources")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    sources: _containers.RepeatedCompositeFieldContainer[SourceStatus]
+    def __init__(self, region: _Optional[str] = ..., sources: _Optional[_Iterable[_Union[SourceStatus, _Mapping]]] = ...) -> None: ...
+
+class SourceStatus(_message.Message):
+    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    LAG_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    LAG_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    name: str
+    topic: str
+    region: str
+    state: str
+    reason: str
+    views: _containers.RepeatedScalarFieldContainer[str]
+    partitions: int
+    lag_records: int
+    lag_seconds: float
+    records_per_second: float
+    written: int
+    deleted: int
+    skipped: int
+    refused: int
+    problems: _containers.RepeatedCompositeFieldContainer[SourceProblem]
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ...) -> None: ...
+
+class SourceProblem(_message.Message):
+    __slots__ = ("node", "partition", "offset", "message")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    partition: int
+    offset: int
+    message: str
+    def __init__(self, node: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., message: _Optional[str] = ...) -> None: ...
+
+class OperateSourceRequest(_message.Message):
+    __slots__ = ("project", "source", "operation", "from_us", "accept_old_values", "skip_invalid", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    FROM_US_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_OLD_VALUES_FIELD_NUMBER: _ClassVar[int]
+    SKIP_INVALID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    source: str
+    operation: str
+    from_us: int
+    accept_old_values: bool
+    skip_invalid: bool
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., source: _Optional[str] = ..., operation: _Optional[str] = ..., from_us: _Optional[int] = ..., accept_old_values: _Optional[bool] = ..., skip_invalid: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class PeekSourceRequest(_message.Message):
+    __slots__ = ("project", "source", "limit")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    source: str
+    limit: int
+    def __init__(self, project: _Optional[str] = ..., source: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class PeekSourceResponse(_message.Message):
+    __slots__ = ("records",)
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[PeekedRecord]
+    def __init__(self, records: _Optional[_Iterable[_Union[PeekedRecord, _Mapping]]] = ...) -> None: ...
+
+class PeekedRecord(_message.Message):
+    __slots__ = ("partition", "offset", "timestamp_us", "format", "value", "rows")
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_US_FIELD_NUMBER: _ClassVar[int]
+    FORMAT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    partition: int
+    offset: int
+    timestamp_us: int
+    format: str
+    value: str
+    rows: _containers.RepeatedCompositeFieldContainer[PeekedRow]
+    def __init__(self, partition: _Optional[int] = ..., offset: _Optional[int] = ..., timestamp_us: _Optional[int] = ..., format: _Optional[str] = ..., value: _Optional[str] = ..., rows: _Optional[_Iterable[_Union[PeekedRow, _Mapping]]] = ...) -> None: ...
+
+class PeekedRow(_message.Message):
+    __slots__ = ("view", "result")
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    view: str
+    result: str
+    def __init__(self, view: _Optional[str] = ..., result: _Optional[str] = ...) -> None: ...
 
 class BackUpRegistryRequest(_message.Message):
     __slots__ = ()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from . import _messages as messages
-from .errors import InvalidArgument
+from .errors import InvalidArgument, require_type
 
 SUFFIXES = {".yaml", ".yml", ".json"}
 # The path of a schema file in the definition of a source.
@@ -112,8 +112,18 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
         InvalidArgument: A path does not exist, or there is no definition file.
     """
     if isinstance(paths, Mapping):
-        return [messages.DefinitionFile(name="definitions", text=json.dumps(paths))]
-    roots = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
+        try:
+            return [messages.DefinitionFile(name="definitions", text=json.dumps(paths))]
+        except TypeError as error:
+            raise InvalidArgument(
+                f"paths: {error}; use only dicts, lists, strings and numbers", argument="paths"
+            ) from error
+    advice = "give files or folders, or a dict with the content of a file"
+    roots = [paths] if isinstance(paths, str) or not isinstance(paths, Iterable) else list(paths)
+    for root in roots:
+        require_type("paths", root, (str, os.PathLike), advice)
+        if "\n" in str(root):
+            raise InvalidArgument(f"paths is a text of several lines; {advice}", argument="paths")
     files: list[Path] = []
     for root in map(Path, roots):
         if root.is_dir():
@@ -121,18 +131,29 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
         elif root.is_file():
             files.append(root)
         else:
-            raise InvalidArgument(f"there is no file or folder {root}", argument="paths")
+            raise InvalidArgument(
+                f"there is no file or folder {root}; relative paths start at {Path.cwd()}", argument="paths"
+            )
     if not files:
         raise InvalidArgument(
             f"{', '.join(map(str, roots))} has no definition files (*.yaml, *.yml, *.json)",
             argument="paths",
         )
-    texts = {path: path.read_text("utf-8") for path in files}
+    texts = {path: _read_text(path) for path in files}
     # Sources name the files of their schemas, which nodes cannot read.
     for path, text in list(texts.items()):
         for schema in SCHEMA_FILE.findall(text):
-            texts[path.parent / schema] = (path.parent / schema).read_text("utf-8")
+            texts[path.parent / schema] = _read_text(path.parent / schema)
     return [messages.DefinitionFile(name=str(path), text=text) for path, text in texts.items()]
+
+
+def _read_text(path: Path) -> str:
+    try:
+        return path.read_text("utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        raise InvalidArgument(
+            f"cannot read {path} ({error}); check that it exists and is text in UTF-8", argument="paths"
+        ) from error
 
 
 def new_definitions(project: str, response: messages.ListResponse) -> Definitions:

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from .errors import InvalidArgument
+from .errors import InvalidArgument, require_type
 
 Mask = npt.NDArray[np.bool_]
 
@@ -87,8 +87,8 @@ def read_table(data: object, argument: str) -> Table:
     elif isinstance(data, Mapping):
         names = list(data)
         columns = [read_column(data[name], f"{argument}[{name!r}]") for name in names]
-    elif isinstance(data, Sequence) and all(isinstance(row, Mapping) for row in data):
-        return _read_rows(data)
+    elif isinstance(data, Sequence) and not is_scalar(data) and all(isinstance(row, Mapping) for row in data):
+        return _read_rows(data, argument)
     else:
         raise InvalidArgument(
             f"{argument} is a {type(data).__name__}; give a DataFrame, an Arrow table, a dict of columns or"
@@ -119,10 +119,11 @@ def _new_table(names: list[Any], columns: list[TableColumn], argument: str) -> T
     return Table(dict(zip(names, columns)), next(iter(lengths.values()), 0))
 
 
-def _read_rows(rows: Sequence[Mapping[str, object]]) -> Table:
+def _read_rows(rows: Sequence[Mapping[str, object]], argument: str) -> Table:
     names = dict.fromkeys(name for row in rows for name in row)
     columns: dict[str, TableColumn] = {}
     for name in names:
+        require_type(argument, name, str, "the names of columns must be strings")
         column = from_objects([row.get(name) for row in rows])
         absent = np.fromiter((name not in row for row in rows), np.bool_, len(rows))
         column.absent = absent if absent.any() else None
@@ -133,6 +134,11 @@ def _read_rows(rows: Sequence[Mapping[str, object]]) -> Table:
 def read_column(data: object, argument: str) -> TableColumn:
     """Reads a series, an Arrow array, a numpy array or any sequence."""
     library = library_of(data)
+    if library in ("pandas", "polars", "pyarrow") and hasattr(type(data), "columns"):
+        raise InvalidArgument(
+            f'{argument} is a {type(data).__name__}; give one column, such as frame["name"]',
+            argument=argument,
+        )
     if library == "pandas":
         return _read_pandas(data)
     if library == "polars":
@@ -189,6 +195,11 @@ def _read_pandas(data: Any) -> TableColumn:
     if type(dtype).__name__ == "ArrowDtype":
         return _read_arrow(series.array.__arrow_array__())
     if type(dtype).__name__ == "CategoricalDtype":
+        # The type of the categories may have no null, as with integers.
+        has_nulls = series.isna().any()
+        if has_nulls and dtype.categories.dtype.kind in "biu":
+            categories = [*dtype.categories.tolist(), None]
+            return from_objects([categories[code] for code in series.cat.codes])
         return _read_pandas(series.astype(dtype.categories.dtype))
     if type(dtype).__name__ == "DatetimeTZDtype":
         return _read_numpy(series.dt.tz_convert("UTC").dt.tz_localize(None).to_numpy())

@@ -3,19 +3,39 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+import os
 import queue
 import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+import numpy as np
+
 from ._write_result import WriteResult
-from .errors import Error, InvalidArgument
+from .errors import Error, InvalidArgument, describe
 
 Row = Mapping[str, Any]
 
 # A writer that runs for days must not collect rejected rows without a limit.
 MAX_REJECTED_ROWS = 10_000
+
+
+def _check_limits(batch_rows: object, max_delay: object, queue_rows: object) -> None:
+    for argument, rows in (("batch_rows", batch_rows), ("queue_rows", queue_rows)):
+        if not isinstance(rows, (int, np.integer)) or rows < 1:
+            raise InvalidArgument(f"{argument} is {describe(rows)}; give 1 or more rows", argument=argument)
+    if not isinstance(max_delay, (int, float)) or not 0 <= max_delay <= threading.TIMEOUT_MAX:
+        raise InvalidArgument(f"max_delay is {describe(max_delay)}; give seconds", argument="max_delay")
+
+
+def _copy_row(row: Row) -> Row:
+    """Returns a copy, because the caller may reuse the dict or its arrays while the row waits."""
+    return {
+        name: copy.copy(value) if isinstance(value, (list, np.ndarray)) else value
+        for name, value in row.items()
+    }
 
 
 class WriteTotals:
@@ -73,7 +93,7 @@ class Writer:
     """Writes rows in the background, in their order. Several threads can use it.
 
     If a batch fails, the next `write`, `flush` or `close` raises its error, and the rows that still
-    wait are not written.
+    wait are not written. A writer works only in the process that created it.
 
     Attributes:
         result: What happened to the rows so far, as `WriteTotals`.
@@ -87,33 +107,40 @@ class Writer:
         max_delay: float,
         queue_rows: int,
     ) -> None:
+        _check_limits(batch_rows, max_delay, queue_rows)
         self.result = WriteTotals()
         self._send = send
         self._batch_rows = batch_rows
         self._max_delay = max_delay
         self._queue: queue.Queue[Row | None] = queue.Queue(queue_rows)
         self._is_closed = False
+        self._process = os.getpid()
         self._thread = threading.Thread(target=self._run, name="atoll-writer", daemon=True)
         self._thread.start()
 
     def write(self, row: Row) -> None:
-        """Adds a row. Blocks while the queue is full.
+        """Adds a copy of a row. Blocks while the queue is full.
 
         Args:
             row: The join keys and any features; features that are left out keep their values.
         """
+        self._check_process()
         if self._is_closed:
             raise Error("the writer is closed; create a new one")
         self.result._check(row)
-        self._queue.put(row)
+        self._queue.put(_copy_row(row))
 
     def flush(self) -> None:
         """Waits until all rows are written."""
+        self._check_process()
         self._queue.join()
         self.result._raise_error()
 
     def close(self) -> None:
         """Writes all rows and ends the background thread."""
+        # The waiting rows belong to the process that created the writer, which writes them.
+        if os.getpid() != self._process:
+            return
         if not self._is_closed:
             self._is_closed = True
             self._queue.put(None)
@@ -130,6 +157,11 @@ class Writer:
             # The exception of the block is more important than this one.
             if kind is None:
                 raise
+
+    def _check_process(self) -> None:
+        # `fork` does not copy the background thread, so rows would never be written.
+        if os.getpid() != self._process:
+            raise Error("the writer belongs to the process before the fork; create a writer in each process")
 
     def _run(self) -> None:
         is_open = True
@@ -169,6 +201,7 @@ class AsyncWriter:
         max_delay: float,
         queue_rows: int,
     ) -> None:
+        _check_limits(batch_rows, max_delay, queue_rows)
         self.result = WriteTotals()
         self._send = send
         self._batch_rows = batch_rows
@@ -177,11 +210,11 @@ class AsyncWriter:
         self._task: asyncio.Task[None] | None = None
 
     async def write(self, row: Row) -> None:
-        """Adds a row. Waits while the queue is full."""
+        """Adds a copy of a row. Waits while the queue is full."""
         if self._task is None:
             raise Error("the writer is not open; use it in a block: async with client.writer(view) as writer")
         self.result._check(row)
-        await self._queue.put(row)
+        await self._queue.put(_copy_row(row))
 
     async def flush(self) -> None:
         """Waits until all rows are written."""

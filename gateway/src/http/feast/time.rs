@@ -3,6 +3,7 @@
 use super::FeastCompatibility;
 use crate::http::text::format_timestamp;
 use jiff::{SignedDuration, civil::DateTime, tz::Offset};
+use proto::time::TimeUnit;
 use serde_json::Value;
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
@@ -12,7 +13,19 @@ pub fn parse_event_time(value: &Value) -> Result<i64, String> {
     let text = match value {
         Value::String(text) => text.trim(),
         Value::Null => return Err("an event_timestamp is null".to_owned()),
-        other => return Err(format!("{other} is not an event_timestamp")),
+        other => {
+            let unit = other.as_i64().and_then(TimeUnit::guess);
+            let hint = unit.map(|(unit, _)| {
+                format!(
+                    "; it looks like {} since 1970, so write it as text in ISO 8601",
+                    unit.as_str()
+                )
+            });
+            return Err(format!(
+                "{other} is not an event_timestamp{}",
+                hint.unwrap_or_default()
+            ));
+        }
     };
     let instant = text.parse::<jiff::Timestamp>().ok();
     let civil = || {

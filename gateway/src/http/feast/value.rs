@@ -2,6 +2,7 @@
 //! what Feast's Python server converts, and fails where that server fails.
 
 use super::{FeastCompatibility, time};
+use proto::time::TimeUnit;
 use proto::types::{FeatureType, ScalarType};
 use serde_json::{Value, json};
 
@@ -31,12 +32,12 @@ pub fn convert_scalar(
     compat: FeastCompatibility,
 ) -> Result<Value, String> {
     match (ty, compat) {
-        (ScalarType::Timestamp, FeastCompatibility::Spec) => Ok(value
+        (ScalarType::Timestamp, FeastCompatibility::Spec) => value
             .as_i64()
-            .map_or_else(|| value.clone(), convert_seconds)),
+            .map_or_else(|| Ok(value.clone()), convert_seconds),
         (ScalarType::Timestamp, FeastCompatibility::Python) => {
             let seconds = to_integer(value)?;
-            Ok(convert_seconds(seconds.as_i64().unwrap_or(i64::MAX)))
+            convert_seconds(seconds.as_i64().unwrap_or(i64::MAX))
         }
         (ScalarType::Int32 | ScalarType::Int64, FeastCompatibility::Python) => to_integer(value),
         (ScalarType::String, FeastCompatibility::Python) => Ok(match value {
@@ -53,8 +54,17 @@ pub fn convert_scalar(
 }
 
 /// Converts a timestamp of Feast, which is in seconds.
-fn convert_seconds(seconds: i64) -> Value {
-    time::to_request_value(seconds.saturating_mul(MICROS_PER_SECOND))
+fn convert_seconds(seconds: i64) -> Result<Value, String> {
+    match (
+        time::to_request_value(seconds.saturating_mul(MICROS_PER_SECOND)),
+        TimeUnit::guess(seconds),
+    ) {
+        (Value::Number(_), Some((unit, _))) => Err(format!(
+            "{seconds} is out of range as seconds since 1970, the unit of Feast; it looks like {}",
+            unit.as_str()
+        )),
+        (time, _) => Ok(time),
+    }
 }
 
 /// Converts a value as Python's `int()` does.

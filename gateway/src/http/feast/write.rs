@@ -16,7 +16,7 @@ use crate::{
     http::write::columns::ViewRowsBuilder,
 };
 use axum::{body::Body, http::StatusCode};
-use proto::limits::ROWS_PER_WRITE;
+use proto::{limits::ROWS_PER_WRITE, reason::ErrorReason};
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use wire::packed;
@@ -24,11 +24,16 @@ use wire::packed;
 /// How long the parts of a data frame wait in total until they can be written.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The deadline of each part of a large data frame. Feast's clients wait as long as it takes.
+/// The deadline of each part of a data frame. Feast's clients wait as long as it takes, and the rows
+/// of one key are written one after the other.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes a push. The name of the push source is the name of the view.
-pub async fn push(gateway: &Arc<Gateway>, call: &FeastCall, body: Body) -> Result<(), FeastError> {
+pub async fn push(
+    gateway: &Arc<Gateway>,
+    call: &FeastCall,
+    body: Body,
+) -> Result<FrameCounts, FeastError> {
     let (mut validator, mut pending) = BodyValidator::read(gateway, body).await?;
     let source = validator.text("push_source_name");
     let frame = validator.object("df");
@@ -47,7 +52,11 @@ pub async fn push(gateway: &Arc<Gateway>, call: &FeastCall, body: Body) -> Resul
 }
 
 /// Writes rows to a feature view.
-pub async fn write(gateway: &Arc<Gateway>, call: &FeastCall, body: Body) -> Result<(), FeastError> {
+pub async fn write(
+    gateway: &Arc<Gateway>,
+    call: &FeastCall,
+    body: Body,
+) -> Result<FrameCounts, FeastError> {
     let (mut validator, mut pending) = BodyValidator::read(gateway, body).await?;
     let name = validator.text("feature_view_name");
     let frame = validator.object("df");
@@ -98,14 +107,14 @@ async fn write_frame(
     view: &GatewayView,
     mut frame: DataFrame,
     pending: &mut PendingRequest,
-) -> Result<(), FeastError> {
+) -> Result<FrameCounts, FeastError> {
     if frame.row_count() == 0 {
-        return Ok(());
+        return Ok(FrameCounts::default());
     }
     frame.assign_columns(view, call.compat)?;
     frame.check_columns(view, call.compat)?;
     if call.compat == FeastCompatibility::Python && frame.has_only_nulls(view) {
-        return Ok(());
+        return Ok(FrameCounts::default());
     }
     let row_count = frame.row_count();
     let first_rows = (0..row_count).step_by(ROWS_PER_WRITE);
@@ -118,12 +127,11 @@ async fn write_frame(
     drop(frame);
     let mut outcome = FrameOutcome::default();
     let mut waited = Duration::ZERO;
-    let timeout = (requests.len() > 1).then_some(PART_TIMEOUT);
     for (index, request) in requests.iter().enumerate() {
         let first_row = index * ROWS_PER_WRITE;
         let response = if first_row == 0 {
             gateway
-                .write(&call.caller, request, Vec::new(), timeout)
+                .write(&call.caller, request, Vec::new(), Some(PART_TIMEOUT))
                 .await
         } else {
             write_when_possible(gateway, call, request, &mut waited).await
@@ -187,9 +195,27 @@ fn build_request(
     })
 }
 
-/// The rows of a data frame that are not durable.
+/// The rows of a data frame that were accepted and that no lookup returns.
+#[derive(Default)]
+pub struct FrameCounts {
+    superseded: u64,
+    expired: u64,
+}
+
+impl FrameCounts {
+    /// Returns the counts as headers, because Feast's responses have no place for them.
+    pub fn to_headers(&self) -> [(&'static str, String); 2] {
+        [
+            ("atoll-superseded", self.superseded.to_string()),
+            ("atoll-expired", self.expired.to_string()),
+        ]
+    }
+}
+
+/// What became of the rows of a data frame.
 #[derive(Default)]
 struct FrameOutcome {
+    counts: FrameCounts,
     rejected_count: usize,
     /// The first rejected row, and why it was rejected.
     first_rejection: Option<String>,
@@ -199,9 +225,15 @@ struct FrameOutcome {
 impl FrameOutcome {
     /// Adds the response to the write whose first row is `first_row`.
     fn add(&mut self, first_row: usize, response: &packed::WriteResponse) {
-        self.rejected_count += response.rejected.len();
-        self.unknown_count += response.unknown.len();
-        if let (None, Some(first)) = (&self.first_rejection, response.rejected.first()) {
+        self.counts.superseded += response.superseded;
+        self.counts.expired += response.expired;
+        // Nothing is wrong with a row for which the time was too short.
+        let rejections = response.rejected.iter();
+        let (late, rejected): (Vec<_>, Vec<_>) =
+            rejections.partition(|row| row.reason == ErrorReason::Deadline.as_str());
+        self.rejected_count += rejected.len();
+        self.unknown_count += response.unknown.len() + late.len();
+        if let (None, Some(first)) = (&self.first_rejection, rejected.first()) {
             let row = first_row + first.row as usize;
             let text = format!("row {row}: {} [{}]", first.message, first.reason);
             self.first_rejection = Some(text);
@@ -209,7 +241,7 @@ impl FrameOutcome {
     }
 
     /// Returns an error unless all rows are durable.
-    fn check(self, row_count: usize) -> Result<(), FeastError> {
+    fn check(self, row_count: usize) -> Result<FrameCounts, FeastError> {
         if let Some(rejection) = self.first_rejection {
             return Err(FeastError::caller(format!(
                 "{} of {row_count} rows were rejected and the others written; {rejection}",
@@ -217,7 +249,7 @@ impl FrameOutcome {
             )));
         }
         if self.unknown_count == 0 {
-            return Ok(());
+            return Ok(self.counts);
         }
         let message = format!(
             "{} of {row_count} rows were not confirmed by the deadline: write them again, which is safe",

@@ -36,6 +36,19 @@ fn change_schema() -> Value {
     ])
 }
 
+/// How the records of a source become rows of a view.
+fn mapping_schema() -> Value {
+    let field = ["name", "type", "field", "field_type", "problem"].map(|name| (name, text()));
+    object_of(&[
+        ("project", text()),
+        ("source", text()),
+        ("view", text()),
+        ("format", text()),
+        ("fields", list_of(&object_of(&field))),
+        ("warnings", texts()),
+    ])
+}
+
 /// The response of plan.
 pub fn plan_schema() -> Value {
     let error = object_of(&[("reason", text()), ("field", text()), ("message", text())]);
@@ -45,6 +58,7 @@ pub fn plan_schema() -> Value {
         ("changes", list_of(&change_schema())),
         ("unlisted", texts()),
         ("errors", list_of(&error)),
+        ("mappings", list_of(&mapping_schema())),
     ])
 }
 

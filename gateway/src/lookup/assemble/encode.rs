@@ -18,12 +18,12 @@ use crate::{
         staging::StagedRows,
     },
 };
+use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32};
 use proto::{limits::MESSAGE_BYTES, types::ScalarType, value};
 
 /// Fields of `LookupResponse` and `Column`.
 const COLUMNS_FIELD: u32 = 1;
-const MATRIX_FIELD: u32 = 12;
 const STATUSES_FIELD: u32 = 5;
 const TIMES_FIELD: u32 = 6;
 const ENDS_FIELD: u32 = 15;
@@ -54,6 +54,8 @@ pub struct EncodedColumns {
     /// Space for the header of a gRPC message, and the encoded columns.
     pub bytes: Vec<u8>,
     pub arrays: ResponseArrays,
+    /// The values, if the request asks for a matrix.
+    pub matrix: Bytes,
     pub value_counts: ValueCounts,
 }
 
@@ -108,22 +110,12 @@ pub fn encode_matrix(
         let encoder = ColumnEncoder::new(selection, column, views, options);
         status_indexes.push(encoder.encode_without_values(&mut bytes, &mut arrays)?);
     }
-    put_packed(MATRIX_FIELD, layout.byte_count(), &mut bytes);
-    let start = bytes.len();
-    bytes.resize(start + layout.byte_count(), 0);
-    layout.fill(
-        &mut bytes[start..],
-        views,
-        &status_indexes,
-        &arrays.statuses,
-    );
-    Ok(EncodedColumns::new(
-        selection,
-        views,
-        bytes,
-        &status_indexes,
-        arrays,
-    ))
+    let mut matrix = vec![0; layout.byte_count()];
+    layout.fill(&mut matrix, views, &status_indexes, &arrays.statuses);
+    Ok(EncodedColumns {
+        matrix: matrix.into(),
+        ..EncodedColumns::new(selection, views, bytes, &status_indexes, arrays)
+    })
 }
 
 impl EncodedColumns {
@@ -141,6 +133,7 @@ impl EncodedColumns {
         });
         Self {
             bytes,
+            matrix: Bytes::new(),
             value_counts: ValueCounts::new(views.len(), columns, &arrays.statuses),
             arrays,
         }

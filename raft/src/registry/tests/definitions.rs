@@ -111,6 +111,16 @@ fn errors_name_the_line() {
     );
     let keys = "keys: [{ name: customer_id, type: int64 }]";
     check_error(&SHOP.replacen(keys, "keys: [customer_id]", 1), 5, &[keys]);
+    check_error(
+        &SHOP.replacen(keys, "keys: customer_id", 1),
+        5,
+        &["keys is a list"],
+    );
+    check_error(
+        "project: shop\nonline_store: { type: redis }\n",
+        1,
+        &["Feast"],
+    );
     check_error(&SHOP.replace('"', ""), 21, &["in quotes"]);
     check_error("project: shop\nproject: shop\n", 2, &["project"]);
 }
