@@ -8,7 +8,7 @@
 mod measurements;
 
 use gateway::admission::MAX_PENDING_RESPONSE_BYTES;
-use measurements::{REMOTE_LOOKUP_FACTOR, UPSERT_SECONDS, lookup_seconds};
+use measurements::{REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS, lookup_seconds};
 use replication::limits::MAX_UNCOMMITTED_BYTES;
 use store::{StoreConfig, sizing};
 
@@ -199,18 +199,18 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
             "cores for lookups",
             Amount::Cores(lookups),
             format!(
-                "{:.0} µs per lookup with 58 features per row on one Intel Xeon core, {REMOTE_LOOKUP_FACTOR} times that across nodes, \
-                 {busy:.0} % busy (--busy): benches/results/2026-11-25-start-limiter.md, 2026-11-25-region.md",
+                "{:.0} µs per lookup with 58 features per row on an AMD EPYC core, {REMOTE_LOOKUP_FACTOR:.1} times that across nodes, \
+                 {busy:.0} % busy (--busy): {REPORT}",
                 lookup_time * 1e6
             ),
         ),
         ResourceRequirement::new(
             "write_cores",
-            "cores for writes, in the store alone",
+            "cores for writes",
             Amount::Cores(writes),
             format!(
-                "{:.1} µs per row and replica on an AMD EPYC core, {busy:.0} % busy: benches/results/2026-11-21-first.md; the \
-                 cost of gateways and replication was not measured",
+                "{:.1} µs per row and replica on an AMD EPYC core, {busy:.0} % busy: {REPORT}; the \
+                 cost of replication was not measured",
                 UPSERT_SECONDS * 1e6
             ),
         ),

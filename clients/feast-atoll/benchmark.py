@@ -29,6 +29,7 @@ import msgpack
 import numpy as np
 import pandas as pd
 import redis
+from atoll import _messages as messages
 from feast import Entity, FeatureService, FeatureStore, FeatureView, Field, FileSource, RepoConfig, ValueType
 from feast.types import Float64, Int64
 
@@ -116,6 +117,19 @@ def new_empty_call(address: str) -> Call:
     return lambda: call(b"")
 
 
+def new_undecoded_call(address: str, item_ids: list[int]) -> Call:
+    """The matrix lookup as grpcio alone makes it: the request is prepared, and the response is not decoded."""
+    request = messages.LookupRequest(
+        project="bench",
+        features=messages.Features(names=["users:*", "items:*"]),
+        shared=[messages.KeyColumn(name="user_id", ints=[np.array([1], "<i8").tobytes()])],
+        rows=[messages.KeyColumn(name="item_id", ints=[np.array(item_ids, "<i8").tobytes()])],
+        matrix=1,  # type: ignore[arg-type]
+    ).SerializeToString()
+    call = grpc.insecure_channel(address).unary_unary("/atoll.v1.FeatureService/Lookup")
+    return lambda: call(request, timeout=10)
+
+
 def measure(calls: dict[str, Call]) -> dict[str, tuple[float, float]]:
     """Returns the CPU time and the elapsed time of each call in microseconds: medians of rounds in turn."""
     rounds: dict[str, list[tuple[float, float]]] = {name: [] for name in calls}
@@ -156,6 +170,7 @@ def main() -> None:
             results = measure(
                 {
                     "empty grpcio call": new_empty_call(address),
+                    "grpcio alone, matrix response": new_undecoded_call(address, ids),
                     "atoll, matrix response": new_atoll_call(client, ids, matrix="float32"),
                     "atoll, columns": new_atoll_call(client, ids),
                     "redis MGET + msgpack": new_mget_call(redis_client, ids),

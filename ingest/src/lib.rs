@@ -1,9 +1,9 @@
 //! Reads values and records of other systems: text, JSON, and the records of users' Kafka topics.
 //!
-//! The path of a record: [`RecordDecoder`] finds its format and schema ([`contents`]), reads it into
-//! [`FieldValue`](field_value::FieldValue)s, finds the row in it ([`debezium`], [`hopsworks`]), and
+//! The path of a record: [`RecordDecoder`] finds its format and schema (`contents.rs`), reads it into
+//! `FieldValue`s, finds the row in it (`debezium.rs`, `hopsworks.rs`), and
 //! takes the join keys, the event time and the features from the fields that the view's mapping names
-//! ([`mapping`]), converted to their types ([`convert`]).
+//! (`mapping.rs`), converted to their types (`convert.rs`).
 //!
 //! The crate is pure, except for [`registry`], which calls schema registries.
 

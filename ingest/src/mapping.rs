@@ -182,11 +182,15 @@ impl CompiledMapping {
     /// Whether a field is taken from the record's key.
     #[must_use]
     pub fn needs_record_key(&self) -> bool {
+        self.paths().any(|path| path.is_in_key)
+    }
+
+    /// The fields of the join keys, the features and the event time.
+    pub fn paths(&self) -> impl Iterator<Item = &RecordPath> {
         let keys = self.keys.iter().map(|key| &key.path);
         let features = self.features.iter().map(|feature| &feature.path);
         let event_time = self.event_time.iter().map(|time| &time.path);
-        let mut paths = keys.chain(features).chain(event_time);
-        paths.any(|path| path.is_in_key)
+        keys.chain(features).chain(event_time)
     }
 
     /// Reads the join keys of a record.

@@ -52,7 +52,12 @@ impl RecordDecoder {
     /// Compares the mapping with the newest registered schema of the topic, if there is one.
     #[must_use]
     pub fn check(&self, registered: Option<&RegisteredSchema>) -> MappingReport {
-        let parsed = registered.map(RecordSchema::from_registered);
+        let mut parsed = registered.map(RecordSchema::from_registered);
+        if let Some(RecordSchema::Protobuf(schema)) = &mut parsed {
+            let paths = self.mapping.paths().filter(|path| !path.is_in_key);
+            let paths = paths.map(|path| path.names.iter().map(String::as_str).collect());
+            schema.describe_message_with(&paths.collect::<Vec<_>>());
+        }
         let schema = parsed.as_ref().or(self.reader.fixed_schema.as_deref());
         let schema = schema.map(CheckedSchema::new);
         let mut warnings = Vec::new();

@@ -34,6 +34,8 @@ const BUILT_IN_FILES: [(&str, &str); 2] = [
 #[derive(Debug)]
 pub struct ProtobufSchema {
     file: FileDescriptor,
+    /// The message whose fields [`Self::field_shape`] describes.
+    described_message: Option<MessageDescriptor>,
     /// All messages by their full names.
     messages: BTreeMap<String, MessageShape>,
 }
@@ -76,12 +78,26 @@ impl ProtobufSchema {
             };
             (message.full_name().to_owned(), shape)
         });
+        let file = pool
+            .get_file_by_name(ROOT_FILE)
+            .expect("the compiler added it");
+        let described_message = file.messages().next();
         Ok(Self {
             messages: messages.collect(),
-            file: pool
-                .get_file_by_name(ROOT_FILE)
-                .expect("the compiler added it"),
+            described_message,
+            file,
         })
+    }
+
+    /// Describes the message of the file that has the most of `paths` instead of the first one. A
+    /// registry does not know which message of a file the records of a topic are.
+    pub fn describe_message_with(&mut self, paths: &[Vec<&str>]) {
+        let messages = self.file.parent_pool().all_messages();
+        let messages = messages.filter(|message| message.parent_file() == self.file);
+        self.described_message = messages.min_by_key(|message| {
+            let is_missing = |path: &&Vec<&str>| find_field(message, path).is_none();
+            paths.iter().filter(is_missing).count()
+        });
     }
 
     /// Finds a message by its place in the file: its index, and those of the messages around it
@@ -174,16 +190,10 @@ impl ProtobufSchema {
         }
     }
 
-    /// The type of the field at `path` in the first message, if the schema has it.
+    /// The type of the field at `path`, if the described message has it.
     #[must_use]
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
-        let mut message = self.message(&[0])?;
-        let (last, parents) = path.split_last()?;
-        for name in parents {
-            let field = message.get_field_by_name(name)?;
-            message = field.kind().as_message()?.clone();
-        }
-        let field = message.get_field_by_name(last)?;
+        let field = find_field(self.described_message.as_ref()?, path)?;
         let (ty, samples) = self.describe_kind(&field.kind());
         Some(if field.is_map() {
             FieldShape {
@@ -242,6 +252,15 @@ impl ProtobufSchema {
             MessageMeaning::Record => vec![FieldValue::Record(Vec::new())],
         };
         (name.to_owned(), samples)
+    }
+}
+
+fn find_field(message: &MessageDescriptor, path: &[&str]) -> Option<FieldDescriptor> {
+    let (name, rest) = path.split_first()?;
+    let field = message.get_field_by_name(name)?;
+    match rest {
+        [] => Some(field),
+        _ => find_field(field.kind().as_message()?, rest),
     }
 }
 

@@ -12,7 +12,11 @@ mod ring;
 use crate::{index_entry::RecordLocation, segment::SegmentId};
 use parking_lot::RwLock;
 use ring::Ring;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use smallvec::SmallVec;
+use std::{
+    hint::black_box,
+    sync::atomic::{AtomicBool, AtomicU16, Ordering},
+};
 
 /// The number of parts of the cache. Each has its own lock.
 const STRIPES: usize = 16;
@@ -85,6 +89,27 @@ impl RowCache {
     /// Calls `use_record` with a record if it is cached. `use_record` must not access the cache.
     pub(crate) fn read<T>(&self, id: RecordId, use_record: impl FnOnce(&[u8]) -> T) -> Option<T> {
         self.stripe(id)?.ring.read().record(id).map(use_record)
+    }
+
+    /// Loads the records of rows into the CPU's cache; `rows` has the hash and the record size of
+    /// each. A single read waits for memory three times in a row. Here the waits of all rows overlap,
+    /// because no branch depends on what is loaded.
+    pub(crate) fn prefetch(&self, rows: &[(u64, usize)]) {
+        // A stripe that a writer holds is skipped, so this never waits while it holds other locks.
+        let rings = self.stripes.iter().map(|stripe| stripe.ring.try_read());
+        let rings: SmallVec<[_; STRIPES]> = rings.collect();
+        let rows = rows.iter().filter_map(|(hash, length)| {
+            let ring = rings.get(*hash as usize % STRIPES)?.as_ref()?;
+            let id = RecordId {
+                hash: *hash,
+                address: 0,
+            };
+            Some((ring, id, *length))
+        });
+        let buckets = rows.clone().map(|(ring, id, _)| ring.touch_bucket(id));
+        black_box(buckets.fold(0, u64::wrapping_add));
+        let records = rows.map(|(ring, id, length)| ring.touch_record(id, length));
+        black_box(records.fold(0, u8::wrapping_add));
     }
 
     /// Offers a record that was read from a segment. It is cached if there is free space, or if its

@@ -54,7 +54,9 @@ impl Dataset {
     pub async fn load(address: SocketAddr) -> anyhow::Result<Self> {
         let address: GatewayAddress = address.to_string().parse()?;
         let gateways = Arc::new(GatewayClient::new(std::slice::from_ref(&address), None)?);
-        let files = definitions::files();
+        let mut files = definitions::files();
+        // The other files need a topic that only the demo has.
+        files.retain(|file| file.name.starts_with("examples/shop/"));
         let request = v1::ApplyRequest {
             files,
             ..Default::default()

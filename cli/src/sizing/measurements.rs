@@ -1,61 +1,48 @@
-//! The measured CPU costs of lookups and writes. Each number comes from a page of
-//! `benches/results`, which describes the machine, the other load and the rows.
+//! The measured CPU costs of lookups and writes, for rows with 58 features.
 
-/// Lookups of 50 candidates that one core answers per second, the lower of two runs:
-/// `2026-11-25-start-limiter.md`
-const LOOKUPS_OF_50_PER_SECOND: f64 = 4_616.0;
-/// The same for lookups of 500 candidates.
-const LOOKUPS_OF_500_PER_SECOND: f64 = 975.0;
-/// How many times more a lookup costs if its rows are on other nodes than its gateway. This is the
-/// higher of the two measured factors: `2026-11-25-region.md`
-pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 2.4;
-/// CPU time to write one row durably, in the store alone: `2026-11-21-first.md`
-pub(super) const UPSERT_SECONDS: f64 = 4.5e-6;
+/// The page that has all numbers, and describes the machine.
+pub(super) const REPORT: &str = "benches/results/2026-12-25-report.md";
+/// CPU time of a lookup with 50 candidates on one node.
+const LOOKUP_OF_50_SECONDS: f64 = 142e-6;
+/// The same with 500 candidates.
+const LOOKUP_OF_500_SECONDS: f64 = 721e-6;
+/// How many times more a lookup costs if its rows are on other nodes than its gateway.
+pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 292e-6 / LOOKUP_OF_50_SECONDS;
+/// CPU time to write one row durably on one node, from the request to the disk.
+pub(super) const UPSERT_SECONDS: f64 = 23.4e-6;
 
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.
 pub(super) fn lookup_seconds(candidates: f64) -> f64 {
-    let (few, many) = (
-        1.0 / LOOKUPS_OF_50_PER_SECOND,
-        1.0 / LOOKUPS_OF_500_PER_SECOND,
-    );
-    let per_candidate = (many - few) / 450.0;
-    few + (candidates - 50.0) * per_candidate
+    let per_candidate = (LOOKUP_OF_500_SECONDS - LOOKUP_OF_50_SECONDS) / 450.0;
+    LOOKUP_OF_50_SECONDS + (candidates - 50.0) * per_candidate
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[track_caller]
-    fn assert_contains(page: &str, figure: &str) {
-        assert!(
-            page.contains(figure),
-            "the page does not contain {figure:?} any more"
-        );
-    }
-
     #[test]
-    fn numbers_are_found_in_their_source_pages() {
-        let overload = include_str!("../../../benches/results/2026-11-25-start-limiter.md");
-        assert_contains(overload, "4,705; 4,616 responses/s");
-        assert_contains(overload, "975; 991 responses/s");
-        let region = include_str!("../../../benches/results/2026-11-25-region.md");
-        assert_contains(region, "2.2 to 2.4 times the CPU of one in one process");
-        let first = include_str!("../../../benches/results/2026-11-21-first.md");
-        let upserts = first.lines().find(|line| line.contains("durable upserts"));
-        assert_contains(upserts.unwrap(), "|         4.5 |");
-    }
-
-    #[test]
-    fn lookup_cost_equals_the_measurement_at_measured_sizes() {
-        let rate = |candidates| (1.0 / lookup_seconds(candidates)).round();
-        assert_eq!(
-            (rate(50.0), rate(500.0)),
-            (LOOKUPS_OF_50_PER_SECOND, LOOKUPS_OF_500_PER_SECOND)
-        );
+    fn costs_equal_those_in_the_report() {
+        let path = format!("{}/../{REPORT}", env!("CARGO_MANIFEST_DIR"));
+        let report = std::fs::read_to_string(path).unwrap();
+        for (name, seconds) in [
+            ("Atoll, gRPC", lookup_seconds(50.0)),
+            ("Atoll, 1 + 500 rows", lookup_seconds(500.0)),
+            (
+                "Atoll, a gateway and 3 nodes",
+                lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR,
+            ),
+            ("Atoll, durable write, each row", UPSERT_SECONDS),
+        ] {
+            let start = format!("| {name} ");
+            let row = report.lines().find(|line| line.starts_with(&start));
+            let micros = row.unwrap().split('|').nth(6).unwrap();
+            let micros: f64 = micros.trim().parse().unwrap();
+            assert!((seconds * 1e6 - micros).abs() < 0.01, "{name}: {micros}");
+        }
         assert!(
-            lookup_seconds(0.0) > 100e-6,
+            lookup_seconds(0.0) > 50e-6,
             "a lookup of one row is not free"
         );
     }

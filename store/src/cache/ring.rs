@@ -24,6 +24,9 @@ const MAX_REINSERTS: usize = 16;
 /// The number of bits of a table entry that contain the hash's tag; the other bits contain the
 /// record's position.
 const TAG_BITS: u32 = 16;
+const CACHE_LINE_BYTES: usize = 64;
+/// The CPU prefetches the rest of a longer record by itself when it is read.
+const MAX_PREFETCH_BYTES: usize = 1_024;
 
 /// The ring buffer. Positions count units from its creation and are never reused.
 #[derive(Debug)]
@@ -88,6 +91,26 @@ impl Ring {
         }
         let start = self.offset(found.position) + HEAD_BYTES;
         Some(&self.bytes[start..start + self.length_at(found.position)])
+    }
+
+    /// Reads the row's bucket, so that the CPU caches it. The result has no meaning.
+    pub(super) fn touch_bucket(&self, id: RecordId) -> u64 {
+        let ways = &self.table[self.bucket(id)];
+        ways[0] ^ ways[WAYS - 1]
+    }
+
+    /// Reads a byte of each cache line of the record that has the row's tag, so that the CPU caches
+    /// them. The result has no meaning.
+    pub(super) fn touch_record(&self, id: RecordId, length: usize) -> u8 {
+        let entries = self.table[self.bucket(id)].iter();
+        let entry = entries.fold(0, |found, entry| {
+            found | (entry * u64::from(*entry as u16 == id.tag()))
+        });
+        let bytes = self.bytes[self.offset(entry >> TAG_BITS)..].iter();
+        let bytes = bytes.take((HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES));
+        bytes
+            .step_by(CACHE_LINE_BYTES)
+            .fold(0, |sum, byte| sum ^ byte)
     }
 
     /// Whether any record of the row is cached.

@@ -30,6 +30,9 @@ use proto::{
 use smallvec::SmallVec;
 use std::{io, sync::Arc};
 
+/// The number of cached rows that are loaded into the CPU's cache together.
+const PREFETCH_ROWS: usize = 64;
+
 /// A request for one row.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRequest<'a> {
@@ -278,7 +281,14 @@ impl Store {
         let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
-        for row in indexed_rows {
+        for (index, row) in indexed_rows.iter().enumerate() {
+            if index % PREFETCH_ROWS == 0 && indexed_rows.len() > 1 {
+                let next_rows = indexed_rows[index..].iter().take(PREFETCH_ROWS);
+                let next_rows: SmallVec<[_; PREFETCH_ROWS]> = next_rows
+                    .map(|row| (requests[row.request_index].hash, row.location.length()))
+                    .collect();
+                self.cache.prefetch(&next_rows);
+            }
             let request = &requests[row.request_index];
             let tracked = segments.get(row.location.slot());
             let id = RecordId::new(request.hash, tracked.segment.id, row.location);
