@@ -174,14 +174,20 @@ fn parquet_with_extra_columns_or_without_key_is_refused_before_any_row_is_writte
 #[test]
 fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
     let node = start_node();
-    let times = int_column(&[1_709_251_200_000_000, -1, 99_999_999_999_000_000]);
+    // The years 2024, 1969 and 2099, and a time in nanoseconds.
+    let times = int_column(&[
+        1_709_251_200_000_000,
+        -1,
+        4_070_908_800_000_000,
+        1_709_251_200_000_000_000,
+    ]);
     let file = write_parquet(
         &node,
         "times.parquet",
         vec![
-            ("id", int_column(&[5, 6, 7])),
-            ("a", int_column(&[50, 60, 70])),
-            ("b", text_column(&["x", "y", "z"])),
+            ("id", int_column(&[5, 6, 7, 8])),
+            ("a", int_column(&[50, 60, 70, 80])),
+            ("b", text_column(&["w", "x", "y", "z"])),
             ("at", times),
         ],
     );
@@ -207,7 +213,7 @@ fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
         .unwrap_or_else(|error| panic!("{error} in {output:?}"));
     assert_eq!(
         (&report["accepted"], &report["rejected"]),
-        (&json!(1), &json!(2)),
+        (&json!(1), &json!(3)),
         "{output:?}"
     );
     let rejects = fs::read_to_string(report["rejects"].as_str().unwrap()).unwrap();
@@ -217,9 +223,10 @@ fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
         .collect();
     assert_eq!(
         reasons,
-        [json!("EVENT_TIME_TOO_OLD"), json!("EVENT_TIME_IN_FUTURE")],
+        ["WRONG_TYPE", "EVENT_TIME_TOO_OLD", "EVENT_TIME_IN_FUTURE"],
         "{rejects}"
     );
+    assert!(rejects.contains("it looks like nanoseconds"), "{rejects}");
     assert_eq!(node.row("state", 5)["a"][0], 50);
     check_row_is_unchanged(&node);
 }
