@@ -118,7 +118,7 @@ def new_empty_call(address: str) -> Call:
 
 
 def new_undecoded_call(address: str, item_ids: list[int]) -> Call:
-    """The matrix lookup as grpcio alone makes it: the request is prepared, and the response is not decoded."""
+    """The matrix lookup with grpcio alone: the request is prepared, and the response is not decoded."""
     request = messages.LookupRequest(
         project="bench",
         features=messages.Features(names=["users:*", "items:*"]),
