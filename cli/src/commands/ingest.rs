@@ -172,7 +172,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
 
 fn format_row(source: &SourceStatus) -> [String; 9] {
     let (lag, records) = match source.state.as_str() {
-        "elsewhere" => ("-".to_owned(), "-".to_owned()),
+        "remote" => ("-".to_owned(), "-".to_owned()),
         _ => (
             duration::format(Duration::from_secs_f64(source.lag_seconds.max(0.0))),
             source

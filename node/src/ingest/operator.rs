@@ -344,8 +344,8 @@ impl SourceOperator {
             ..Default::default()
         };
         let state = placement.sources.get(&source.id);
-        let is_elsewhere = source.region != self.region.id();
-        let (state, reason) = describe_state(state, is_elsewhere, status.views.is_empty());
+        let is_remote = source.region != self.region.id();
+        let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
         status.reason = reason;
         let of_source = reports.iter().filter_map(|(node, sources)| {
@@ -358,7 +358,7 @@ impl SourceOperator {
         for (node, report) in of_source {
             add_report(&mut status, &node, report);
         }
-        if is_elsewhere {
+        if is_remote {
             status.lag_records = None;
         }
         status
@@ -426,12 +426,12 @@ fn check_replay(
 /// The state of a source, and the reason if it is stopped.
 fn describe_state(
     state: Option<&Arc<SourceState>>,
-    is_elsewhere: bool,
+    is_remote: bool,
     is_unused: bool,
 ) -> (&'static str, String) {
     let pause = state.and_then(|state| state.pause.as_ref());
     match pause {
-        _ if is_elsewhere => ("elsewhere", String::new()),
+        _ if is_remote => ("remote", String::new()),
         Some(SourcePause::Requested) => ("paused", String::new()),
         Some(SourcePause::Refused { reason }) => ("stopped", reason.clone()),
         None if is_unused => ("unused", String::new()),
