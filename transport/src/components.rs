@@ -21,7 +21,7 @@ pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
 pub use network::{Connection, Listener, Network, TcpNetwork, accept_next};
 pub use open_files::raise_open_file_limit;
 pub use recent_log::RecentLog;
-pub use runtime::runtime_builder;
+pub use runtime::{runtime_builder, wait_for_next_period};
 pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
 
 use crate::source_topic::{KafkaTopics, TopicProvider};

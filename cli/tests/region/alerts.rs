@@ -288,16 +288,20 @@ fn check_processes(test: &mut AlertTest) {
     });
     assert!(name.contains("eu-2 is nearly full"), "{name}");
     let full = test.scrape();
-    let response = test.cluster.post(0, "/v1/write", &write_body("5s"));
-    assert_eq!(
-        response["rejected"][0]["reason"], "NEARLY_FULL",
-        "{response}"
-    );
+    // Primaries learn by gossip which disks are full, so they may know it later than `status`.
+    wait_for("a write that is refused for lack of space", || {
+        let (_, response) = test.cluster.try_post(0, "/v1/write", &write_body("5s"))?;
+        (response["rejected"][0]["reason"] == "NEARLY_FULL").then_some(())
+    });
     let refused = test.scrape();
     test.check(&[repeated(&full, &refused, 5)], &["AtollNearlyFull"]);
 
     test.cluster.restart(2);
     test.cluster.wait_until_fully_replicated();
+    wait_for("a write to all shards", || {
+        let (_, response) = test.cluster.try_post(0, "/v1/write", &write_body("5s"))?;
+        (response["accepted"] == IDS).then_some(())
+    });
     let ready = test.scrape();
     test.cluster.signal(2, Signal::STOP);
     let response = test.cluster.try_post(0, "/v1/write", &write_body("800ms"));

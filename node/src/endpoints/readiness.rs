@@ -17,6 +17,7 @@ use raft::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
+use transport::components::wait_for_next_period;
 
 /// How often a node that is not ready checks whether it is now.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -62,7 +63,12 @@ pub fn watch(
             });
             // Load balancers must learn at once that the node stops.
             let stops = is_stopping.wait_for(|is_stopping| *is_stopping);
-            if tokio::time::timeout(interval, stops).await.is_ok() {
+            let is_stopping = tokio::select! {
+                biased;
+                _ = stops => true,
+                () = wait_for_next_period(interval) => false,
+            };
+            if is_stopping {
                 sender.send_replace(sources.check());
                 return std::future::pending().await;
             }

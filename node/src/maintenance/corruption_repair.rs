@@ -24,11 +24,16 @@ use std::{
     time::Duration,
 };
 use store::{CorruptRow, RepairCandidate, RepairError, Store};
-use tokio::time::{MissedTickBehavior, interval, sleep};
-use transport::peer::{Mesh, TrafficClass};
+use tokio::time::sleep;
+use transport::{
+    components::wait_for_next_period,
+    peer::{Mesh, TrafficClass},
+};
 
 /// How often the list is checked, and so how often rows are requested.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node without corrupt rows checks whether it has found some.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Rows per request. Together with [`REPAIR_INTERVAL`] this limits the load that repair puts on
 /// other nodes.
 const ROWS_PER_REQUEST: usize = 64;
@@ -68,15 +73,13 @@ impl CorruptionRepairer {
 
     /// Repairs corrupt rows for as long as the node runs.
     pub async fn run(self) {
-        let mut ticks = interval(REPAIR_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             if !self.store.has_corrupt_rows() {
+                wait_for_next_period(IDLE_CHECK_INTERVAL).await;
                 continue;
             }
             match self.repair_some().await {
-                Ok(true) => {}
+                Ok(true) => sleep(REPAIR_INTERVAL).await,
                 Ok(false) => sleep(PAUSE_WITHOUT_PROGRESS).await,
                 Err(error) => {
                     tracing::error!(%error, "repair of corrupt rows failed and will be retried");

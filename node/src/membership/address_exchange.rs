@@ -25,9 +25,8 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::sleep;
 use transport::{
-    components::Network,
+    components::{Network, wait_for_next_period},
     peer::{Mesh, PeerHandlerError, TrafficClass, call_address},
 };
 
@@ -66,7 +65,7 @@ impl AddressExchange {
     /// Calls the seeds and the other voters while a group of this node has no leader.
     pub async fn run(self: Arc<Self>, groups: Arc<LocalRaftGroups>) {
         loop {
-            sleep(EXCHANGE_INTERVAL).await;
+            wait_for_next_period(EXCHANGE_INTERVAL).await;
             if let Some(voters) = groups.voters_without_leader() {
                 self.call_all(voters).await;
             }

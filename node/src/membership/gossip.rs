@@ -27,10 +27,10 @@ use std::{
 };
 use tokio::{
     sync::watch,
-    time::{interval, sleep, timeout},
+    time::{sleep, timeout},
 };
 use transport::{
-    components::{Clock, DatagramNetwork, Socket},
+    components::{Clock, DatagramNetwork, Socket, wait_for_next_period},
     security::GossipAuthentication,
 };
 
@@ -190,9 +190,7 @@ impl GossipDependencies {
         handle: &ChitchatHandle,
         liveness_sender: &LivenessSender,
     ) -> Infallible {
-        let mut ticks = interval(PUBLISH_INTERVAL);
         loop {
-            ticks.tick().await;
             let usage = (self.measure_usage)();
             let read = handle.with_chitchat(|chitchat| {
                 let own_state = chitchat.self_node_state();
@@ -202,12 +200,18 @@ impl GossipDependencies {
                 read_livenesses(chitchat)
             });
             let mut livenesses = read.await;
-            for member in self.region.placement().nodes.keys() {
-                livenesses.entry(*member).or_default();
+            for (node, member) in &self.region.placement().nodes {
+                let info = &mut livenesses.entry(*node).or_default().info;
+                // A process that has ended counts as alive for some seconds. If the node was
+                // restarted with more disk space, the old report must not refuse writes.
+                if info.usage.is_nearly_full && info.process_run != member.process_run {
+                    Arc::make_mut(info).usage.is_nearly_full = false;
+                }
             }
             let now_micros = self.clock.now().monotonic_micros();
             record_times(&mut livenesses, &liveness_sender.borrow(), now_micros);
             liveness_sender.send_replace(Arc::new(livenesses));
+            wait_for_next_period(PUBLISH_INTERVAL).await;
         }
     }
 
@@ -217,9 +221,7 @@ impl GossipDependencies {
         handle: &ChitchatHandle,
         own_address: SocketAddr,
     ) -> Infallible {
-        let mut ticks = interval(CONTACT_INTERVAL);
         loop {
-            ticks.tick().await;
             let livenesses = handle
                 .with_chitchat(|chitchat| read_livenesses(chitchat))
                 .await;
@@ -239,6 +241,7 @@ impl GossipDependencies {
                     let _ = handle.gossip(address);
                 }
             }
+            wait_for_next_period(CONTACT_INTERVAL).await;
         }
     }
 }

@@ -32,10 +32,10 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use transport::{
-    components::Clock,
+    components::{Clock, wait_for_next_period},
     peer::{Mesh, TrafficClass},
 };
 
@@ -203,7 +203,7 @@ impl PlacementDriver {
     /// it. Nodes that join receive them from there.
     async fn maintain_voter_addresses(self) {
         loop {
-            sleep(VOTER_ADDRESS_INTERVAL).await;
+            wait_for_next_period(VOTER_ADDRESS_INTERVAL).await;
             self.group.wait_until_leader().await;
             let peers = peer_addresses(&self.group.latest(), &self.group.status().voters);
             update_voter_addresses(&self.group, &peers).await;

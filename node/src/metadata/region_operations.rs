@@ -29,9 +29,12 @@ use raft::{
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{sleep, timeout},
+    time::timeout,
 };
-use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+use transport::{
+    components::wait_for_next_period,
+    peer::{Mesh, PeerHandlerError, TrafficClass},
+};
 
 /// How often pending operations are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,7 +134,7 @@ impl RegionOperationDriver {
 
     async fn run(self) {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            wait_for_next_period(CHECK_INTERVAL).await;
             self.global.group().wait_until_leader().await;
             let catalog = self.global.catalog();
             let regions = catalog.registry().regions.values();

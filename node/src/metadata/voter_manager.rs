@@ -28,8 +28,8 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
-use transport::peer::Mesh;
+use tokio::time::Instant;
+use transport::{components::wait_for_next_period, peer::Mesh};
 
 /// How often the leader checks the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1_000);
@@ -70,7 +70,7 @@ impl VoterManager {
     pub async fn run(self) {
         let mut observations: Option<CandidateObservations> = None;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            wait_for_next_period(CHECK_INTERVAL).await;
             let status = self.global.status();
             if !status.is_leader {
                 observations = None;

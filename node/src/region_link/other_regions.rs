@@ -15,9 +15,8 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::sleep;
 use transport::{
-    components::Clock,
+    components::{Clock, wait_for_next_period},
     peer::{Mesh, TrafficClass},
 };
 
@@ -151,7 +150,7 @@ impl OtherRegions {
                 state.ranking.retain(|region| regions.contains(&region));
             }
             join_all(regions.iter().map(|region| self.measure(*region, round))).await;
-            sleep(MEASURE_INTERVAL).await;
+            wait_for_next_period(MEASURE_INTERVAL).await;
         }
     }
 

@@ -92,9 +92,13 @@ fn member(number: u16, process_run: u64) -> RegisteredNode {
 }
 
 fn members(numbers: &[u16]) -> Arc<Placement> {
-    let member = |number: &u16| (NodeId(u64::from(*number)), Arc::new(member(*number, 1)));
+    let members = numbers
+        .iter()
+        .map(|number| member(*number, 10 + u64::from(*number)));
     Arc::new(Placement {
-        nodes: numbers.iter().map(member).collect(),
+        nodes: members
+            .map(|member| (member.node, Arc::new(member)))
+            .collect(),
         ..Placement::default()
     })
 }
@@ -194,6 +198,23 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
     let _restarted = GossipingNode::start(3, 23, &datagrams).await;
     sleep(Duration::from_secs(4)).await;
     assert_eq!(first.alive(), [(1, 11), (2, 12), (3, 23)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_of_an_earlier_process_run_does_not_count() {
+    let datagrams = MemoryDatagrams::default();
+    let first = GossipingNode::start(1, 11, &datagrams).await;
+    let _third = GossipingNode::start(3, 13, &datagrams).await;
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(first.liveness.nearly_full_nodes(), [NodeId(3)].into());
+
+    first.placements.send_modify(|placement| {
+        let nodes = &mut Arc::make_mut(placement).nodes;
+        nodes.insert(NodeId(3), Arc::new(member(3, 23)));
+    });
+    sleep(2 * PUBLISH_INTERVAL).await;
+    assert_eq!(first.alive(), [(1, 11), (3, 13)]);
+    assert!(first.liveness.nearly_full_nodes().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use super::{MetadataGroup, STATUS_WAIT, StateQuery};
 use proto::id::Revision;
 use raft::{group::RaftGroupStatus, state_machine::StateMachine};
 use std::time::Duration;
-use tokio::time::sleep;
+use transport::components::wait_for_next_period;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -19,7 +19,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         let has_other_leader =
             |status: &RaftGroupStatus| status.leader.is_some_and(|leader| leader != self.0.me);
         loop {
-            sleep(CHECK_INTERVAL).await;
+            wait_for_next_period(CHECK_INTERVAL).await;
             member.wait_for_status(STATUS_WAIT, has_other_leader).await;
             let term = self.find_term_without_majority().await;
             *self.0.term_without_majority.lock() = term;

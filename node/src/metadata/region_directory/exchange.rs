@@ -10,8 +10,10 @@ use bytes::Bytes;
 use proto::id::{NodeId, RegionId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::time::sleep;
-use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+use transport::{
+    components::wait_for_next_period,
+    peer::{Mesh, PeerHandlerError, TrafficClass},
+};
 
 /// How often a node calls another one.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -75,7 +77,7 @@ impl RegionDirectory {
                 true => SEARCH_INTERVAL,
                 false => EXCHANGE_INTERVAL,
             };
-            sleep(pause).await;
+            wait_for_next_period(pause).await;
             if self.global.latest().regions.len() < 2 {
                 continue;
             }
