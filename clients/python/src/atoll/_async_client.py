@@ -13,10 +13,12 @@ import grpc.aio
 
 from ._calls import Call, Caller, Operation, Result
 from ._connection import Channels, ConnectionConfig, read_failure
-from ._core import Ack, Core, Matrix, Nulls, OnStale, WriteOptions, new_lookup_request
+from ._core import Ack, Core, Nulls, WriteOptions
+from ._lookup_request import Matrix, OnStale, new_lookup_request
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._write_result import WriteResult
+from ._write_stream import AsyncWriteStream
 from ._writer import AsyncWriter
 from .errors import Error
 
@@ -111,9 +113,11 @@ class AsyncClient:
 
         See `Client.writer`.
         """
-        options = WriteOptions(event_time, ack, nulls, value_region=value_region)
+        options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
+        stream = AsyncWriteStream(self._channels, self._config)
         return AsyncWriter(
-            lambda rows: self._run(self._core.write(view, rows, options, timeout)),
+            lambda rows: self._run(self._core.write(view, rows, options, timeout), stream),
+            stream.close,
             batch_rows=batch_rows,
             max_delay=max_delay,
             queue_rows=queue_rows,
@@ -175,8 +179,8 @@ class AsyncClient:
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
-    async def _run(self, operation: Operation[Result]) -> Result:
-        """Carries out the steps of an operation."""
+    async def _run(self, operation: Operation[Result], stream: AsyncWriteStream | None = None) -> Result:
+        """Carries out the steps of an operation. Only writers have a stream."""
         reply: object = None
         while True:
             try:
@@ -184,14 +188,18 @@ class AsyncClient:
             except StopIteration as end:
                 return end.value
             if isinstance(step, Call):
-                reply = await self._call(step)
+                reply = await self._call(step, stream)
             else:
                 await asyncio.sleep(step.seconds)
                 reply = None
 
-    async def _call(self, call: Call) -> object:
+    async def _call(self, call: Call, stream: AsyncWriteStream | None) -> object:
         if self._is_closed:
             raise Error("the client is closed; create a new one")
+        if stream is not None:
+            if call.method.is_stream:
+                return await stream.call(call)
+            stream.close()
         method = self._channels.method(call, asyncio.get_running_loop())
         try:
             return await method(call.request, timeout=call.timeout, metadata=self._config.metadata(call))

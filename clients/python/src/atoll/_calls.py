@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 
 from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure, Error, InvalidArgument, require_type
 
-Response = TypeVar("Response", bound=Message)
+Response = TypeVar("Response", bound=Message | bytes)
 Result = TypeVar("Result")
 
 # After this time the client tries a failed address again, if the address precedes the current one.
@@ -51,11 +51,12 @@ NOT_SENT = "failed to connect to all addresses"
 
 @dataclass(frozen=True)
 class Method(Generic[Response]):
-    """A gRPC method."""
+    """A gRPC method. If its response is `bytes`, the caller encodes the request and decodes the response."""
 
     path: str
     response: type[Response]
     is_write: bool = False
+    is_stream: bool = False
 
 
 @dataclass(slots=True)
@@ -64,7 +65,7 @@ class Call:
 
     address: str
     method: Method[Any]
-    request: Message
+    request: Message | bytes
     timeout: float
     is_bulk: bool = False
 
@@ -127,7 +128,7 @@ class Caller:
     def call(
         self,
         method: Method[Response],
-        request: Message,
+        request: Message | bytes,
         timeout: float,
         *,
         is_bulk: bool = False,

@@ -12,10 +12,12 @@ import grpc
 
 from ._calls import Call, Caller, Operation, Result
 from ._connection import FORK_GATE, Channels, ConnectionConfig, read_failure
-from ._core import Ack, Core, Matrix, Nulls, OnStale, WriteOptions, new_lookup_request
+from ._core import Ack, Core, Nulls, WriteOptions
+from ._lookup_request import Matrix, OnStale, new_lookup_request
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._write_result import WriteResult
+from ._write_stream import WriteStream
 from ._writer import Writer
 from .errors import Error
 
@@ -184,9 +186,11 @@ class Client:
 
         The other arguments are those of `write`.
         """
-        options = WriteOptions(event_time, ack, nulls, value_region=value_region)
+        options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
+        stream = WriteStream(self._channels, self._config)
         return Writer(
-            lambda rows: self._run(self._core.write(view, rows, options, timeout)),
+            lambda rows: self._run(self._core.write(view, rows, options, timeout), stream),
+            stream.close,
             batch_rows=batch_rows,
             max_delay=max_delay,
             queue_rows=queue_rows,
@@ -265,8 +269,8 @@ class Client:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _run(self, operation: Operation[Result]) -> Result:
-        """Carries out the steps of an operation."""
+    def _run(self, operation: Operation[Result], stream: WriteStream | None = None) -> Result:
+        """Carries out the steps of an operation. Only writers have a stream."""
         reply: object = None
         while True:
             try:
@@ -274,14 +278,18 @@ class Client:
             except StopIteration as end:
                 return end.value
             if isinstance(step, Call):
-                reply = self._call(step)
+                reply = self._call(step, stream)
             else:
                 time.sleep(step.seconds)
                 reply = None
 
-    def _call(self, call: Call) -> object:
+    def _call(self, call: Call, stream: WriteStream | None) -> object:
         if self._is_closed:
             raise Error("the client is closed; create a new one")
+        if stream is not None:
+            if call.method.is_stream:
+                return stream.call(call)
+            stream.close()
         try:
             with FORK_GATE:
                 method = self._channels.method(call)

@@ -108,6 +108,11 @@ class ForkGate:
                 self._condition.wait()
             self._calls += 1
 
+    @property
+    def is_forking(self) -> bool:
+        """Whether a `fork` waits for the end of calls."""
+        return self._is_forking
+
     def __exit__(self, *exception: object) -> None:
         with self._lock:
             self._calls -= 1
@@ -164,10 +169,12 @@ class Channels:
             if channel is None:
                 channel = self._config.open_channel(self._library, call.address)
                 self._channels[call.address] = channel
-            method = channel.unary_unary(
+            is_encoded = isinstance(call.request, bytes)
+            new_method = channel.stream_stream if call.method.is_stream else channel.unary_unary
+            method = new_method(
                 call.method.path,
-                request_serializer=type(call.request).SerializeToString,
-                response_deserializer=call.method.response.FromString,
+                request_serializer=None if is_encoded else lambda request: request.SerializeToString(),
+                response_deserializer=None if is_encoded else call.method.response.FromString,
             )
             self._methods[key] = method
         return method

@@ -6,12 +6,10 @@
 from __future__ import annotations
 
 import os
-import re
-import struct
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from typing import Any, Literal
 
@@ -27,6 +25,7 @@ from ._features import (
     encode_key,
     to_fixed_width,
 )
+from ._lookup_request import LookupRequest, check_token
 from ._lookup_result import LookupResult
 from ._registry import (
     ApplyResult,
@@ -38,17 +37,18 @@ from ._registry import (
     new_definitions,
     read_definitions,
 )
-from ._tables import Table, from_objects, is_scalar, read_table
+from ._tables import Table, is_scalar, read_table
 from ._write_result import RejectedRow, WriteResult
 from .errors import Error, InvalidArgument, require_type
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
-Matrix = Literal["float32", "float64"]
-OnStale = Literal["fail", "serve"]
 
-LOOKUP = Method("/atoll.v1.FeatureService/Lookup", messages.LookupResponse)
+LOOKUP = Method("/atoll.v1.FeatureService/Lookup", bytes)
 WRITE = Method("/atoll.v1.FeatureService/Write", messages.WriteResponse, is_write=True)
+WRITE_STREAM = Method(
+    "/atoll.v1.FeatureService/WriteStream", messages.WriteAck, is_write=True, is_stream=True
+)
 DELETE = Method("/atoll.v1.FeatureService/Delete", messages.WriteResponse, is_write=True)
 GET = Method("/atoll.v1.RegistryService/Get", messages.RegistryObject)
 LIST = Method("/atoll.v1.RegistryService/List", messages.ListResponse)
@@ -67,8 +67,6 @@ OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKN
 
 UNITS = {"s": 1_000_000, "ms": 1_000, "us": 1}
 
-DURATION_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-
 
 @dataclass(frozen=True)
 class WriteOptions:
@@ -79,6 +77,7 @@ class WriteOptions:
     nulls: Nulls = "value"
     token: bytes | None = None
     value_region: str | None = None
+    is_streamed: bool = False
 
 
 class Core:
@@ -90,15 +89,14 @@ class Core:
         self._caller = caller
         self._schemas: dict[str, ViewSchema] = {}
 
-    def lookup(self, request: messages.LookupRequest, timeout: float) -> Operation[LookupResult]:
-        response = yield from self._caller.call(LOOKUP, request, timeout)
-        # Without rows there is still the shared entity, whose features are one row for a model.
-        return LookupResult(response, response.row_count if request.rows else 1, request.matrix)
+    def lookup(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
+        response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
+        return LookupResult(response, request.row_count, request.matrix)
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""
         _check_view(view)
-        _check_token(options.token)
+        check_token(options.token)
         if options.value_region is not None:
             require_type("value_region", options.value_region, str, "give the name of a region")
         is_cached = view in self._schemas
@@ -124,15 +122,20 @@ class Core:
         is_bulk = table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
+        send = self._write_on_stream if options.is_streamed else partial(self._caller.call, WRITE)
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
             for offset, request in _new_write_requests(self.project, schema, part, options):
-                call = partial(
-                    self._caller.call, WRITE, request, timeout, is_bulk=is_bulk, only_first=only_first
-                )
+                call = partial(send, request, timeout, is_bulk=is_bulk, only_first=only_first)
                 response = yield from _call_after(result.token, request, call)
                 _add_response(result, response, start + offset)
         return result
+
+    def _write_on_stream(
+        self, request: messages.WriteRequest, timeout: float, *, is_bulk: bool, only_first: bool
+    ) -> Operation[messages.WriteResponse]:
+        call = self._caller.call(WRITE_STREAM, request, timeout, is_bulk=is_bulk, only_first=only_first)
+        return (yield from call).response
 
     def delete(
         self, view: str, keys: object, event_time: datetime | None, ack: Ack, timeout: float
@@ -244,135 +247,8 @@ def _call_after(
     return response
 
 
-def new_lookup_request(
-    project: str,
-    service: str | None,
-    *,
-    features: Sequence[str] | None,
-    shared: Mapping[str, object] | None,
-    rows: object,
-    max_staleness: str | float | timedelta | None,
-    on_stale: OnStale,
-    token: bytes | None,
-    defaults: bool,
-    event_times: bool,
-    matrix: Matrix | None,
-) -> messages.LookupRequest:
-    """Builds the request of a lookup.
-
-    Raises:
-        InvalidArgument: An argument has the wrong form.
-    """
-    if (service is None) == (features is None):
-        raise InvalidArgument("give either the name of a feature service or features=[…]", argument="service")
-    if service is not None:
-        require_type("service", service, str, "give the name of a feature service, or features=[…]")
-    if isinstance(features, str):
-        raise InvalidArgument(
-            f'features is a string; give a list, such as features=["{features}"]', argument="features"
-        )
-    if features is not None:
-        require_type("features", features, Collection, 'give a list, such as ["view:feature"]')
-    for feature in () if features is None else features:
-        require_type("features", feature, str, 'give names, such as "view:feature"')
-    if shared is not None:
-        require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
-    _check_token(token)
-    if not shared and rows is None:
-        raise InvalidArgument(
-            "give the join keys: shared={key: value} for one entity, rows={key: [values]} for several",
-            reason="MISSING_KEY",
-            argument="rows",
-        )
-    if on_stale not in ("fail", "serve"):
-        raise InvalidArgument(f'on_stale is {on_stale!r}; use "fail" or "serve"', argument="on_stale")
-    if matrix not in (None, "float32", "float64"):
-        raise InvalidArgument(f'matrix is {matrix!r}; use "float32" or "float64"', argument="matrix")
-    request = messages.LookupRequest(
-        project=project,
-        service=service,
-        features=None if features is None else messages.Features(names=features),
-        shared=[_encode_shared(name, value) for name, value in (shared or {}).items()],
-        token=token,
-        on_stale=int(on_stale == "serve"),  # type: ignore[arg-type]
-        event_times=bool(event_times),
-        no_defaults=not defaults,
-        matrix={None: 0, "float32": 1, "float64": 2}[matrix],  # type: ignore[arg-type]
-    )
-    if max_staleness is not None:
-        request.max_staleness_us = round(parse_seconds(max_staleness, "max_staleness") * 1e6)
-    if rows is not None and not _add_plain_keys(request, rows):
-        table = read_table(rows, "rows")
-        request.rows.extend(
-            encode_key(name, column, f"rows[{name!r}]") for name, column in table.columns.items()
-        )
-    return request
-
-
-def _add_plain_keys(request: messages.LookupRequest, rows: object) -> bool:
-    """Adds the usual `rows`, one list of integers or of strings, without the cost of a table.
-
-    Returns False and adds nothing in any other case, also if a key is invalid.
-    """
-    if type(rows) is not dict or len(rows) != 1:
-        return False
-    ((name, values),) = rows.items()
-    if type(name) is not str:
-        return False
-    if type(values) is np.ndarray and values.ndim == 1 and values.dtype.str == "<i8" and len(values):
-        request.rows.add(name=name, ints=[values.tobytes()])
-        return True
-    kinds = set(map(type, values)) if type(values) is list else None
-    try:
-        if kinds == {int}:
-            column = messages.KeyColumn(name=name, ints=[struct.pack(f"<{len(values)}q", *values)])
-        elif kinds == {str}:
-            column = messages.KeyColumn(name=name, strings=values)
-        else:
-            return False
-    except (struct.error, ValueError):
-        return False
-    request.rows.append(column)
-    return True
-
-
 def _check_view(view: object) -> None:
     require_type("view", view, str, 'give the name of a view first, such as "customer_activity"')
-
-
-def _check_token(token: object) -> None:
-    if token is not None:
-        require_type("token", token, bytes, "give the `token` of an earlier result")
-
-
-def _encode_shared(name: str, value: object) -> messages.KeyColumn:
-    require_type("shared", name, str, "the names of join keys are strings")
-    # The usual types, which need no column.
-    if type(value) is str:
-        return messages.KeyColumn(name=name, strings=[value])
-    if type(value) is int and -(2**63) <= value < 2**63:
-        return messages.KeyColumn(name=name, ints=[value.to_bytes(8, "little", signed=True)])
-    if not is_scalar(value):
-        raise InvalidArgument(
-            f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
-            argument=name,
-        )
-    return encode_key(name, from_objects([value]), f"shared[{name!r}]")
-
-
-def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
-    """Reads a duration: "5s", "20ms", seconds as a number, or a timedelta."""
-    if isinstance(duration, timedelta) and duration >= timedelta(0):
-        return duration.total_seconds()
-    if isinstance(duration, str):
-        match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)
-        if match:
-            return float(match[1]) * DURATION_SECONDS[match[2]]
-    elif isinstance(duration, (int, float)) and 0 <= duration * 1e6 < 2**63:
-        return float(duration)
-    raise InvalidArgument(
-        f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms"', argument=argument
-    )
 
 
 def new_request_id() -> bytes:

@@ -32,8 +32,11 @@ _NUMERIC_FIELDS = {
 }
 
 
-# The types of the numbers in a matrix response, by `MatrixType`.
-_MATRIX_TYPES = {1: np.dtype("<f4"), 2: np.dtype("<f8")}
+# The types of the numbers in a matrix response.
+_MATRIX_TYPES = {"float32": np.dtype("<f4"), "float64": np.dtype("<f8")}
+
+# The first byte of the encoded field `LookupResponse.matrix`.
+_MATRIX_FIELD = b"\x62"
 
 
 class Status(IntEnum):
@@ -109,22 +112,34 @@ class LookupResult:
 
     Attributes:
         row_count: The number of rows; 1 if the lookup had only a shared entity.
-        stale: Whether the values are staler than requested. Only possible with `on_stale="serve"`.
-        token: Pass it to a later call that must see everything that this lookup saw.
-        region: The region whose replicas returned the rows.
-        revision: The registry revision of the lookup.
     """
 
-    def __init__(self, response: messages.LookupResponse, row_count: int, matrix_type: int = 0) -> None:
-        self._response = response
+    def __init__(self, encoded: bytes, row_count: int, matrix_type: str | None = None) -> None:
+        self._encoded = encoded
         self._matrix_type = matrix_type
         self._added: dict[str, FeatureColumn] = {}
         self._decoded: dict[int, FeatureColumn] = {}
         self.row_count = row_count
-        self.stale: bool = response.stale
-        self.token: bytes = response.token
-        self.region: str = response.region
-        self.revision: int = response.revision
+
+    @property
+    def stale(self) -> bool:
+        """Whether the values are staler than requested. Only possible with `on_stale="serve"`."""
+        return self._response.stale
+
+    @property
+    def token(self) -> bytes:
+        """Pass it to a later call that must see everything that this lookup saw."""
+        return self._response.token
+
+    @property
+    def region(self) -> str:
+        """The region whose replicas returned the rows."""
+        return self._response.region
+
+    @property
+    def revision(self) -> int:
+        """The registry revision of the lookup."""
+        return self._response.revision
 
     @cached_property
     def columns(self) -> list[str]:
@@ -223,7 +238,7 @@ class LookupResult:
 
         The new columns follow the others and can be used in all conversions.
         """
-        result = LookupResult(self._response, self.row_count, self._matrix_type)
+        result = LookupResult(self._encoded, self.row_count, self._matrix_type)
         result._added = dict(self._added)
         result.columns = list(self.columns)
         for name, function in functions.items():
@@ -282,8 +297,9 @@ class LookupResult:
                 argument="dtype",
             )
         # Any other number for missing values must not replace a NaN that was written.
-        if self._matrix is not None and columns is None and not self._added and missing != missing:
-            return self._matrix.astype(target)
+        numbers = self._matrix
+        if numbers is not None and columns is None and not self._added and missing != missing:
+            return numbers.astype(target)
         layout = self._lay_out(self.columns if columns is None else columns)
         matrix = np.empty((self.row_count, layout.width), target)
         for (number, _), (positions, data) in layout.scalars.items():
@@ -312,7 +328,7 @@ class LookupResult:
         columns = list(self._response.columns)
         for name in names:
             index = self._positions.get(name)
-            column = None if index is None or self._matrix is not None else columns[index]
+            column = None if index is None or self._matrix_type else columns[index]
             packed = None if column is None or column.list else _NUMERIC_FIELDS.get(column.type)
             if column is None or packed is None or column.dimension:
                 other = self._column(name)
@@ -437,6 +453,10 @@ class LookupResult:
         return pl.DataFrame(series)
 
     @cached_property
+    def _response(self) -> messages.LookupResponse:
+        return messages.LookupResponse.FromString(self._encoded)
+
+    @cached_property
     def _positions(self) -> dict[str, int]:
         return {column.feature: index for index, column in enumerate(self._response.columns)}
 
@@ -462,12 +482,13 @@ class LookupResult:
             masks.append(mask if mask.any() else None)
         return masks
 
-    @cached_property
+    @property
     def _matrix(self) -> npt.NDArray[Any] | None:
         """The values of all columns, if the lookup asked for a matrix. The columns then have none."""
         if not self._matrix_type:
             return None
-        numbers = np.frombuffer(self._response.matrix, _MATRIX_TYPES[self._matrix_type])
+        data = _read_leading_matrix(self._encoded) or self._response.matrix
+        numbers = np.frombuffer(data, _MATRIX_TYPES[self._matrix_type])
         if len(numbers):
             return numbers.reshape(self.row_count, -1)
         return numbers.reshape(0, sum(column.dimension or 1 for column in self._response.columns))
@@ -495,9 +516,10 @@ class LookupResult:
         feature_type = FeatureType(element, column.list, column.dimension)
         missing = self._missing[column.statuses - 1] if column.statuses else None
         is_shared = column.shared
-        if self._matrix is not None:
+        matrix = self._matrix
+        if matrix is not None:
             start = sum(other.dimension or 1 for other in self._response.columns[:index])
-            rows = self._matrix[:1] if is_shared else self._matrix
+            rows = matrix[:1] if is_shared else matrix
             values = rows[:, start : start + column.dimension] if column.dimension else rows[:, start]
             feature_type = FeatureType(values.dtype.name, dimension=column.dimension)
             return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
@@ -516,6 +538,20 @@ class LookupResult:
         elif column.list:
             values = _split_lists(values, column.ends)
         return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
+
+
+def _read_leading_matrix(response: bytes) -> memoryview | None:
+    """Returns the matrix without a copy, if it is the first field of the encoded response."""
+    if response[:1] != _MATRIX_FIELD:
+        return None
+    # The length follows as a varint: 7 bits in each byte, and the highest bit if more bytes follow.
+    length, end = 0, 1
+    while True:
+        byte = response[end]
+        length |= (byte & 0x7F) << 7 * (end - 1)
+        end += 1
+        if byte < 0x80:
+            return memoryview(response)[end : end + length]
 
 
 def _require_package(name: str) -> None:

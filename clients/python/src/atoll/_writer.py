@@ -21,6 +21,10 @@ Row = Mapping[str, Any]
 # A writer that runs for days must not collect rejected rows without a limit.
 MAX_REJECTED_ROWS = 10_000
 
+# A writer closes its stream if no row arrives for this long. An open stream delays `fork`, and the
+# orderly stop of its gateway.
+IDLE_SECONDS = 0.5
+
 
 def _check_limits(batch_rows: object, max_delay: object, queue_rows: object) -> None:
     for argument, rows in (("batch_rows", batch_rows), ("queue_rows", queue_rows)):
@@ -102,6 +106,7 @@ class Writer:
     def __init__(
         self,
         send: Callable[[list[Row]], WriteResult],
+        close_stream: Callable[[], None],
         *,
         batch_rows: int,
         max_delay: float,
@@ -110,6 +115,7 @@ class Writer:
         _check_limits(batch_rows, max_delay, queue_rows)
         self.result = WriteTotals()
         self._send = send
+        self._close_stream = close_stream
         self._batch_rows = batch_rows
         self._max_delay = max_delay
         self._queue: queue.Queue[Row | None] = queue.Queue(queue_rows)
@@ -175,12 +181,21 @@ class Writer:
                     self.result._add(self._send(rows))
                 except Exception as error:
                     self.result.error = error
+            if not is_open or self.result.error is not None:
+                self._close_stream()
             for _ in batch:
                 self._queue.task_done()
 
     def _next_batch(self) -> list[Row | None]:
         """Waits for a row, and then a moment for others. None ends the writer."""
-        batch = [self._queue.get()]
+        try:
+            batch = [self._queue.get(timeout=IDLE_SECONDS)]
+        except queue.Empty:
+            self._close_stream()
+            batch = [self._queue.get()]
+        # The stream must not stay open during a long wait for more rows either.
+        if self._max_delay > IDLE_SECONDS:
+            self._close_stream()
         end = time.monotonic() + self._max_delay
         while batch[-1] is not None and len(batch) < self._batch_rows:
             try:
@@ -196,6 +211,7 @@ class AsyncWriter:
     def __init__(
         self,
         send: Callable[[list[Row]], Awaitable[WriteResult]],
+        close_stream: Callable[[], None],
         *,
         batch_rows: int,
         max_delay: float,
@@ -204,6 +220,7 @@ class AsyncWriter:
         _check_limits(batch_rows, max_delay, queue_rows)
         self.result = WriteTotals()
         self._send = send
+        self._close_stream = close_stream
         self._batch_rows = batch_rows
         self._max_delay = max_delay
         self._queue: asyncio.Queue[Row | None] = asyncio.Queue(queue_rows)
@@ -244,11 +261,19 @@ class AsyncWriter:
                     self.result._add(await self._send(rows))
                 except Exception as error:
                     self.result.error = error
+            if not is_open or self.result.error is not None:
+                self._close_stream()
             for _ in batch:
                 self._queue.task_done()
 
     async def _next_batch(self) -> list[Row | None]:
-        batch = [await self._queue.get()]
+        idle = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._close_stream)
+        try:
+            batch = [await self._queue.get()]
+        finally:
+            idle.cancel()
+        if self._max_delay > IDLE_SECONDS:
+            self._close_stream()
         end = time.monotonic() + self._max_delay
         while batch[-1] is not None and len(batch) < self._batch_rows:
             if self._queue.empty():

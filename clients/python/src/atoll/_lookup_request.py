@@ -1,0 +1,203 @@
+"""Encodes the request of a lookup.
+
+A model server repeats one lookup with other keys. The fields of a protobuf message can be encoded
+separately and then joined. So all fields but the keys are checked and encoded only once.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Collection, Mapping, Sequence
+from datetime import timedelta
+from functools import lru_cache
+from typing import Literal, NamedTuple
+
+import numpy as np
+
+from . import _messages as messages
+from ._features import encode_key
+from ._tables import from_objects, is_scalar, read_table
+from .errors import InvalidArgument, require_type
+
+Matrix = Literal["float32", "float64"]
+OnStale = Literal["fail", "serve"]
+
+DURATION_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+
+# The numbers of `MatrixType`.
+MATRIX_TYPES = {None: 0, "float32": 1, "float64": 2}
+
+# The number of different lookups, and of key columns, whose encoded fields are remembered.
+CACHED_FIELDS = 512
+
+
+class LookupRequest(NamedTuple):
+    """An encoded request, and what is needed to read its response."""
+
+    encoded: bytes
+    row_count: int
+    matrix: Matrix | None
+
+
+def new_lookup_request(
+    project: str,
+    service: str | None,
+    *,
+    features: Sequence[str] | None,
+    shared: Mapping[str, object] | None,
+    rows: object,
+    max_staleness: str | float | timedelta | None,
+    on_stale: OnStale,
+    token: bytes | None,
+    defaults: bool,
+    event_times: bool,
+    matrix: Matrix | None,
+) -> LookupRequest:
+    """Builds the request of a lookup.
+
+    Raises:
+        InvalidArgument: An argument has the wrong form.
+    """
+    if type(features) is list:
+        features = tuple(features)
+    options = (project, service, features, max_staleness, on_stale, defaults, event_times, matrix)
+    try:
+        encoded = _encode_repeated_options(*options)
+    except TypeError:
+        # An argument has no hash, so it cannot be remembered.
+        encoded = _encode_options(*options)
+    if token is not None:
+        check_token(token)
+        encoded += messages.LookupRequest(token=token).SerializeToString()
+    if shared is not None and type(shared) is not dict:
+        require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
+    if shared:
+        for name, value in shared.items():
+            encoded += _encode_shared(name, value)
+    elif rows is None:
+        raise InvalidArgument(
+            "give the join keys: shared={key: value} for one entity, rows={key: [values]} for several",
+            reason="MISSING_KEY",
+            argument="rows",
+        )
+    # Without rows there is still the shared entity, whose features are one row for a model.
+    keys, row_count = (b"", 1) if rows is None else _encode_plain_rows(rows) or _encode_table(rows)
+    return LookupRequest(encoded + keys, row_count, matrix)
+
+
+def _encode_options(
+    project: str,
+    service: str | None,
+    features: Sequence[str] | None,
+    max_staleness: str | float | timedelta | None,
+    on_stale: OnStale,
+    defaults: bool,
+    event_times: bool,
+    matrix: Matrix | None,
+) -> bytes:
+    if (service is None) == (features is None):
+        raise InvalidArgument("give either the name of a feature service or features=[…]", argument="service")
+    if service is not None:
+        require_type("service", service, str, "give the name of a feature service, or features=[…]")
+    if isinstance(features, str):
+        raise InvalidArgument(
+            f'features is a string; give a list, such as features=["{features}"]', argument="features"
+        )
+    if features is not None:
+        require_type("features", features, Collection, 'give a list, such as ["view:feature"]')
+    for feature in () if features is None else features:
+        require_type("features", feature, str, 'give names, such as "view:feature"')
+    if on_stale not in ("fail", "serve"):
+        raise InvalidArgument(f'on_stale is {on_stale!r}; use "fail" or "serve"', argument="on_stale")
+    if matrix not in (None, "float32", "float64"):
+        raise InvalidArgument(f'matrix is {matrix!r}; use "float32" or "float64"', argument="matrix")
+    request = messages.LookupRequest(
+        project=project,
+        service=service,
+        features=None if features is None else messages.Features(names=features),
+        on_stale=int(on_stale == "serve"),  # type: ignore[arg-type]
+        event_times=bool(event_times),
+        no_defaults=not defaults,
+        matrix=MATRIX_TYPES[matrix],  # type: ignore[arg-type]
+    )
+    if max_staleness is not None:
+        request.max_staleness_us = round(parse_seconds(max_staleness, "max_staleness") * 1e6)
+    return request.SerializeToString()
+
+
+_encode_repeated_options = lru_cache(CACHED_FIELDS)(_encode_options)
+
+
+@lru_cache(CACHED_FIELDS)
+def _encode_before_integers(field: str, name: str, count: int) -> bytes:
+    """Encodes a column of `count` integer keys in `field`, up to the integers, which are its end."""
+    column = messages.KeyColumn(name=name, ints=[bytes(8 * count)])
+    return messages.LookupRequest(**{field: [column]}).SerializeToString()[: -8 * count]  # type: ignore[arg-type]
+
+
+def _encode_shared(name: str, value: object) -> bytes:
+    if type(value) is int and type(name) is str and -(2**63) <= value < 2**63:
+        return _encode_before_integers("shared", name, 1) + value.to_bytes(8, "little", signed=True)
+    require_type("shared", name, str, "the names of join keys are strings")
+    if type(value) is str:
+        column = messages.KeyColumn(name=name, strings=[value])
+    elif is_scalar(value):
+        column = encode_key(name, from_objects([value]), f"shared[{name!r}]")
+    else:
+        raise InvalidArgument(
+            f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
+            argument=name,
+        )
+    return messages.LookupRequest(shared=[column]).SerializeToString()
+
+
+def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
+    """Encodes the usual `rows`, one list of integers or of strings, without the cost of a table.
+
+    Returns the field and the number of rows. Returns None in any other case, also if a key is invalid.
+    """
+    if type(rows) is not dict or len(rows) != 1:
+        return None
+    ((name, values),) = rows.items()
+    if type(name) is not str:
+        return None
+    if type(values) is np.ndarray and values.ndim == 1 and values.dtype.str == "<i8" and len(values):
+        return _encode_before_integers("rows", name, len(values)) + values.tobytes(), len(values)
+    kinds = set(map(type, values)) if type(values) is list else None
+    try:
+        if kinds == {int}:
+            count = len(values)
+            return _encode_before_integers("rows", name, count) + struct.pack(f"<{count}q", *values), count
+        if kinds == {str}:
+            column = messages.KeyColumn(name=name, strings=values)
+            return messages.LookupRequest(rows=[column]).SerializeToString(), len(values)
+    except (struct.error, ValueError):
+        pass
+    return None
+
+
+def _encode_table(rows: object) -> tuple[bytes, int]:
+    table = read_table(rows, "rows")
+    columns = [encode_key(name, column, f"rows[{name!r}]") for name, column in table.columns.items()]
+    return messages.LookupRequest(rows=columns).SerializeToString(), table.row_count if columns else 1
+
+
+def check_token(token: object) -> None:
+    if token is not None:
+        require_type("token", token, bytes, "give the `token` of an earlier result")
+
+
+def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
+    """Reads a duration: "5s", "20ms", seconds as a number, or a timedelta."""
+    if isinstance(duration, timedelta) and duration >= timedelta(0):
+        return duration.total_seconds()
+    if isinstance(duration, str):
+        match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)
+        if match:
+            return float(match[1]) * DURATION_SECONDS[match[2]]
+    elif isinstance(duration, (int, float)) and 0 <= duration * 1e6 < 2**63:
+        return float(duration)
+    raise InvalidArgument(
+        f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms"', argument=argument
+    )
