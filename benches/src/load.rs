@@ -2,7 +2,7 @@
 //! columns, side by side with another build.
 
 use crate::{
-    links::{ports, server_supervisor},
+    links::server_supervisor,
     machine,
     results::{ResultRow, average, ratio},
     server_process::ServerProcess,
@@ -19,15 +19,12 @@ use std::{
     path::Path,
     process::{Command, Output},
     sync::Arc,
-    thread,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 /// How often the file is loaded with each build.
 const ROUNDS: u32 = 3;
 const ROWS_PER_CHUNK: u64 = 100_000;
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const DEFINITIONS: &str = "
 project: bench
@@ -113,21 +110,20 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
         &definitions,
         format!("{DEFINITIONS}{}", features.collect::<String>()),
     )?;
-    let port = ports::find_free_ports(2)?;
-    let data_dir = folder.path().join("data");
-    let arguments = [program.display().to_string(), port.to_string()];
-    let mut node = ServerProcess::start("serve-single", &data_dir, &arguments)?;
+    let mut node = ServerProcess::single_node(program, &folder.path().join("data"))?;
+    let gateway = node.address().to_string();
     let run = |arguments: &[&str], path: &Path| -> anyhow::Result<Output> {
         let mut command = Command::new(program);
         command.args(arguments).arg(path);
-        command.env("ATOLL_GATEWAY", format!("127.0.0.1:{port}"));
+        command.env("ATOLL_GATEWAY", &gateway);
         command.output().context("start atoll")
     };
-    let started = Instant::now();
-    while !run(&["apply", "--yes"], &definitions)?.status.success() {
-        ensure!(started.elapsed() < START_TIMEOUT, "the node did not start");
-        thread::sleep(RETRY_PAUSE);
-    }
+    let applied = run(&["apply", "--yes"], &definitions)?;
+    ensure!(
+        applied.status.success(),
+        "{}",
+        String::from_utf8_lossy(&applied.stderr)
+    );
     let before = (machine::finished_children_cpu()?, node.read_cpu()?);
     let load = [
         "-q",

@@ -81,7 +81,7 @@ struct BenchmarkArguments {
     #[arg(long, value_enum)]
     transport: Option<links::TransportArgument>,
 
-    /// For `load`: the `atoll` program of another build to compare with
+    /// For `quick`, `report` and `load`: the `atoll` program of another build to compare with
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
@@ -173,14 +173,15 @@ fn main() -> anyhow::Result<()> {
         return server.run();
     }
     let window = Duration::from_secs(arguments.seconds);
+    let baseline = arguments.baseline.as_deref();
     let machine = machine::describe();
     println!("{machine}\n");
     let mut result_rows: Vec<ResultRow> = Vec::new();
     if arguments.benchmark == BenchmarkName::Quick {
-        result_rows.extend(report::measure(ReportScope::Quick, window)?);
+        result_rows.extend(report::measure(ReportScope::Quick, window, baseline)?);
     }
     if arguments.benchmark == BenchmarkName::Report {
-        result_rows.extend(report::measure(ReportScope::Full, window)?);
+        result_rows.extend(report::measure(ReportScope::Full, window, baseline)?);
         results::save_report(&machine, &result_rows)?;
     }
     let is_selected = |benchmark| [benchmark, BenchmarkName::All].contains(&arguments.benchmark);
@@ -208,10 +209,7 @@ fn main() -> anyhow::Result<()> {
         )?);
     }
     if arguments.benchmark == BenchmarkName::Load {
-        result_rows.extend(load::measure(
-            arguments.rows,
-            arguments.baseline.as_deref(),
-        )?);
+        result_rows.extend(load::measure(arguments.rows, baseline)?);
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())

@@ -1,18 +1,17 @@
 //! The `atoll` binary, which runs single commands or nodes. It is in the same folder as this
 //! program, and is built first if it is missing or older than its sources.
 
-use crate::process::ChildProcess;
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::Value as Json;
 use std::{
     ffi::OsStr,
     fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::OnceLock,
     thread,
     time::{Duration, Instant, SystemTime},
 };
+use test_harness::process::{ChildProcess, CommandOutput, atoll_path, command_without_settings};
 
 /// The folders with the sources of the binary.
 const SOURCE_FOLDERS: [&str; 10] = [
@@ -37,15 +36,6 @@ pub struct AtollBinary {
     path: PathBuf,
 }
 
-/// The output and the exit status of a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommandOutput {
-    /// The exit status; `None` if a signal ended the command.
-    pub status: Option<i32>,
-    pub stdout: String,
-    pub stderr: String,
-}
-
 impl AtollBinary {
     /// Finds the binary in this program's build profile, and builds it if necessary. It is built at
     /// most once in a process.
@@ -62,13 +52,7 @@ impl AtollBinary {
     /// A command that runs the binary without the `ATOLL_*` variables of the user's environment.
     #[must_use]
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.path);
-        let settings = std::env::vars_os().filter(|(name, _)| is_setting(name));
-        for (name, _) in settings {
-            command.env_remove(name);
-        }
-        command.stdin(Stdio::null());
-        command
+        command_without_settings(&self.path)
     }
 
     /// Runs a command and waits until it ends. It is an error if that takes longer than `timeout`.
@@ -85,7 +69,7 @@ impl AtollBinary {
         let mut child = ChildProcess::spawn_with_output_files(&mut command, &out, &err)?;
         let deadline = Instant::now() + timeout;
         let status = loop {
-            if let Some(status) = child.exit_status()? {
+            if let Some(status) = child.exit_status() {
                 break status;
             }
             ensure!(
@@ -104,51 +88,12 @@ impl AtollBinary {
     }
 }
 
-fn is_setting(name: &OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(b"ATOLL_")
-}
-
-impl CommandOutput {
-    /// Returns the standard output, or an error if the command failed.
-    pub fn into_stdout(self) -> Result<String> {
-        ensure!(
-            self.status == Some(0),
-            "the command failed with exit status {:?}: {}",
-            self.status,
-            self.stderr.trim()
-        );
-        Ok(self.stdout)
-    }
-
-    /// Parses each line of the standard output as a JSON value. Returns an error if the command
-    /// failed.
-    pub fn parse_json_lines(self) -> Result<Vec<Json>> {
-        let text = self.into_stdout()?;
-        let lines = text.lines().filter(|line| !line.trim().is_empty());
-        lines
-            .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}")))
-            .collect()
-    }
-}
-
 fn find_or_build() -> Result<PathBuf> {
-    let program = std::env::current_exe().context("find this program")?;
-    let profile = profile_folder(&program)?;
-    let binary = profile.join("atoll");
+    let binary = atoll_path()?;
     if is_stale(&binary) {
-        build_binary(&profile)?;
+        build_binary(binary.parent().context("find the folder of the binary")?)?;
     }
     Ok(binary)
-}
-
-/// Returns the folder of the build profile of `program`. Test programs are in its subfolder `deps`.
-fn profile_folder(program: &Path) -> Result<PathBuf> {
-    let mut folder = program.parent();
-    if let Some(deps) = folder.filter(|folder| folder.ends_with("deps")) {
-        folder = deps.parent();
-    }
-    let found = folder.map(Path::to_owned);
-    found.with_context(|| format!("{} is not in a target directory", program.display()))
 }
 
 /// Whether a source file is newer than the binary. Cargo writes a `.d` file with the sources only
@@ -240,13 +185,6 @@ fn build_binary(profile: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn profile_folder_is_found_for_programs_and_tests() {
-        let folder = |program: &str| profile_folder(Path::new(program)).unwrap();
-        assert_eq!(folder("/t/debug/chaos"), Path::new("/t/debug"));
-        assert_eq!(folder("/t/release/deps/x-1"), Path::new("/t/release"));
-    }
 
     #[test]
     fn sources_may_have_spaces_in_their_names() {

@@ -15,7 +15,7 @@ pub use node_process::{ALL_ROLES, NodeProcess, NodeSpec, ProcessState};
 pub use state::{ClusterState, GroupOutput, NodeOutput, ReplicaOutput, ShardOutput};
 
 use crate::{
-    atoll_binary::{AtollBinary, COMMAND_TIMEOUT, CommandOutput},
+    atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
     availability_checker::{ServingChange, Timeline},
     clock::RunClock,
 };
@@ -28,6 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
+use test_harness::process::CommandOutput;
 
 const POLL: Duration = Duration::from_millis(50);
 /// How long a node may take to start, to create the cluster, or to become ready.

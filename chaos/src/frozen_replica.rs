@@ -6,13 +6,13 @@ use crate::{
     availability_checker::{self, LookupRecord, LookupResult},
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
-    http,
     load::{ClientLoad, LoadConfig},
     report::RunReport,
 };
 use anyhow::{Context as _, Result, ensure};
 use sim::history::HistoryTime;
 use std::{thread, time::Duration};
+use test_harness::http;
 
 /// The percentage of lookups that may be hedged.
 const HEDGE_BUDGET_PERCENT: f64 = 10.0;
@@ -164,7 +164,7 @@ fn read_hedge_counts(cluster: &Cluster, victim: usize) -> Result<HedgeCounts> {
         .enumerate()
         .filter(|(index, _)| *index != victim)
     {
-        let response = http::get(node.http_address(), "/metrics", HTTP_TIMEOUT)?;
+        let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT)?;
         let node_counts = parse_hedge_counts(&response.body)
             .with_context(|| format!("metrics of {}", node.name()))?;
         sum.lookups += node_counts.lookups;

@@ -12,10 +12,7 @@
 pub mod clock;
 
 pub mod atoll_binary;
-pub mod http;
 pub mod namespace;
-pub mod ports;
-pub mod process;
 
 pub mod cluster;
 pub mod virtual_network;

@@ -5,7 +5,6 @@
 //!
 //! `docs/chaos.md` describes the faults and the checks.
 
-mod broker;
 mod clocks;
 mod cluster;
 mod faults;

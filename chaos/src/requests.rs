@@ -2,13 +2,14 @@
 //! is repeated through the same gateway, through another one, after failovers to new primaries, and
 //! through nodes that rejoined.
 
-use crate::{cluster::Cluster, http, report::RunReport};
+use crate::{cluster::Cluster, report::RunReport};
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value as Json, json};
 use std::{
     thread,
     time::{Duration, Instant},
 };
+use test_harness::http;
 use uuid::Uuid;
 
 const DEFINITIONS: &str = "
@@ -139,7 +140,7 @@ fn write_with_retries(cluster: &Cluster, index: usize, body: &Json) -> Result<Js
     let address = cluster.nodes()[index].http_address();
     let deadline = Instant::now() + WRITE_TIMEOUT;
     loop {
-        let response = http::post(address, "/v1/write", body, CALL_TIMEOUT);
+        let response = http::post_to(address, "/v1/write", body, CALL_TIMEOUT);
         let last_problem = match response {
             Ok((200, response)) if response["unknown"] == json!([]) => return Ok(response),
             Ok((400, response)) if response["unknown"].get(0).is_some() => response.to_string(),
@@ -162,7 +163,7 @@ fn find_difference(cluster: &Cluster, index: usize) -> Result<Option<String>> {
     let ids: Vec<usize> = (0..KEY_COUNT).collect();
     let body = json!({ "project": "repeats", "features": ["state:a"], "rows": { "id": ids } });
     let address = cluster.nodes()[index].http_address();
-    let (status, response) = http::post(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
+    let (status, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     ensure!(
         status == 200,
         "a lookup failed with status {status}: {response}"

@@ -5,7 +5,6 @@
 use crate::{
     availability_checker::FAILOVER_PERIOD,
     cluster::{Cluster, NodeProcess},
-    http,
     report::RunReport,
 };
 use anyhow::{Context as _, Result, bail, ensure};
@@ -16,6 +15,7 @@ use std::{
     thread::{self, ScopedJoinHandle},
     time::{Duration, Instant},
 };
+use test_harness::http;
 
 const DEFINITIONS_HEAD: &str = "
 project: shapes
@@ -210,7 +210,7 @@ fn read_old_rows(address: SocketAddr) -> Result<Result<ResponseRevision, String>
     let ids: Vec<u64> = (0..OLD_ROW_COUNT).collect();
     let features = ["state:count", "state:label"];
     let body = json!({ "project": "shapes", "features": features, "rows": { "id": ids } });
-    let (status, response) = http::post(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
+    let (status, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     ensure!(status == 200, "{status}: {response}");
     let [counts, labels] = [0, 1].map(|index| &response["features"][index]);
     let has_unavailable_value = |column: &Json| {
@@ -262,7 +262,7 @@ fn check_both_revisions(cluster: &Cluster, index: usize) -> Result<()> {
     ensure!(revision == Ok(ResponseRevision::New), "{revision:?}");
     let features = ["state:count", "state:label", "state:score"];
     let body = json!({ "project": "shapes", "features": features, "rows": { "id": [1, NEW_ROW_KEY, LATE_ROW_KEY] } });
-    let (_, response) = http::post(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
+    let (_, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     let columns = response["features"].as_array().cloned().unwrap_or_default();
     let values: Json = columns
         .iter()
@@ -283,7 +283,7 @@ fn write_rows(cluster: &Cluster, index: usize, rows: &Json) -> Result<()> {
     let body = json!({ "project": "shapes", "view": "state", "rows": rows });
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
-        let response = http::post(address, "/v1/write", &body, CALL_TIMEOUT);
+        let response = http::post_to(address, "/v1/write", &body, CALL_TIMEOUT);
         let reason = match &response {
             Ok((200, body_json)) if body_json["unknown"] == json!([]) => {
                 ensure!(body_json["rejected"] == json!([]), "{body_json}");

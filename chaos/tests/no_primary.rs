@@ -8,13 +8,13 @@ use chaos::{
     atoll_binary::AtollBinary,
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
-    http,
 };
 use serde_json::{Value as Json, json};
 use std::{
     thread,
     time::{Duration, Instant},
 };
+use test_harness::http;
 
 const SHAPE: ClusterShape = ClusterShape {
     node_count: 3,
@@ -50,7 +50,7 @@ fn write(cluster: &Cluster) -> (Duration, u16, Json) {
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": deadline });
     let started = Instant::now();
     let address = cluster.nodes()[0].http_address();
-    let (status, response) = http::post(address, "/v1/write", &body, CALL_TIMEOUT).unwrap();
+    let (status, response) = http::post_to(address, "/v1/write", &body, CALL_TIMEOUT).unwrap();
     (started.elapsed(), status, response)
 }
 

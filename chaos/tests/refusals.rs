@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use chaos::{
-    atoll_binary::{AtollBinary, COMMAND_TIMEOUT, CommandOutput},
+    atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
     clock::RunClock,
     cluster::{Cluster, ClusterShape, NodeHost, NodeProcess, config_files},
 };
@@ -16,6 +16,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use test_harness::process::CommandOutput;
 
 const SINGLE_NODE: ClusterShape = ClusterShape {
     node_count: 1,
@@ -65,10 +66,11 @@ fn start_refused_node(folder: &Path, config: &str) -> CommandOutput {
     command.args(["serve", "--config"]).arg(&file);
     let log = folder.join("refused.log");
     let _ = fs::remove_file(&log);
-    let mut process = chaos::process::ChildProcess::spawn(&mut command, &log).unwrap();
+    let mut process =
+        test_harness::process::ChildProcess::spawn_with_log(&mut command, &log).unwrap();
     let deadline = Instant::now() + TIMEOUT;
     let status = loop {
-        if let Some(status) = process.exit_status().unwrap() {
+        if let Some(status) = process.exit_status() {
             break status.code();
         }
         assert!(

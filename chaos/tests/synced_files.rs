@@ -7,7 +7,7 @@ use chaos::{
     atoll_binary::AtollBinary,
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
-    http, preload,
+    preload,
 };
 use serde_json::json;
 use std::{
@@ -15,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+use test_harness::http;
 
 const SHAPE: ClusterShape = ClusterShape {
     node_count: 1,
@@ -47,7 +48,7 @@ fn backup_and_export_sync_all_files_and_folders() {
     let body = json!({ "project": "lab", "view": "state", "rows": rows });
     let address = cluster.nodes()[0].http_address();
     let (status, response) =
-        http::post(address, "/v1/write", &body, Duration::from_secs(20)).unwrap();
+        http::post_to(address, "/v1/write", &body, Duration::from_secs(20)).unwrap();
     assert_eq!(status, 200, "{response}");
 
     let folder = tempfile::tempdir().unwrap();

@@ -19,13 +19,6 @@ mod secured_node;
 #[path = "access/tokens.rs"]
 mod tokens;
 
-#[path = "single_node/client.rs"]
-#[allow(dead_code, reason = "the tests of a single node use the rest")]
-mod client;
-#[path = "single_node/process.rs"]
-#[allow(dead_code, reason = "the tests of a single node use the rest")]
-mod process;
-
 #[path = "access/alerts.rs"]
 mod alerts;
 #[path = "access/bundle.rs"]
@@ -34,9 +27,6 @@ mod bundle;
 mod certificates;
 #[path = "access/clients.rs"]
 mod clients;
-#[path = "region/prometheus.rs"]
-#[allow(dead_code, reason = "the tests of a region use the rest")]
-mod prometheus;
 #[path = "access/restore.rs"]
 mod restore;
 #[path = "access/secured_test_nodes.rs"]

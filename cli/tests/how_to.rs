@@ -11,12 +11,4 @@ mod how_to {
     mod machines;
     mod pages;
     mod runbooks;
-
-    #[path = "../single_node/process.rs"]
-    #[allow(dead_code, reason = "the tests of a single node use the rest")]
-    mod process;
-
-    #[path = "../single_node/client.rs"]
-    #[allow(dead_code, reason = "the tests of a single node use the rest")]
-    mod client;
 }

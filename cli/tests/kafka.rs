@@ -7,7 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod kafka {
-    pub mod broker;
     mod secured_broker;
     pub mod stream;
     pub mod topics;
@@ -16,7 +15,6 @@ mod kafka {
 use bytes::Bytes;
 use cli::inspect::{self, InspectedItem, InspectionReport, ItemFilter};
 use kafka::{
-    broker::KafkaBroker,
     stream::{StreamReceiver, StreamSender},
     topics,
 };
@@ -25,6 +23,7 @@ use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
+use test_harness::broker::KafkaBroker;
 use transport::region_log::{
     DeliveryReport, LogPartition, LogReadEvent, PartitionFlow, RecordSendError, RecordTag,
     RegionLogReader, RegionLogWriter,
@@ -201,7 +200,7 @@ fn links_over_kafka() {
 }
 
 fn records_arrive_once_and_in_order_after_a_broker_freeze(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("frozen", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     let mut reader = KafkaReader::open(&brokers, &name).unwrap();
@@ -211,13 +210,13 @@ fn records_arrive_once_and_in_order_after_a_broker_freeze(broker: &KafkaBroker) 
         collect_delivery_reports(&mut writer, &mut delivered);
         delivered.len() > 100
     });
-    broker.freeze();
+    broker.freeze().unwrap();
     let started = Instant::now();
     delivered.extend(write_numbers(&mut writer, 1_000..3_000));
     while started.elapsed() < Duration::from_secs(8) {
         collect_delivery_reports(&mut writer, &mut delivered);
     }
-    broker.thaw();
+    broker.thaw().unwrap();
     delivered.extend(write_numbers(&mut writer, 3_000..4_000));
     wait_until("all records to be delivered", || {
         collect_delivery_reports(&mut writer, &mut delivered);
@@ -235,7 +234,7 @@ fn records_arrive_once_and_in_order_after_a_broker_freeze(broker: &KafkaBroker) 
 }
 
 fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("full", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     let mut delivered = write_numbers(&mut writer, 0..1);
@@ -243,7 +242,7 @@ fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
         collect_delivery_reports(&mut writer, &mut delivered);
         delivered.len() == 1
     });
-    broker.freeze();
+    broker.freeze().unwrap();
     let mut accepted = 1;
     let refused = loop {
         match writer.send(
@@ -257,7 +256,7 @@ fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
         assert!(accepted < 100_000, "the writer's queue is never full");
     };
     assert_eq!(refused, RecordSendError::Full);
-    broker.thaw();
+    broker.thaw().unwrap();
     let total = accepted + 500;
     delivered.extend(write_numbers(&mut writer, accepted..total));
     wait_until("all records to be delivered", || {
@@ -277,7 +276,7 @@ fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
 fn delivery_reports_of_many_requests_are_collected_together(broker: &KafkaBroker) {
     const RECORDS: usize = 100;
     const POLLS: usize = 20;
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("reports", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     for value in 0..RECORDS {
@@ -303,7 +302,7 @@ fn delivery_reports_of_many_requests_are_collected_together(broker: &KafkaBroker
 }
 
 fn reader_starts_at_the_requested_position(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("positions", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     let mut delivered = write_numbers(&mut writer, 0..100);
@@ -335,7 +334,7 @@ fn reader_starts_at_the_requested_position(broker: &KafkaBroker) {
 }
 
 fn paused_partition_delivers_no_records(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("paused", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     let mut reader = KafkaReader::open(&brokers, &name).unwrap();
@@ -360,7 +359,7 @@ fn paused_partition_delivers_no_records(broker: &KafkaBroker) {
 /// `atoll inspect topic --brokers` shows entries and heartbeats as they were sent, and ends at the
 /// end of the partition.
 fn inspection_reads_a_partition_to_its_end(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("inspected", &brokers);
     let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
     let records = [
@@ -400,7 +399,7 @@ fn inspection_reads_a_partition_to_its_end(broker: &KafkaBroker) {
 /// Runs both ends of a link. The broker is killed while entries are in flight, and then started
 /// again.
 fn stream_arrives_complete_after_a_broker_kill(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let name = create_topic("stream", &brokers);
     let mut sender = StreamSender::new(&brokers, &name);
     let mut receiver = StreamReceiver::new(&brokers, &name);
@@ -412,12 +411,12 @@ fn stream_arrives_complete_after_a_broker_kill(broker: &KafkaBroker) {
         receiver.poll();
         receiver.applied_count() > 100
     });
-    broker.kill();
+    broker.kill().unwrap();
     for _ in 0..500 {
         sender.write_entry();
         sender.poll();
     }
-    broker.restart();
+    broker.restart().unwrap();
     // A new session repeats the entries that were not confirmed, even if none was lost.
     sender.open_session();
     wait_until("all entries to arrive", || {

@@ -17,22 +17,4 @@ mod links {
     mod region_failover;
     mod snapshots;
     mod streams;
-
-    #[path = "../kafka/broker.rs"]
-    #[allow(dead_code, reason = "the tests of the Kafka transport use the rest")]
-    mod broker;
-    #[path = "../single_node/client.rs"]
-    #[allow(dead_code, reason = "the tests of a single node use the rest")]
-    mod client;
-    #[path = "../regions/cluster.rs"]
-    #[allow(dead_code, reason = "the tests of the metadata use the rest")]
-    mod cluster;
-    #[path = "../single_node/object_store_server.rs"]
-    #[allow(dead_code, reason = "the tests of a single node use the rest")]
-    mod object_store_server;
-    #[path = "../single_node/process.rs"]
-    #[allow(dead_code, reason = "the tests of a single node use the rest")]
-    mod process;
-    #[path = "../single_node/unjoined_node.rs"]
-    mod unjoined_node;
 }

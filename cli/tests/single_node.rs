@@ -10,7 +10,6 @@ mod single_node {
     mod bad_files;
     mod bad_json;
     mod bad_requests;
-    mod client;
     mod consistency;
     mod definitions;
     mod dynamic_messages;
@@ -20,10 +19,8 @@ mod single_node {
     mod limited_resources;
     mod merge;
     mod metrics;
-    mod object_store_server;
     mod object_stores;
     mod oversized_merges;
-    mod process;
     mod process_kills;
     mod quota;
     mod reflection;
@@ -32,6 +29,4 @@ mod single_node {
     mod roles;
     mod slow_grpc;
     mod ttl;
-    #[allow(dead_code, reason = "the tests of several regions use the rest")]
-    mod unjoined_node;
 }

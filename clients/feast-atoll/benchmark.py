@@ -1,6 +1,6 @@
-"""Measures what a lookup costs the client: Atoll's clients beside Feast with Redis, and Redis alone.
+"""Measures what a lookup costs the client: Atoll's clients beside those of Feast, Redis and Hopsworks.
 
-    pip install ./clients/python ./clients/feast-atoll[test] feast[redis] msgpack
+    pip install ./clients/python ./clients/feast-atoll[test] feast[redis] msgpack hopsworks==5.2.1
     ATOLL_BINARY=target/release/atoll REDIS_SERVER=redis-server python clients/feast-atoll/benchmark.py
 
 One lookup reads one user and 50 or 500 items: 58 features for each row, 18 of the user and 40 of the item.
@@ -10,6 +10,8 @@ ROUNDS=1 makes a short run.
 
 from __future__ import annotations
 
+import importlib
+import json
 import os
 import socket
 import statistics
@@ -21,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, timezone
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import atoll
@@ -106,6 +109,25 @@ def new_mget_call(client: redis.Redis, item_ids: list[int]) -> Call:
     return read
 
 
+def new_hopsworks_call(frames: tuple[pd.DataFrame, ...], item_ids: list[int]) -> Call:
+    """The decoder of Hopsworks' REST client. A prepared JSON response takes the place of its server."""
+    group = SimpleNamespace(id=1)
+    roles = dict.fromkeys(["label", "inference_helper_column", "training_helper_column"], False)
+    names = USER_FEATURES + ITEM_FEATURES
+    features = [SimpleNamespace(name=name, type="double", feature_group=group, **roles) for name in names]
+    module = importlib.import_module("hsfs.core.online_store_rest_client_engine")
+    engine = module.OnlineStoreRestClientEngine("bench", "ranking", 1, features)
+    user = frames[0][USER_FEATURES].to_numpy().tolist()[0]
+    items = frames[1][ITEM_FEATURES].to_numpy()[item_ids].tolist()
+    response = json.dumps({"features": [user + item for item in items], "status": ["COMPLETE"] * len(items)})
+    engine._online_store_rest_client_api = SimpleNamespace(
+        _get_batch_raw_feature_vectors=lambda payload, timeout: json.loads(response)
+    )
+    entries = [{"user_id": 1, "item_id": item} for item in item_ids]
+    columns = tuple(range(len(names)))
+    return lambda: np.array(engine._get_batch_feature_vectors(entries, projection=columns), np.float32)
+
+
 def new_atoll_call(client: atoll.Client, item_ids: list[int], **options: Any) -> Call:
     features = ["users:*", "items:*"]
     keys = {"shared": {"user_id": 1}, "rows": {"item_id": item_ids}}
@@ -174,6 +196,7 @@ def main() -> None:
                     "atoll, matrix response": new_atoll_call(client, ids, matrix="float32"),
                     "atoll, columns": new_atoll_call(client, ids),
                     "redis MGET + msgpack": new_mget_call(redis_client, ids),
+                    "Hopsworks, only the decoder": new_hopsworks_call(frames, ids),
                     "Feast with feast-atoll": new_feast_call(on_atoll, ids),
                     "Feast with Redis": new_feast_call(on_redis, ids),
                 }

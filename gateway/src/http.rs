@@ -22,6 +22,7 @@ mod arrow;
 mod cluster;
 mod lookup;
 mod lookup_format;
+mod lookup_response;
 mod registry;
 mod scalar;
 mod static_responses;

@@ -107,7 +107,9 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view_rows) in (0..).zip(&request.writes) {
-            parser.parse_writes(write_index, view_rows, &mut rows)?;
+            parser
+                .parse_writes(write_index, view_rows, &mut rows)
+                .await?;
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -136,13 +138,15 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view) in (0..).zip(views) {
-            parser.parse_deletions(
-                write_index,
-                view,
-                &request.keys,
-                request.event_time_us,
-                &mut rows,
-            )?;
+            parser
+                .parse_deletions(
+                    write_index,
+                    view,
+                    &request.keys,
+                    request.event_time_us,
+                    &mut rows,
+                )
+                .await?;
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -179,7 +183,9 @@ impl WriteExecutor {
         };
         let (parser, mut rows) = (RowParser { catalog, project }, ParsedRows::default());
         for (write_index, view) in (0..).zip(&views) {
-            parser.parse_erasures(write_index, view, &request.keys, &mut rows)?;
+            parser
+                .parse_erasures(write_index, view, &request.keys, &mut rows)
+                .await?;
         }
         Ok(CompletedErasure {
             revision: catalog.definitions_revision,

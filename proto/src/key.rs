@@ -56,6 +56,7 @@ impl EntityKey {
 
     /// The canonical bytes.
     #[must_use]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -66,6 +67,7 @@ impl EntityKey {
     }
 
     /// Adds a join key with a value of 64 bits: bool (0 or 1), int32 (widened), int64, timestamp.
+    #[inline]
     pub fn push_number(&mut self, number: i64) -> Result<(), KeyError> {
         self.0.push(TAG_NUMBER);
         self.0.extend_from_slice(&number.to_le_bytes());

@@ -55,6 +55,7 @@ impl Column {
 
     /// The size of the column in the fixed area.
     #[must_use]
+    #[inline]
     pub const fn fixed_width(&self) -> usize {
         match (self.combine, self.ty.width()) {
             (Combine::Latest, Some(width)) => width,
@@ -64,6 +65,7 @@ impl Column {
 
     /// Whether the column's values are in the variable area.
     #[must_use]
+    #[inline]
     pub const fn is_variable(&self) -> bool {
         !matches!((self.combine, self.ty.width()), (Combine::Latest, Some(_)))
     }

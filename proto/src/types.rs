@@ -67,6 +67,7 @@ impl ScalarType {
 
     /// The size of a value in bytes, if it is fixed.
     #[must_use]
+    #[inline]
     pub const fn width(self) -> Option<usize> {
         match self {
             Self::Bool => Some(1),
@@ -99,6 +100,7 @@ impl ScalarType {
 impl ElementType {
     /// The size of one element in bytes.
     #[must_use]
+    #[inline]
     pub const fn width(self) -> usize {
         match self {
             Self::Float32 => 4,
@@ -128,6 +130,7 @@ impl FeatureType {
     /// The size of a value in bytes, if it is fixed: for vectors, and for all scalars except
     /// strings and bytes.
     #[must_use]
+    #[inline]
     pub const fn width(self) -> Option<usize> {
         match self {
             Self::Scalar(scalar) => scalar.width(),

@@ -112,6 +112,21 @@ impl RowCache {
         black_box(records.fold(0, u8::wrapping_add));
     }
 
+    /// Like [`Self::prefetch`], for rows that are about to be written.
+    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
+        // For a few rows, the locks cost more than the cache misses.
+        if hashes.len() < STRIPES {
+            return;
+        }
+        let rings = self.stripes.iter().map(|stripe| stripe.ring.try_read());
+        let rings: SmallVec<[_; STRIPES]> = rings.collect();
+        let buckets = hashes.filter_map(|hash| {
+            let ring = rings.get(hash as usize % STRIPES)?.as_ref()?;
+            Some(ring.touch_bucket(RecordId { hash, address: 0 }))
+        });
+        black_box(buckets.fold(0, u64::wrapping_add));
+    }
+
     /// Offers a record that was read from a segment. It is cached if there is free space, or if its
     /// row was read before.
     pub(crate) fn on_read(&self, id: RecordId, record: &[u8]) {

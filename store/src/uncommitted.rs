@@ -3,16 +3,14 @@
 
 use crate::segment_table::TrackedSegment;
 use bytes::Bytes;
+use hashbrown::HashTable;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
     id::{Position, ViewId},
     record::RecordView,
 };
 use smallvec::SmallVec;
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::VecDeque, sync::Arc};
 
 /// An uncommitted entry.
 pub(crate) struct UncommittedEntry {
@@ -37,9 +35,17 @@ pub(crate) struct UncommittedRow {
 #[derive(Default)]
 pub(crate) struct UncommittedQueue {
     entries: VecDeque<UncommittedEntry>,
-    /// For each hash, the positions and offsets of its images, oldest first.
-    images: BTreeMap<u64, SmallVec<[(Position, u32); 1]>>,
+    images: HashTable<RowImages>,
 }
+
+/// The positions and offsets of the images with one hash, oldest first.
+struct RowImages {
+    hash: u64,
+    locations: SmallVec<[(Position, u32); 1]>,
+}
+
+/// The number of hashes for which an empty queue keeps its memory.
+const RETAINED_HASHES: usize = 512;
 
 impl UncommittedEntry {
     /// Pairs the indexed records of an entry with their hashes. `None` if the numbers differ.
@@ -90,9 +96,17 @@ pub(crate) fn start_extras_of(entry: &[u8]) -> Option<Bytes> {
 impl UncommittedQueue {
     pub(crate) fn push(&mut self, entry: UncommittedEntry) {
         for row in &entry.rows {
-            self.images
-                .entry(row.hash)
-                .or_default()
+            let hash = row.hash;
+            let images =
+                self.images
+                    .entry(hash, |images| images.hash == hash, |images| images.hash);
+            let images = images.or_insert(RowImages {
+                hash,
+                locations: SmallVec::new(),
+            });
+            images
+                .into_mut()
+                .locations
                 .push((entry.header.position, row.offset));
         }
         self.entries.push_back(entry);
@@ -101,7 +115,8 @@ impl UncommittedQueue {
     /// The newest uncommitted image of a row.
     pub(crate) fn newest_image(&self, view: ViewId, hash: u64, key: &[u8]) -> Option<Bytes> {
         let first = self.entries.front()?.header.position;
-        let newest_first = self.images.get(&hash)?.iter().rev();
+        let images = self.images.find(hash, |images| images.hash == hash)?;
+        let newest_first = images.locations.iter().rev();
         newest_first.copied().find_map(|(position, offset)| {
             let entry = &self.entries[usize::try_from(position.0 - first.0).ok()?];
             let record = entry.record(UncommittedRow { hash, offset });
@@ -133,12 +148,19 @@ impl UncommittedQueue {
 
     fn remove_images(&mut self, entry: &UncommittedEntry) {
         for row in &entry.rows {
-            if let Some(images) = self.images.get_mut(&row.hash) {
-                images.retain(|(position, _)| *position != entry.header.position);
-                if images.is_empty() {
-                    self.images.remove(&row.hash);
+            if let Ok(mut images) = self
+                .images
+                .find_entry(row.hash, |images| images.hash == row.hash)
+            {
+                let locations = &mut images.get_mut().locations;
+                locations.retain(|(position, _)| *position != entry.header.position);
+                if locations.is_empty() {
+                    images.remove();
                 }
             }
+        }
+        if self.entries.is_empty() {
+            self.images.shrink_to(RETAINED_HASHES, |images| images.hash);
         }
     }
 

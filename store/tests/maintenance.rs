@@ -436,7 +436,11 @@ fn index_tells_which_rows_can_be_replaced_without_a_read() {
 fn location_of_a_row_changes_with_the_row() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    let location = |key| store.locate_row(SHARD, VIEW, hash(VIEW, key)).unwrap();
+    let location = |key| {
+        store
+            .locate_rows(SHARD, &[(VIEW, hash(VIEW, key))])
+            .unwrap()[0]
+    };
     let absent = location(1);
     write(&mut writer, SHARD, &[put(1, 10)]);
     let first = location(1);

@@ -53,9 +53,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "client",
         ],
     ),
+    ("test-harness", &[]),
     (
         "cli",
         &[
+            "test-harness",
             "proto",
             "wire",
             "ingest",
@@ -83,7 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node",
         ],
     ),
-    ("chaos", &["proto", "wire", "sim"]),
+    ("chaos", &["proto", "wire", "sim", "test-harness"]),
     (
         "benches",
         &[
@@ -95,6 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node",
             "cli",
             "sim",
+            "test-harness",
         ],
     ),
     ("xtask", &[]),

@@ -23,7 +23,7 @@ const LONG_TESTS: &[(&str, &[&str])] = &[
     ("chaos operations", &[""]),
     ("chaos slow_clients", &[""]),
     ("chaos slow_disk", &[""]),
-    ("cli ingest", &["failures::"]),
+    ("cli ingest", &["failures::", "regions::"]),
     (
         "cli links",
         &[

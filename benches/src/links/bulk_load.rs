@@ -24,7 +24,6 @@ use tokio::{task::JoinSet, time::sleep_until};
 const ROWS_PER_SECOND: u64 = 5_000;
 /// The first key of the bulk load. The stream uses smaller keys.
 const FIRST_KEY: i64 = 1_000_000;
-/// The default batch size of `atoll load`.
 const BATCH_ROWS: i64 = 1_000;
 const WRITERS: usize = 4;
 

@@ -7,7 +7,7 @@ use super::{
     config_files::{self, REGIONS},
     lag_probe,
     network_delay::{self, SimulatedNetwork},
-    ports, rows,
+    rows,
 };
 use crate::server_process::ServerProcess;
 use anyhow::Context as _;
@@ -25,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
+use test_harness::ports;
 use tokio::time::sleep;
 use transport::components::{SystemEntropy, TcpNetwork};
 

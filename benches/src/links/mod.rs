@@ -12,7 +12,6 @@ mod lag_probe;
 mod linked_regions;
 mod network_delay;
 mod outage;
-pub mod ports;
 mod rows;
 mod write_load;
 
@@ -80,7 +79,7 @@ pub fn measure(
         if transport_filter.is_some_and(|selected| selected != *transport) {
             continue;
         }
-        if *transport == TransportArgument::Kafka && !server_supervisor::is_kafka_installed()? {
+        if *transport == TransportArgument::Kafka && !test_harness::broker::is_kafka_installed()? {
             eprintln!("skipped Kafka: it is not installed; run deploy/dev/kafka.sh install");
             continue;
         }

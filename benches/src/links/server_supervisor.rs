@@ -6,11 +6,11 @@ use crate::{machine::read_process_cpu, server_process::run_control_loop};
 use anyhow::{Context as _, ensure};
 use std::{
     env,
-    ffi::OsStr,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
+use test_harness::process::command_without_settings;
 
 const KAFKA_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dev/kafka.sh");
 
@@ -52,7 +52,7 @@ pub fn build_atoll() -> anyhow::Result<PathBuf> {
 
 /// Runs a node that listens on `address` until standard input is closed.
 pub fn run_node(config_file: &Path, program: &Path, address: SocketAddr) -> anyhow::Result<()> {
-    let mut command = Command::new(program);
+    let mut command = command_without_settings(program);
     command.args(["serve", "--config"]).arg(config_file);
     run_until_stdin_closes(command, address)
 }
@@ -60,20 +60,15 @@ pub fn run_node(config_file: &Path, program: &Path, address: SocketAddr) -> anyh
 /// Runs a cluster with one node, which listens on `port` and the next one, until standard input is
 /// closed.
 pub fn run_single_node(data_dir: &Path, program: &Path, port: u16) -> anyhow::Result<()> {
-    let mut command = Command::new(program);
+    let mut command = command_without_settings(program);
     command.args(["serve", "--single", "--port", &port.to_string()]);
     command.arg("--data-dir").arg(data_dir);
     run_until_stdin_closes(command, SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
 fn run_until_stdin_closes(mut command: Command, address: SocketAddr) -> anyhow::Result<()> {
-    let own = env::vars_os().filter(|(name, _)| is_setting(name));
-    for (name, _) in own {
-        command.env_remove(name);
-    }
     let mut node = command
         .env("RUST_LOG", "error,openraft=off")
-        .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()
         .with_context(|| format!("start {}", command.get_program().display()))?;
@@ -83,10 +78,6 @@ fn run_until_stdin_closes(mut command: Command, address: SocketAddr) -> anyhow::
     node.kill().context("kill the node")?;
     node.wait().context("wait for the node to end")?;
     result
-}
-
-fn is_setting(name: &OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(b"ATOLL_")
 }
 
 /// Runs a region's broker until standard input is closed. The broker listens on `port` and tells
@@ -111,13 +102,6 @@ pub fn run_broker(
     // A broker that did not start in time may still be running.
     run_kafka_script(data_dir, "wipe", region, &[])?;
     result
-}
-
-/// Whether Kafka is installed.
-pub fn is_kafka_installed() -> anyhow::Result<bool> {
-    let output = Command::new(KAFKA_SCRIPT).arg("path").output();
-    let output = output.with_context(|| format!("start {KAFKA_SCRIPT}"))?;
-    Ok(Path::new(String::from_utf8(output.stdout)?.trim()).exists())
 }
 
 fn run_kafka_script(

@@ -5,7 +5,6 @@ use super::{
     client::{CONNECTIONS, IN_FLIGHT},
     dataset::{ARTICLE_FEATURE_COUNT, Dataset},
 };
-use crate::links::ports::find_free_ports;
 use anyhow::{Context as _, bail, ensure};
 use cli::demo::lookups::CANDIDATES;
 use std::{
@@ -15,6 +14,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use test_harness::ports::find_free_ports;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,

@@ -1,29 +1,28 @@
 //! Starts a region of several processes: nodes that store rows, and a gateway that stores none.
 
 use crate::server_process::ServerProcess;
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use cli::demo::members::ClusterLayout;
 use client::gateway_client::GatewayClient;
 use std::{
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
+use test_harness::ports::find_free_ports;
 use tokio::time::sleep;
 use wire::v1;
 
 /// Number of nodes that store rows.
 pub const NODE_COUNT: u16 = 3;
 const REPLICAS_PER_SHARD: usize = 2;
-/// These ports are below the kernel's range for outgoing connections.
-const PORTS: std::ops::Range<u16> = 14_000..30_000;
-/// The distance between the first ports that are tried. A region uses fewer ports.
-const PORT_STEP: usize = 200;
+/// More ports than a region uses.
+const REGION_PORTS: u16 = 200;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the processes of a region. The gateway is the last one.
 pub fn start(data_dir: &Path) -> anyhow::Result<Vec<ServerProcess>> {
-    let first_port = find_free_ports(data_dir)?;
+    let first_port = find_free_ports(REGION_PORTS)?;
     let members = layout(first_port, NODE_COUNT).members().into_iter();
     members
         .map(|member| ServerProcess::member(data_dir, first_port, NODE_COUNT, &member.to_string()))
@@ -38,23 +37,6 @@ pub const fn layout(port: u16, nodes: u16) -> ClusterLayout {
         regions,
         nodes,
     }
-}
-
-/// Finds a first port for which all ports of the region are free.
-fn find_free_ports(data_dir: &Path) -> anyhow::Result<u16> {
-    let is_free = |address: SocketAddr| TcpListener::bind(address).is_ok();
-    PORTS
-        .step_by(PORT_STEP)
-        .find(|port| {
-            let cluster_layout = layout(*port, NODE_COUNT);
-            cluster_layout.members().into_iter().all(|member| {
-                let listen = cluster_layout.settings(member, data_dir).listen;
-                [listen.grpc, listen.http, listen.peer]
-                    .into_iter()
-                    .all(is_free)
-            })
-        })
-        .context("no free ports for a region; stop the processes that use them")
 }
 
 /// Waits until every shard is fully replicated, so that no replica is being copied during a

@@ -10,7 +10,7 @@ use super::{
     write_load::{ArticleWriteLoad, ROWS_PER_WRITE},
 };
 use crate::{
-    machine::read_process_cpu,
+    machine::{read_children, read_process_cpu},
     results::{Latencies, ResultRow, average, ratio},
     server_process::ServerProcess,
 };
@@ -26,6 +26,7 @@ const WRITTEN_ROWS_PER_SECOND: u32 = 10_000;
 const NULL_SERVER: &str = "gRPC server that returns the same bytes";
 const NULL_SERVER_500: &str = "the same server, 1 + 500 rows";
 const ATOLL: &str = "Atoll, gRPC";
+const WRITES: &str = "Atoll, durable write, each row";
 const REDIS: &str = "Redis, MGET of packed rows";
 
 /// How much is measured.
@@ -64,8 +65,12 @@ struct Comparison<'a> {
     servers: Vec<ServerProcess>,
 }
 
-/// Measures each workload for `duration`.
-pub fn measure(scope: ReportScope, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
+/// Measures each workload for `duration`. `baseline` is the `atoll` program of another build.
+pub fn measure(
+    scope: ReportScope,
+    duration: Duration,
+    baseline: Option<&Path>,
+) -> anyhow::Result<Vec<ResultRow>> {
     let folder = tempfile::tempdir()?;
     let runtime = Runtime::new()?;
     let redis = RedisServer::start()?;
@@ -88,18 +93,24 @@ pub fn measure(scope: ReportScope, duration: Duration) -> anyhow::Result<Vec<Res
         let load = LoadGenerator::Redis(runtime.block_on(redis.fill(layout, &data))?);
         comparison.add(name, load, vec![redis.id()], Some(ATOLL));
     }
+    if scope == ReportScope::Full {
+        comparison.add_other_lookups(&node, &data)?;
+    }
+    let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
+    if scope == ReportScope::Full || baseline.is_some() {
+        comparison.add(
+            WRITES,
+            LoadGenerator::Writes(writes.clone()),
+            vec![node.id()],
+            None,
+        );
+    }
+    if let Some(program) = baseline {
+        comparison.add_baseline(program)?;
+    }
     if scope == ReportScope::Quick {
         return comparison.run(duration);
     }
-    comparison.add_other_lookups(&node, &data)?;
-    let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
-    let generator = LoadGenerator::Writes(writes.clone());
-    comparison.add(
-        "Atoll, durable write, each row",
-        generator,
-        vec![node.id()],
-        None,
-    );
     let mut rows = comparison.run(duration)?;
     rows.extend(runtime.block_on(measure_latency_during_writes(&lookups, &writes, duration))?);
     Ok(rows)
@@ -158,6 +169,32 @@ impl Comparison<'_> {
             Some(null_name),
         );
         self.servers.push(null_server);
+        Ok(())
+    }
+
+    /// Adds the lookups and the writes of a node that runs `program`.
+    fn add_baseline(&mut self, program: &Path) -> anyhow::Result<()> {
+        let node = ServerProcess::single_node(program, &self.folder.join("baseline"))?;
+        let data = self.runtime.block_on(Dataset::load(node.address()))?;
+        let lookups = self.connect(&node, data.build_requests(RequestForm::Sdk))?;
+        dataset::check_response(&self.runtime.block_on(lookups.call_once())?)?;
+        let writes = self
+            .runtime
+            .block_on(ArticleWriteLoad::new(node.address(), &data))?;
+        let processes = read_children(node.id())?;
+        self.add(
+            "baseline, gRPC",
+            LoadGenerator::Grpc(lookups),
+            processes.clone(),
+            Some(ATOLL),
+        );
+        self.add(
+            "baseline, durable write, each row",
+            LoadGenerator::Writes(writes),
+            processes,
+            Some(WRITES),
+        );
+        self.servers.push(node);
         Ok(())
     }
 

@@ -2,11 +2,10 @@
 
 use super::bytes_codec::{BytesCodec, LOOKUP_PATH};
 use crate::{
-    links::ports::find_free_ports,
     machine::{own_process_cpu, pin_to_core},
     server_process::{ServerProcess, run_control_loop},
 };
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use node::{RunningNode, single, start, start_single};
 use std::{
@@ -15,8 +14,10 @@ use std::{
     net::SocketAddr,
     path::Path,
     task::{Context, Poll},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
+use test_harness::ports::{PORTS_PER_NODE, find_free_ports};
 use tokio::{runtime::Runtime, time::sleep};
 use tonic::{
     Request, Response, Status,
@@ -30,6 +31,7 @@ use transport::components::{self, Components};
 /// The HTTP/2 flow control windows of the node's own server.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(10);
 
 impl ServerProcess {
@@ -41,6 +43,23 @@ impl ServerProcess {
     /// Like [`Self::node`], but the process uses only one core, so the client can use the others.
     pub fn node_on(core: usize, data_dir: &Path) -> anyhow::Result<Self> {
         Self::start("serve-node", data_dir, &[format!("--core={core}")])
+    }
+
+    /// Starts a single-node cluster as a child process that runs `program`, and waits until it is ready.
+    pub fn single_node(program: &Path, data_dir: &Path) -> anyhow::Result<Self> {
+        let port = find_free_ports(PORTS_PER_NODE)?;
+        let arguments = [program.display().to_string(), port.to_string()];
+        let node = Self::start("serve-single", data_dir, &arguments)?;
+        let started = Instant::now();
+        while test_harness::http::get(port + 1, "/readyz").is_none_or(|(status, _)| status != 200) {
+            ensure!(
+                started.elapsed() < START_TIMEOUT,
+                "{} did not start",
+                program.display()
+            );
+            thread::sleep(READY_POLL);
+        }
+        Ok(node)
     }
 
     /// Starts a member of a region. All members have their data in `data_dir`. Their ports follow
@@ -60,7 +79,7 @@ impl ServerProcess {
 pub fn run_node(data_dir: &Path, core: Option<usize>) -> anyhow::Result<()> {
     core.map_or(Ok(()), pin_to_core)?;
     let runtime = start_runtime()?;
-    let (node_config, config) = single::config(data_dir, find_free_ports(5)?);
+    let (node_config, config) = single::config(data_dir, find_free_ports(PORTS_PER_NODE)?);
     let running = runtime.block_on(start_single(
         node_config,
         config,

@@ -28,9 +28,11 @@ pub fn build_node_config(node: &NodeProcess, seeds: &[String]) -> String {
         roles,
     } = node.spec();
     let data = node.data_dir();
+    // The cache is full after some minutes, so that memory that grows later is a leak.
+    text.push_str("[store]\nrow_cache = \"64MiB\"\n");
     if node.host().small_filesystem().is_some() {
         // The store reserves disk space in units of segments, so a small disk needs small segments.
-        text.push_str("[store]\nsegment_bytes = \"4MiB\"\n\n");
+        text.push_str("segment_bytes = \"4MiB\"\n\n");
     }
     let _ = writeln!(
         text,

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
+use test_harness::broker::BrokerOptions;
 
 /// A library that overrides functions of the C library (`LD_PRELOAD`). An environment variable
 /// tells it the path of a control file, which it reads.
@@ -107,6 +108,16 @@ impl NodeHost {
     #[must_use]
     pub fn small_filesystem(&self) -> Option<&Path> {
         self.small_filesystem.as_deref()
+    }
+
+    /// The options of a Kafka broker on this host.
+    #[must_use]
+    pub fn broker_options(&self) -> BrokerOptions {
+        BrokerOptions {
+            address: Some(self.address),
+            namespace: self.namespace.clone(),
+            tls_and_password: None,
+        }
     }
 
     /// Wraps a command so that it runs in the network namespace of this host.

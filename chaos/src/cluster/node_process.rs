@@ -1,12 +1,7 @@
 //! One node of a cluster: its process, its files and its addresses.
 
 use super::{NodeHost, config_files::REGION};
-use crate::{
-    atoll_binary::AtollBinary,
-    http,
-    ports::find_free_ports,
-    process::{ChildProcess, ProcessUsage},
-};
+use crate::atoll_binary::AtollBinary;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 use std::{
@@ -15,6 +10,11 @@ use std::{
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
+};
+use test_harness::{
+    http,
+    ports::{PORTS_PER_NODE, find_free_ports},
+    process::{ChildProcess, ProcessUsage},
 };
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl NodeProcess {
         Ok(Self {
             spec,
             host,
-            port: find_free_ports()?,
+            port: find_free_ports(PORTS_PER_NODE)?,
             folder: folder.to_owned(),
             process: None,
             state: ProcessState::Stopped,
@@ -79,7 +79,7 @@ impl NodeProcess {
 
     /// Lets the node use other ports from its next start on.
     pub fn change_ports(&mut self) -> Result<()> {
-        self.port = find_free_ports()?;
+        self.port = find_free_ports(PORTS_PER_NODE)?;
         Ok(())
     }
 
@@ -162,7 +162,10 @@ impl NodeProcess {
         fs::write(&config_file, config)
             .with_context(|| format!("write {}", config_file.display()))?;
         let mut command = self.host.serve_command(atoll.command(), &config_file);
-        self.process = Some(ChildProcess::spawn(&mut command, &self.log_file())?);
+        self.process = Some(ChildProcess::spawn_with_log(
+            &mut command,
+            &self.log_file(),
+        )?);
         self.state = ProcessState::Running;
         Ok(())
     }
@@ -171,7 +174,7 @@ impl NodeProcess {
     /// and last log lines.
     pub fn check_running(&mut self) -> Result<bool> {
         let exit_status = match &mut self.process {
-            Some(process) => process.exit_status()?,
+            Some(process) => process.exit_status(),
             None => bail!("node {} was not started", self.name()),
         };
         match exit_status {
@@ -185,7 +188,7 @@ impl NodeProcess {
     pub fn not_ready_reason(&mut self) -> Result<Option<String>> {
         self.check_running()?;
         Ok(
-            match http::get(self.http_address(), "/readyz", HTTP_TIMEOUT) {
+            match http::get_from(self.http_address(), "/readyz", HTTP_TIMEOUT) {
                 Ok(response) if response.status == 200 => None,
                 Ok(response) => Some(response.body),
                 Err(error) => Some(format!("{error:#}")),
@@ -196,9 +199,8 @@ impl NodeProcess {
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
         self.state = ProcessState::Stopped;
-        self.process
-            .take()
-            .map_or(Ok(()), |mut process| process.kill())
+        self.process = None;
+        Ok(())
     }
 
     /// Sends SIGTERM and waits until the process has ended.
@@ -223,7 +225,7 @@ impl NodeProcess {
     /// Whether there is a process that has not ended.
     pub fn is_running(&mut self) -> Result<bool> {
         match &mut self.process {
-            Some(process) => Ok(process.exit_status()?.is_none()),
+            Some(process) => Ok(process.exit_status().is_none()),
             None => Ok(false),
         }
     }
@@ -232,7 +234,7 @@ impl NodeProcess {
     /// it does not respond.
     #[must_use]
     pub fn fetch_catch_up_bytes(&self) -> Option<u64> {
-        let response = http::get(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
+        let response = http::get_from(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
         Some(response.body.lines().filter_map(parse_catch_up_bytes).sum())
     }
 
@@ -240,7 +242,7 @@ impl NodeProcess {
     /// such metric.
     #[must_use]
     pub fn fetch_metric(&self, name: &str) -> Option<f64> {
-        let response = http::get(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
+        let response = http::get_from(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
         let mut lines = response.body.lines();
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
@@ -279,7 +281,8 @@ impl NodeProcess {
         let process = self.process.as_ref();
         process
             .with_context(|| format!("node {} is down", self.name()))?
-            .signal(signal)
+            .signal(signal);
+        Ok(())
     }
 
     /// The last lines of the log, for error messages.

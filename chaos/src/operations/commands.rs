@@ -45,7 +45,7 @@ impl OperationsRun<'_> {
             let output = self
                 .cluster
                 .run_command(index, &["node", "list", "--output", "json"]);
-            match output.and_then(crate::atoll_binary::CommandOutput::parse_json_lines) {
+            match output.and_then(test_harness::process::CommandOutput::parse_json_lines) {
                 Ok(lines) => {
                     let lines = lines.into_iter().map(serde_json::from_value);
                     let nodes = lines.collect::<Result<Vec<NodeListEntry>, _>>();

@@ -8,8 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const SOURCE: &str = include_str!("clock_offset.c");
-
 /// A preloaded library that shifts the wall clock, with a file for each node that contains the
 /// offset.
 #[derive(Debug)]
@@ -22,7 +20,7 @@ impl NodeClocks {
     /// Builds the library.
     pub fn build(folder: &Path) -> Result<Self> {
         Ok(Self {
-            library: preload::build_library("clock_offset", SOURCE, folder)?,
+            library: preload::build_library("clock_offset", test_harness::CLOCK_LIBRARY, folder)?,
             folder: folder.to_owned(),
         })
     }

@@ -3,12 +3,11 @@
 //! third one that stores no rows. All nodes are gateways and voters. With the Kafka transport, each
 //! region also has a broker.
 
-use super::{broker::KafkaBroker, clocks::NodeClocks};
+use super::clocks::NodeClocks;
 use crate::{
-    atoll_binary::{AtollBinary, COMMAND_TIMEOUT, CommandOutput},
+    atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
     cluster::{ALL_ROLES, NodeHost, NodeProcess, NodeSpec, config_files},
     full_disk::{DiskFiller, SmallFileSystems},
-    http,
     virtual_network::{PacketLoss, VirtualNetwork},
 };
 use anyhow::{Context as _, Result, bail, ensure};
@@ -26,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
+use test_harness::{broker::KafkaBroker, http, process::CommandOutput};
 
 /// The index of the node that stores no rows. The commands of the run use its gateway. Nodes 0 and 1
 /// store rows.
@@ -98,7 +98,9 @@ impl RegionCluster {
             TransportArgument::Kafka => REGIONS
                 .iter()
                 .enumerate()
-                .map(|(index, region)| KafkaBroker::start(region, host(index), folder.path()))
+                .map(|(index, region)| {
+                    KafkaBroker::start_with(region, host(index).broker_options())
+                })
                 .collect::<Result<_>>()?,
         };
         let create_node = |node: RegionNode| {
@@ -364,7 +366,7 @@ impl RegionCluster {
     }
 
     fn find_replication_problem(&self, region: usize) -> Result<Option<String>> {
-        let ready = http::get(self.http_address(region), "/readyz", HTTP_TIMEOUT)?;
+        let ready = http::get_from(self.http_address(region), "/readyz", HTTP_TIMEOUT)?;
         if ready.status != 200 {
             return Ok(Some(ready.body));
         }
@@ -385,7 +387,7 @@ impl RegionCluster {
     }
 
     fn fetch_lag(&self, region: usize) -> Result<Json> {
-        let response = http::get(self.http_address(region), "/v1/lag", HTTP_TIMEOUT)?;
+        let response = http::get_from(self.http_address(region), "/v1/lag", HTTP_TIMEOUT)?;
         serde_json::from_str(&response.body).context("parse the replication lag")
     }
 
@@ -461,7 +463,7 @@ impl RegionCluster {
     fn fetch_metrics(&self) -> Vec<(String, String)> {
         let nodes = self.regions.iter().flatten();
         let texts = nodes.filter_map(|node| {
-            let response = http::get(node.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
+            let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
             Some((node.name().to_owned(), response.body))
         });
         texts.collect()
@@ -575,32 +577,4 @@ fn parse_record_count(line: &str) -> Option<(String, u64)> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn region_lags_while_staleness_is_unknown_or_entries_are_unsent() {
-        let lag = |c: Json, entries: Json| json!({ "origins": { "a": "0.1s", "b": "0.3s", "c": c }, "outboxes": [{ "entries": entries }] });
-        let current = lag(json!("1s"), json!(0));
-        assert_eq!(
-            (
-                find_unknown_staleness(&current),
-                find_unsent_entries(&current)
-            ),
-            (None, None)
-        );
-        assert!(find_unknown_staleness(&lag(Json::Null, json!(0))).is_some());
-        for entries in [json!(3), Json::Null] {
-            assert!(find_unsent_entries(&lag(json!("1s"), entries)).is_some());
-        }
-    }
-
-    #[test]
-    fn record_counts_are_parsed_from_metrics() {
-        let line = "atoll_replication_records_total{origin=\"2\",direction=\"in\"} 3";
-        let expected = "origin=\"2\",direction=\"in\"".to_owned();
-        assert_eq!(parse_record_count(line), Some((expected, 3)));
-        assert_eq!(parse_record_count("atoll_replication_records 3"), None);
-    }
-}
+mod tests;

@@ -219,12 +219,12 @@ impl RegionFault {
             }
             Self::KillBroker => {
                 cluster.broker(region)?.kill()?;
-                cluster.broker(region)?.start_process()?;
+                cluster.broker(region)?.restart()?;
             }
             Self::StopBroker => {
                 cluster.broker(region)?.kill()?;
                 thread::sleep(duration);
-                cluster.broker(region)?.start_process()?;
+                cluster.broker(region)?.restart()?;
             }
             Self::DeleteTopics => {
                 cluster.kill_region(other)?;
@@ -235,7 +235,7 @@ impl RegionFault {
             Self::ExpireRecords => {
                 cluster.kill_region(other)?;
                 thread::sleep(duration);
-                cluster.broker(region)?.drop_old_records()?;
+                cluster.broker(region)?.delete_records()?;
                 cluster.start_region(other)?;
             }
         }

@@ -15,7 +15,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl RegionsRun<'_> {
     pub(super) fn run_final_checks(&mut self) -> Result<()> {
-        self.load.stop()?;
+        if let Err(error) = self.load.stop() {
+            self.report.add_violation(format!("{error:#}"));
+        }
         for violation in self.load.workload().take_violations() {
             self.report.add_violation(violation);
         }

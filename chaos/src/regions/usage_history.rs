@@ -1,12 +1,16 @@
 //! The memory and the open files of the nodes over a run. They must stay level.
 
 use super::cluster::RegionCluster;
-use crate::{process::ProcessUsage, report::RunReport};
+use crate::report::RunReport;
 use anyhow::Result;
 use std::collections::BTreeMap;
+use test_harness::process::ProcessUsage;
 
-/// A process with fewer samples is not checked, because a new process still fills its caches.
-const MIN_SAMPLES: usize = 16;
+/// The first samples of a process do not count. For ten minutes, its caches fill and it deletes no
+/// log segment, because it remembers request ids for so long.
+const WARM_UP_SAMPLES: usize = 10;
+/// A process with fewer samples after these is not checked.
+const MIN_SAMPLES: usize = 8;
 /// Growth that is not reported, in addition to a quarter of the first value.
 const IGNORED_BYTES: u64 = 32 << 20;
 const IGNORED_FILES: u64 = 16;
@@ -33,6 +37,7 @@ impl UsageHistory {
             let Some(samples) = processes.max_by_key(|samples| samples.len()) else {
                 continue;
             };
+            let samples = &samples[WARM_UP_SAMPLES.min(samples.len() - 1)..];
             let bytes = quarter_medians(samples.iter().map(|sample| sample.resident_bytes));
             let files = quarter_medians(samples.iter().map(|sample| sample.open_files as u64));
             let format = |values: [u64; 4]| values.map(|value| format!("{value:6}")).concat();

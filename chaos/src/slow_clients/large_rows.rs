@@ -1,11 +1,12 @@
 //! Large rows, and the lookups that request them.
 
 use super::http2_frames;
-use crate::{cluster::Cluster, http};
+use crate::cluster::Cluster;
 use anyhow::{Result, ensure};
 use prost::Message as _;
 use serde_json::json;
 use std::time::Duration;
+use test_harness::http;
 use wire::v1::{self, lookup_request::Select};
 
 const PROJECT: &str = "slow";
@@ -44,7 +45,7 @@ pub fn write_rows(cluster: &Cluster) -> Result<()> {
             .map(|id| json!({ "page_id": id, "text": text }));
         let rows: Vec<_> = rows.collect();
         let body = json!({ "project": PROJECT, "view": "pages", "rows": rows, "deadline": "20s" });
-        let (status, response) = http::post(
+        let (status, response) = http::post_to(
             cluster.nodes()[0].http_address(),
             "/v1/write",
             &body,

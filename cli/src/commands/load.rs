@@ -80,7 +80,7 @@ pub struct LoadArguments {
     pub restart: bool,
 
     /// Rows per request
-    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = parse_batch_rows)]
+    #[arg(long, value_name = "N", default_value_t = 4_096, value_parser = parse_batch_rows)]
     pub batch_rows: usize,
 
     /// Number of concurrent requests

@@ -111,7 +111,7 @@ fn load_accepts_column_mapping_and_event_time() {
     );
     assert_eq!(
         (load.rows_per_second, load.batch_rows, load.in_flight),
-        (Some(500), 1_000, 4)
+        (Some(500), 4_096, 4)
     );
     for bad in [
         "--rows-per-second 0",

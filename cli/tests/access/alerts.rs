@@ -1,9 +1,9 @@
 //! The alerts that only a secure cluster can raise.
 
-use super::{
+use super::secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes};
+use test_harness::{
     process::wait_for,
     prometheus::{Scrape, Situation, firing_alerts, has_promtool},
-    secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes},
 };
 
 const EXPIRY: &str = "atoll_certificate_expiry_timestamp_seconds";

@@ -1,13 +1,11 @@
 //! `atoll debug bundle` in a secured cluster: the bundle contains files of each node that answers,
 //! and no secrets.
 
-use super::{
-    process::wait_for,
-    secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes},
-};
+use super::secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes};
 use flate2::read::GzDecoder;
 use std::{collections::BTreeMap, fs, io::Read as _, path::Path};
 use tar::Archive;
+use test_harness::process::wait_for;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -91,7 +89,7 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     let bundle = nodes.write_file("bundle", "").with_extension("tar.gz");
     let bundle_arguments = ["debug", "bundle", "--to", bundle.to_str().unwrap()];
     let output = nodes.atoll(first_node, first_node, &root, &bundle_arguments);
-    assert!(output.err.contains("2 of 2 nodes"), "{output:?}");
+    assert!(output.stderr.contains("2 of 2 nodes"), "{output:?}");
     output.expect_success();
     let files = unpack(&bundle);
     for node in ["eu-0", "eu-1"] {
@@ -127,7 +125,7 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     let bundle_arguments = ["debug", "bundle", "--to", second_bundle.to_str().unwrap()];
     let output = nodes.atoll(first_node, first_node, &root, &bundle_arguments);
     assert!(
-        output.err.contains("1 of 2 nodes") && output.err.contains("no answer from eu-1"),
+        output.stderr.contains("1 of 2 nodes") && output.stderr.contains("no answer from eu-1"),
         "{output:?}"
     );
     output.expect_success();

@@ -1,17 +1,15 @@
 //! Certificates of nodes that run as separate processes: how nodes obtain and renew them, and when
 //! a certificate is refused.
 
-use super::{
-    process::{CommandOutput, atoll, wait_for},
-    secured_test_nodes::{
-        SecuredNodeOptions, SecuredTestNodes, connect_as_peer, get_over_tls, get_without_tls,
-        has_certificate_for, is_private, read_gateway_certificate,
-    },
+use super::secured_test_nodes::{
+    SecuredNodeOptions, SecuredTestNodes, connect_as_peer, get_over_tls, get_without_tls,
+    has_certificate_for, is_private, read_gateway_certificate,
 };
 use proto::id::NodeId;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value as Json;
 use std::{fs, time::SystemTime};
+use test_harness::process::{CommandOutput, atoll, wait_for};
 use transport::security::{CertificateAuthority, CertificateRequest, NodeCredentials};
 
 const DEFINITIONS: &str = "
@@ -179,7 +177,7 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
         if output.status != Some(0) {
             eprintln!("{output:?}");
         }
-        (output.status == Some(0)).then_some(output.out)
+        (output.status == Some(0)).then_some(output.stdout)
     });
     let written: Json = serde_json::from_str(&response).unwrap();
     assert_eq!(written["accepted"], 40, "{written}");

@@ -1,11 +1,9 @@
 //! Clients of a gateway that requires client certificates in addition to tokens.
 
-use super::{
-    process::{CommandOutput, atoll, wait_for},
-    secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes},
-};
+use super::secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use std::path::PathBuf;
+use test_harness::process::{CommandOutput, atoll, wait_for};
 
 /// A certificate authority of the operator.
 struct OperatorAuthority {

@@ -1,10 +1,7 @@
 //! Changes whose response is lost on its way to the client: the command repeats the request at the
 //! next gateway, and the change is made once.
 
-use super::{
-    process::{CommandOutput, atoll},
-    secured_node::{DEFINITIONS, SecuredNode},
-};
+use super::secured_node::{DEFINITIONS, SecuredNode};
 use serde_json::Value as Json;
 use std::{
     io::{self, Read, Write},
@@ -15,6 +12,7 @@ use std::{
     },
     thread,
 };
+use test_harness::process::{CommandOutput, atoll};
 
 /// The type of the HTTP/2 frame that begins a response.
 const HEADERS_FRAME: u8 = 1;

@@ -1,11 +1,9 @@
 //! A backup of a secure cluster is restored into a new secure cluster with the documented commands.
 
-use super::{
-    process::{CommandOutput, atoll, wait_for},
-    secured_test_nodes::{CLUSTER, SecuredNodeOptions, SecuredTestNodes, get_over_tls},
-};
+use super::secured_test_nodes::{CLUSTER, SecuredNodeOptions, SecuredTestNodes, get_over_tls};
 use serde_json::Value as Json;
 use std::{fs, path::Path, process::Command};
+use test_harness::process::{CommandOutput, atoll, wait_for};
 
 const DEFINITIONS: &str = "
 project: lab
@@ -108,7 +106,7 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     });
     restore_at(&nodes, node, &backup).expect_failure(1, &["continue on that node with: atoll"]);
     fs::rename(&moved, &registry).unwrap();
-    let (_, command) = interrupted.err.trim().split_once("node with: ").unwrap();
+    let (_, command) = interrupted.stderr.trim().split_once("node with: ").unwrap();
     let atoll = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
     let path = format!("{}:{}", atoll.display(), std::env::var("PATH").unwrap());
     let output = Command::new("sh")

@@ -1,7 +1,6 @@
 //! Secured nodes that run as separate processes: their settings, commands against them, and TLS
 //! connections to them.
 
-use super::process::{ChildProcess, CommandOutput, atoll, free_ports, wait_for};
 use rustls::{
     ClientConfig, ClientConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
@@ -17,6 +16,10 @@ use std::{
     time::Duration,
 };
 use tempfile::TempDir;
+use test_harness::{
+    ports::free_ports,
+    process::{ChildProcess, CommandOutput, atoll, wait_for},
+};
 use transport::security::client_config;
 
 pub const CLUSTER: &str = r#"
@@ -235,7 +238,7 @@ impl SecuredTestNodes {
         let token_line = wait_for("a join token to be created", || {
             let arguments = ["token", "create", "--role", "join", "-q"];
             let output = self.atoll(node, node, token, &arguments);
-            (output.status == Some(0)).then_some(output.out)
+            (output.status == Some(0)).then_some(output.stdout)
         });
         token_line.trim().to_owned()
     }
@@ -250,7 +253,7 @@ impl SecuredTestNodes {
                 let is_in_sync = |replica: &&Json| replica["in_sync"] == true;
                 replicas.by_ref().filter(is_in_sync).count() == 2
             };
-            let mut lines = output.out.lines().peekable();
+            let mut lines = output.stdout.lines().peekable();
             (lines.peek().is_some() && lines.all(is_fully_replicated)).then_some(())
         });
     }

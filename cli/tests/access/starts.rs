@@ -1,12 +1,13 @@
 //! A node that listens on a public address requires encryption and access control. Otherwise it
 //! does not start, and the error names the setting to change.
 
-use super::{
-    process::{ChildProcess, CommandOutput, atoll, free_ports, wait_for},
-    secured_test_nodes::get_without_tls,
-};
+use super::secured_test_nodes::get_without_tls;
 use std::{fs, path::PathBuf, process::Stdio};
 use tempfile::TempDir;
+use test_harness::{
+    ports::free_ports,
+    process::{ChildProcess, CommandOutput, atoll, wait_for},
+};
 
 struct StartAttempt {
     dir: TempDir,

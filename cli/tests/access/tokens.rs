@@ -1,10 +1,8 @@
 //! Access tokens: which tokens a caller may create, and how a revocation ends a write stream.
 
-use super::{
-    process::{CommandOutput, atoll},
-    secured_node::{SecuredNode, with_token},
-};
+use super::secured_node::{SecuredNode, with_token};
 use std::time::Duration;
+use test_harness::process::{CommandOutput, atoll};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};

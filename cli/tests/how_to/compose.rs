@@ -1,12 +1,15 @@
 //! Runs what `deploy/compose.yaml` runs, as plain processes: the nodes with the settings of their
 //! services, and the script that creates the cluster.
 
-use super::process::{ChildProcess, CommandOutput, atoll, free_ports, wait_for};
 use serde_json::Value as Json;
 use std::{
     fs::{self, File},
     path::Path,
     process::{Command, Stdio},
+};
+use test_harness::{
+    ports::free_ports,
+    process::{ChildProcess, CommandOutput, atoll, wait_for},
 };
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");

@@ -1,6 +1,5 @@
 //! Machines of a cluster: folders with the settings and data of one node each.
 
-use super::process::{CommandOutput, free_ports, wait_for};
 use serde_json::Value as Json;
 use std::{
     collections::BTreeMap,
@@ -11,6 +10,10 @@ use std::{
     process::{Command, Stdio},
 };
 use tempfile::TempDir;
+use test_harness::{
+    ports::free_ports,
+    process::{CommandOutput, wait_for},
+};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -196,7 +199,7 @@ impl Machines {
     ) -> T {
         wait_for(command, || {
             let output = self.run(gateways, &format!("atoll --output json {command}"));
-            let records = output.out.lines().map(serde_json::from_str);
+            let records = output.stdout.lines().map(serde_json::from_str);
             condition(&records.collect::<Result<Vec<Json>, _>>().ok()?)
         })
     }

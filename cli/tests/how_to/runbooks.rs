@@ -1,8 +1,9 @@
 //! Follows the operations pages from the first node of a cluster to the removal of a region.
 
-use super::{machines::Machines, pages::CommandBlocks, process::wait_for};
+use super::{machines::Machines, pages::CommandBlocks};
 use serde_json::Value as Json;
 use std::fs;
+use test_harness::process::wait_for;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -77,7 +78,7 @@ impl Runbook {
     fn run(&self, commands: &str) -> String {
         eprintln!("$ {commands}");
         let output = self.machines.run(&self.gateways, commands);
-        eprintln!("{}{}", output.out, output.err);
+        eprintln!("{}{}", output.stdout, output.stderr);
         output.expect_success()
     }
 
@@ -144,7 +145,7 @@ fn create_cluster(runbook: &mut Runbook) {
         let check = "ssh eu-1 atoll health --config /etc/atoll/node.toml";
         let output = runbook.machines.run(&runbook.gateways, check);
         output
-            .err
+            .stderr
             .contains("no seed lets this node join yet")
             .then_some(())
     };

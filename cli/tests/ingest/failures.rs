@@ -1,25 +1,30 @@
-//! Three nodes read a topic while they are killed and frozen.
+//! Three nodes read a topic while they are killed and frozen, and while the broker restarts.
+//!
+//! With `ATOLL_TEST_RECORDS=5000000` the topic has at least this number of records. That needs
+//! `cargo test --release`.
 
-use super::{
-    broker::KafkaBroker, cluster::SingleRegionCluster, process::wait_for, topic::UserTopic,
-};
+use super::topic::UserTopic;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
     collections::BTreeSet,
+    env,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
+use test_harness::{broker::KafkaBroker, process::wait_for, single_region::SingleRegionCluster};
 
-const PARTITIONS: i32 = 6;
-const KEYS: i64 = 60;
+const PARTITIONS: i32 = 12;
+/// As many as one lookup can read.
+const KEYS: i64 = 9_996;
 const FAULTS: usize = 9;
 /// Every hundredth record has no join key.
 const REFUSED_EVERY: i64 = 100;
 /// Longer than the region needs to replace a frozen primary.
 const FREEZE: Duration = Duration::from_secs(8);
-const BATCH: i64 = 50;
+/// The records are sent in this number of batches, which last about as long as the faults.
+const BATCHES: i64 = 1_500;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -52,16 +57,17 @@ fn record(number: i64) -> (i32, Json) {
 
 /// Sends records until the faults are over, and returns their number.
 fn send_records(topic: &UserTopic, are_faults_over: &AtomicBool) -> i64 {
-    let mut count = 0;
-    while !are_faults_over.load(Ordering::Relaxed) {
-        topic.send((count..count + BATCH).map(record));
-        count += BATCH;
+    let min_count = env::var("ATOLL_TEST_RECORDS").map_or(4 * KEYS, |text| text.parse().unwrap());
+    let (mut count, batch) = (0, min_count / BATCHES + 1);
+    while !are_faults_over.load(Ordering::Relaxed) || count < min_count {
+        topic.send((count..count + batch).map(record));
+        count += batch;
         thread::sleep(Duration::from_millis(50));
     }
     count
 }
 
-fn cause_faults(cluster: &mut SingleRegionCluster) {
+fn cause_faults(cluster: &mut SingleRegionCluster, broker: &KafkaBroker) {
     for fault in 0..FAULTS {
         let node = fault % 3;
         if fault % 2 == 0 {
@@ -71,6 +77,10 @@ fn cause_faults(cluster: &mut SingleRegionCluster) {
         } else {
             cluster.restart(node);
         }
+        if fault == FAULTS / 2 {
+            broker.kill().unwrap();
+            broker.restart().unwrap();
+        }
         cluster.wait_until_fully_replicated();
     }
 }
@@ -78,8 +88,10 @@ fn cause_faults(cluster: &mut SingleRegionCluster) {
 /// The last record of each key that can be used.
 fn last_records(count: i64) -> Vec<i64> {
     let last = |id| {
-        let mut numbers = (0..count).rev();
-        numbers.find(|number| number % KEYS == id && !is_refused(*number))
+        let mut numbers = (0..=(count - 1 - id) / KEYS)
+            .rev()
+            .map(|round| round * KEYS + id);
+        numbers.find(|number| !is_refused(*number))
     };
     (0..KEYS).map(|id| last(id).unwrap()).collect()
 }
@@ -96,7 +108,7 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
     let are_faults_over = AtomicBool::new(false);
     let count = thread::scope(|scope| {
         let sender = scope.spawn(|| send_records(&topic, &are_faults_over));
-        cause_faults(&mut cluster);
+        cause_faults(&mut cluster, &broker);
         are_faults_over.store(true, Ordering::Relaxed);
         sender.join().unwrap()
     });
@@ -118,11 +130,17 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
         .filter(|number| is_refused(*number))
         .map(|number| record(number).1.to_string())
         .collect();
-    let mut dead_letters = BTreeSet::new();
-    let mut read = refused.len();
-    while dead_letters != refused {
-        let records = topic.dead_letters("counts", read);
-        dead_letters = records.into_iter().map(|record| record.value).collect();
-        read += 1;
+    let mut missing = refused.clone();
+    let mut dead_letters = topic.read_dead_letters("counts");
+    let mut read_count = 0;
+    while !missing.is_empty() {
+        let value = dead_letters.next().unwrap().value;
+        assert!(refused.contains(&value), "{value} can be used");
+        missing.remove(&value);
+        read_count += 1;
     }
+    eprintln!(
+        "{count} records, {} of them refused, {read_count} dead letters",
+        refused.len()
+    );
 }

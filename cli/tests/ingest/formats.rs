@@ -1,11 +1,6 @@
 //! Records of real producers, from a real broker and a real schema registry to a lookup.
 
-use super::{
-    broker::KafkaBroker,
-    client,
-    process::{ChildProcess, NodeProcess, free_ports, wait_for},
-    topic::UserTopic,
-};
+use super::topic::UserTopic;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -14,6 +9,13 @@ use std::{
     process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering},
     thread,
+};
+use test_harness::{
+    broker::KafkaBroker,
+    http,
+    ports::free_ports,
+    process::{ChildProcess, wait_for},
+    single_node::SingleNode,
 };
 
 const SCRIPT: &str = concat!(
@@ -46,7 +48,7 @@ fn start_registry(port: u16) -> Option<ChildProcess> {
         .stdout(Stdio::null());
     let registry = ChildProcess::spawn(&mut command);
     wait_for("the schema registry", || {
-        client::get(port, &format!("{API}/subjects")).filter(|(status, _)| *status == 200)
+        http::get(port, &format!("{API}/subjects")).filter(|(status, _)| *status == 200)
     });
     Some(registry)
 }
@@ -66,7 +68,7 @@ fn register(port: u16, format: &str) -> Vec<u8> {
     let body = json!({ "schema": schema["schema"], "schemaType": schema["schemaType"] });
     let path = format!("{API}/subjects/{subject}/versions");
     let headers = "content-type: application/json\r\n";
-    let (status, response) = client::post_with(port, &path, headers, &body.to_string()).unwrap();
+    let (status, response) = http::post_with(port, &path, headers, &body.to_string()).unwrap();
     assert_eq!(status, 200, "{response}");
     let mut bytes = STANDARD.decode(record["value"].as_str().unwrap()).unwrap();
     let id = u32::try_from(response["id"].as_u64().unwrap()).unwrap();
@@ -74,8 +76,8 @@ fn register(port: u16, format: &str) -> Vec<u8> {
     bytes
 }
 
-fn start_node(broker: &KafkaBroker, registry_port: u16) -> NodeProcess {
-    NodeProcess::start_with(|mut command| {
+fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
+    SingleNode::start_with(|mut command| {
         command
             .env(
                 "ATOLL_KAFKA__LAB__BROKERS",
@@ -89,7 +91,7 @@ fn start_node(broker: &KafkaBroker, registry_port: u16) -> NodeProcess {
     })
 }
 
-fn status_text(node: &NodeProcess) -> String {
+fn status_text(node: &SingleNode) -> String {
     node.atoll(&["ingest", "status"]).expect_success()
 }
 

@@ -1,12 +1,9 @@
 //! Follows the page about Kafka topics, so that it stays right.
 
-use super::{
-    broker::KafkaBroker,
-    process::{NodeProcess, wait_for},
-    topic::UserTopic,
-};
+use super::topic::UserTopic;
 use serde_json::{Value as Json, json};
 use std::{fs, path::Path, process::Command};
+use test_harness::{broker::KafkaBroker, process::wait_for, single_node::SingleNode};
 
 const PAGE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -24,7 +21,7 @@ fn blocks(language: &str) -> Vec<String> {
 }
 
 /// Runs a block as a person does who has the `atoll` command in the `PATH`.
-fn run(node: &NodeProcess, commands: &str) -> String {
+fn run(node: &SingleNode, commands: &str) -> String {
     let binary = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
     let output = Command::new("bash")
@@ -35,7 +32,7 @@ fn run(node: &NodeProcess, commands: &str) -> String {
         .env_remove("ATOLL_TOKEN")
         .output()
         .unwrap();
-    super::process::CommandOutput::from(output).expect_success()
+    test_harness::process::CommandOutput::from(output).expect_success()
 }
 
 #[test]
@@ -44,7 +41,7 @@ fn page_about_kafka_topics_is_right() {
         return;
     };
     let topic = UserTopic::create(&broker, "shop.activity", 2);
-    let node = NodeProcess::start_with(|mut command| {
+    let node = SingleNode::start_with(|mut command| {
         let brokers = format!("[\"{}\"]", broker.address());
         command.env("ATOLL_KAFKA__SHOP__BROKERS", brokers);
         command

@@ -1,14 +1,15 @@
 //! One node reads a topic while it is killed, and while the topic changes.
 
-use super::{
-    broker::KafkaBroker,
-    client,
-    process::{NodeProcess, wait_for},
-    prometheus::{Scrape, Situation, firing_alerts, has_promtool},
-    topic::UserTopic,
-};
+use super::topic::UserTopic;
 use serde_json::{Value as Json, json};
 use std::process::Command;
+use test_harness::{
+    broker::KafkaBroker,
+    http,
+    process::wait_for,
+    prometheus::{Scrape, Situation, firing_alerts, has_promtool},
+    single_node::SingleNode,
+};
 
 const PARTITIONS: i32 = 3;
 const KEYS: i64 = 9;
@@ -38,7 +39,7 @@ fn record(number: i64) -> (i32, Json) {
 }
 
 /// Waits until each key has the value of its last record before `end`.
-fn wait_for_last_records(node: &NodeProcess, end: i64) {
+fn wait_for_last_records(node: &SingleNode, end: i64) {
     let ids: Vec<u64> = (0..KEYS as u64).collect();
     let expected: Vec<i64> = (0..KEYS)
         .map(|id| end - 1 - (end - 1 - id).rem_euclid(KEYS))
@@ -53,18 +54,18 @@ fn wait_for_last_records(node: &NodeProcess, end: i64) {
     });
 }
 
-fn status(node: &NodeProcess) -> Json {
+fn status(node: &SingleNode) -> Json {
     let output = node.atoll(&["ingest", "status", "--output", "json"]);
     serde_json::from_str(&output.expect_success()).unwrap()
 }
 
-fn scrape(node: &NodeProcess) -> Scrape {
-    let page = client::get(node.http_port(), "/metrics");
+fn scrape(node: &SingleNode) -> Scrape {
+    let page = http::get(node.http_port(), "/metrics");
     Scrape::new([page.map(|(_, text)| text)])
 }
 
 /// Checks the alerts of a source that lags and has a record that cannot be used.
-fn check_alerts(node: &NodeProcess, topic: &UserTopic) {
+fn check_alerts(node: &SingleNode, topic: &UserTopic) {
     let before = scrape(node).with(LAG, 400.0);
     topic.send([(0, json!({ "id": "text" }))]);
     let dead_letters = &topic.dead_letters("counts", 1)[0];
@@ -97,7 +98,7 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
         command
     };
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);
-    let mut node = NodeProcess::start_with(with_brokers);
+    let mut node = SingleNode::start_with(with_brokers);
     node.apply(DEFINITIONS);
     for part in 0..3 {
         topic.send((part * RECORDS / 3..(part + 1) * RECORDS / 3).map(record));

@@ -1,6 +1,5 @@
 //! A topic of the users, and the records that Atoll rejects.
 
-use super::{broker::KafkaBroker, process::wait_for};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
@@ -11,6 +10,7 @@ use rdkafka::{
 };
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, time::Duration};
+use test_harness::{broker::KafkaBroker, process::wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -107,6 +107,11 @@ impl UserTopic {
 
     /// Reads the first `count` records that Atoll has rejected from source `source`.
     pub fn dead_letters(&self, source: &str, count: usize) -> Vec<DeadLetterRecord> {
+        self.read_dead_letters(source).take(count).collect()
+    }
+
+    /// Reads the records that Atoll has rejected from source `source`, and waits for each one.
+    pub fn read_dead_letters(&self, source: &str) -> impl Iterator<Item = DeadLetterRecord> {
         let consumer: BaseConsumer = self.config.create().unwrap();
         let mut partitions = TopicPartitionList::new();
         let topic = format!("atoll.dead.{source}");
@@ -114,9 +119,8 @@ impl UserTopic {
             .add_partition_offset(&topic, 0, Offset::Beginning)
             .unwrap();
         consumer.assign(&partitions).unwrap();
-        let mut records = Vec::new();
-        while records.len() < count {
-            let record = wait_for("a dead letter", || {
+        std::iter::repeat_with(move || {
+            wait_for("a dead letter", || {
                 // The topic does not exist before the first record.
                 let message = consumer.poll(Duration::from_millis(100))?.ok()?;
                 let headers = message.headers().unwrap().iter();
@@ -129,10 +133,8 @@ impl UserTopic {
                         .map(|header| (header.key.to_owned(), text(header.value)))
                         .collect(),
                 })
-            });
-            records.push(record);
-        }
-        records
+            })
+        })
     }
 
     /// The offsets that Atoll has committed for tools, by partition.

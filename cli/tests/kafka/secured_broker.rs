@@ -1,6 +1,5 @@
 //! A broker that requires TLS and a password.
 
-use super::broker::KafkaBroker;
 use crate::{
     collect_delivery_reports, encode_number, ensure_topic, read_numbers, topic_config, wait_until,
 };
@@ -11,6 +10,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
+use test_harness::broker::KafkaBroker;
 use transport::region_log::{
     LogPartition, RecordTag, RegionLogReader as _, RegionLogWriter as _,
     kafka::{
@@ -121,7 +121,10 @@ fn records_are_delivered_over_a_broker_with_tls_and_password() {
             ),
             "certificate verify failed",
         ),
-        (broker.brokers(), "brokers are down"),
+        (
+            BrokerConfig::plaintext(broker.address()),
+            "brokers are down",
+        ),
     ];
     for (brokers, reason) in refused {
         let error = ensure_topic(&topic_config("refused"), &brokers)

@@ -1,6 +1,5 @@
 //! Topics that exist before Atoll needs them.
 
-use super::broker::KafkaBroker;
 use crate::{collect_delivery_reports, ensure_topic, topic_config, wait_until, write_numbers};
 use rdkafka::{
     ClientConfig,
@@ -9,7 +8,8 @@ use rdkafka::{
     producer::{BaseProducer, BaseRecord, Producer as _},
 };
 use std::{collections::BTreeMap, time::Duration};
-use transport::region_log::kafka::{KafkaWriter, TopicConfig};
+use test_harness::broker::KafkaBroker;
+use transport::region_log::kafka::{BrokerConfig, KafkaWriter, TopicConfig};
 
 /// The requests of another user of the broker.
 struct OtherUser {
@@ -63,7 +63,7 @@ impl OtherUser {
 
 /// A topic is changed so that links can use it, unless that could delete records of somebody else.
 pub fn check_repairs(broker: &KafkaBroker) {
-    let brokers = broker.brokers();
+    let brokers = BrokerConfig::plaintext(broker.address());
     let looked_up = topic_config("looked-up");
     broker.create_topic_by_lookup(&looked_up.name);
     ensure_topic(&looked_up, &brokers).unwrap();

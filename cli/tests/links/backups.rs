@@ -1,14 +1,14 @@
 //! A backup of three regions that is made through one region's gateway and restored into a new
 //! cluster with a single region.
 
-use super::{
-    client,
-    cluster::MultiRegionCluster,
+use serde_json::{Value as Json, json};
+use std::fs;
+use test_harness::{
+    http,
+    multi_region::MultiRegionCluster,
     process::{atoll, wait_for},
     unjoined_node::{UnjoinedNode, wait_until_ready},
 };
-use serde_json::{Value as Json, json};
-use std::fs;
 
 /// The definitions of a view that only region `a` stores.
 const LOCAL_VIEW_DEFINITIONS: &str = "
@@ -85,8 +85,7 @@ pub fn check_backup_and_restore(
     let check_values = |project: &str, feature: &str, expected: &dyn Fn(i64) -> Json| {
         let id_list: Vec<i64> = (0..ids).collect();
         let body = json!({ "project": project, "features": [feature], "rows": { "id": id_list } });
-        let (_, response) =
-            client::post(node.http_port(), "/v1/lookup", &body.to_string()).unwrap();
+        let (_, response) = http::post(node.http_port(), "/v1/lookup", &body.to_string()).unwrap();
         let expected: Vec<Json> = (0..ids).map(expected).collect();
         assert_eq!(
             response["features"][0]["values"],

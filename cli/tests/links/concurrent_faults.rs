@@ -1,17 +1,17 @@
 //! All regions write the same rows while nodes and a whole region are killed. Afterwards all
 //! regions must have the same rows.
 
-use super::{
-    cluster::{MultiRegionCluster, REGIONS},
-    process::wait_for,
-    streams::{direct_settings, start_cluster},
-};
+use super::streams::{direct_settings, start_cluster};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
     time::Duration,
+};
+use test_harness::{
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
 };
 
 const IDS: u64 = 400;

@@ -1,12 +1,12 @@
 //! One replica loses rows and does not notice it. The consistency check finds and restores them.
 
-use super::{
-    cluster::{MultiRegionCluster, REGIONS},
-    process::wait_for,
-    streams::{build_rows, direct_settings, start_cluster, write_rows},
-};
+use super::streams::{build_rows, direct_settings, start_cluster, write_rows};
 use serde_json::json;
 use std::{fs, path::PathBuf};
+use test_harness::{
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
+};
 
 /// The length of each text value. A few thousand rows of this size fill several segments of a
 /// store.

@@ -2,15 +2,17 @@
 //! rows any more.
 
 use super::{
-    broker::KafkaBroker,
-    cluster::{MultiRegionCluster, REGIONS},
     foreign_records,
-    process::{CommandOutput, atoll, wait_for},
     streams::{IDS, apply_definitions, build_rows, direct_settings, wait_for_values, write_rows},
 };
 use serde_json::{Value as Json, json};
 use std::{thread, time::Duration};
-use transport::region_log::kafka::{KafkaWriter, topic_name};
+use test_harness::{
+    broker::KafkaBroker,
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::{CommandOutput, atoll, wait_for},
+};
+use transport::region_log::kafka::{BrokerConfig, KafkaWriter, topic_name};
 
 /// With this `max_late`, tombstones are collected a few seconds after they have reached all
 /// regions.
@@ -72,10 +74,10 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
     // region.
     let first_output = wait_for("an erasure to start", || {
         let output = erase(&cluster, &["--deadline", "3s"]);
-        output.err.contains("not confirmed").then_some(output)
+        output.stderr.contains("not confirmed").then_some(output)
     });
     first_output.expect_failure(1, &["not confirmed by c", "--id"]);
-    let receipt: Json = serde_json::from_str(&first_output.out).unwrap();
+    let receipt: Json = serde_json::from_str(&first_output.stdout).unwrap();
     assert_eq!(receipt["complete"], false);
     // This is three times the time after which tombstones are collected in a cluster without lag.
     thread::sleep(Duration::from_secs(15));
@@ -88,7 +90,7 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
     // The voters of region `c` join the global group again, so its leader may change.
     let receipt = wait_for("a complete receipt", || {
         let output = erase(&cluster, &["--id", id]);
-        (output.status == Some(0)).then_some(output.out)
+        (output.status == Some(0)).then_some(output.stdout)
     });
     let receipt: Json = serde_json::from_str(&receipt).unwrap();
     assert_eq!(receipt["regions"].as_array().unwrap().len(), REGIONS.len());
@@ -144,7 +146,7 @@ pub fn check_old_records_restore_no_rows(cluster: &MultiRegionCluster, broker: &
     wait_for("the tombstones to be collected", || {
         (count_tombstones(cluster, &ALL_REGIONS)? <= initial_count).then_some(())
     });
-    let mut writer = KafkaWriter::open(&broker.brokers(), &topic).unwrap();
+    let mut writer = KafkaWriter::open(&BrokerConfig::plaintext(broker.address()), &topic).unwrap();
     for (partition, _, record) in &old_records {
         foreign_records::send_record(&mut writer, *partition, record);
     }

@@ -1,13 +1,13 @@
 //! Nodes crash at those steps of a replication stream where an entry could be lost or applied
 //! twice.
 
-use super::{
-    broker::KafkaBroker,
-    cluster::{MultiRegionCluster, REGIONS},
-    process::wait_for,
-    streams::{IDS, build_rows, kafka_settings, start_cluster, wait_for_values, write_rows},
-};
+use super::streams::{IDS, build_rows, kafka_settings, start_cluster, wait_for_values, write_rows};
 use serde_json::json;
+use test_harness::{
+    broker::KafkaBroker,
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
+};
 
 /// One failpoint for each region. The failpoints lie before and after the steps that receive, send
 /// and record entries.

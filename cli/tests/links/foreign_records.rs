@@ -1,12 +1,7 @@
 //! Records in a region's topic that no node of the region wrote: corrupt records, records of
 //! another cluster and records of a later release.
 
-use super::{
-    broker::KafkaBroker,
-    cluster::{MultiRegionCluster, REGIONS},
-    process::wait_for,
-    streams::{IDS, build_rows, wait_for_values, write_rows},
-};
+use super::streams::{IDS, build_rows, wait_for_values, write_rows};
 use bytes::Bytes;
 use proto::{
     id::ShardId,
@@ -15,9 +10,14 @@ use proto::{
 use replication::link::ReadStart;
 use serde_json::{Value as Json, json};
 use std::{collections::BTreeMap, time::Duration};
+use test_harness::{
+    broker::KafkaBroker,
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
+};
 use transport::region_log::{
     LogPartition, LogReadEvent, RecordTag, RegionLogReader as _, RegionLogWriter as _,
-    kafka::{KafkaReader, KafkaWriter, topic_name},
+    kafka::{BrokerConfig, KafkaReader, KafkaWriter, topic_name},
 };
 
 const PARTITIONS: u16 = 4;
@@ -29,7 +29,7 @@ const SEQUENCE_OFFSET: usize = 40;
 
 /// Returns all entries in a topic, each with its partition and shard. The topic must not be empty.
 pub fn read_entries(broker: &KafkaBroker, topic: &str) -> Vec<(LogPartition, ShardId, Bytes)> {
-    let mut reader = KafkaReader::open(&broker.brokers(), topic).unwrap();
+    let mut reader = KafkaReader::open(&BrokerConfig::plaintext(broker.address()), topic).unwrap();
     for partition in 0..PARTITIONS {
         reader
             .read(LogPartition(partition), ReadStart::Beginning)
@@ -78,7 +78,7 @@ pub fn check_foreign_records(cluster: &MultiRegionCluster, broker: &KafkaBroker)
     let last_entries: BTreeMap<ShardId, (LogPartition, Bytes)> = last_entries
         .map(|(partition, shard, record)| (shard, (partition, record)))
         .collect();
-    let mut writer = KafkaWriter::open(&broker.brokers(), &topic).unwrap();
+    let mut writer = KafkaWriter::open(&BrokerConfig::plaintext(broker.address()), &topic).unwrap();
     for partition in 0..PARTITIONS {
         send_record(
             &mut writer,

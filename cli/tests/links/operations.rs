@@ -1,16 +1,16 @@
 //! Operations on regions while clients write: a region is evacuated and rejoins, one is added, and
 //! one is lost and decommissioned. Every acknowledged write must remain readable.
 
-use super::{
-    client,
-    cluster::{MultiRegionCluster, REGIONS},
-    process::wait_for,
-    streams::{IDS, build_rows, direct_settings, read_values, start_cluster, write_rows},
-};
+use super::streams::{IDS, build_rows, direct_settings, read_values, start_cluster, write_rows};
 use serde_json::{Value as Json, json};
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
     thread,
+};
+use test_harness::{
+    http,
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
 };
 
 const NOON: &str = "2026-11-20T12:00:00Z";
@@ -126,7 +126,7 @@ fn check_evacuation(cluster: &mut MultiRegionCluster, last_number: &AtomicI64) {
         wait_for_value(cluster, region, accepted);
     }
     wait_for("region b to know that it is evacuated", || {
-        let (_, reason) = client::get(cluster.http_port(1), "/readyz").unwrap();
+        let (_, reason) = http::get(cluster.http_port(1), "/readyz").unwrap();
         reason.contains("region b is evacuated").then_some(())
     });
     let row = json!([{ "id": 1, "a": 1, "event_time": NOON }]);

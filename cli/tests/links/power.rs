@@ -1,15 +1,17 @@
 //! All nodes of a region lose power at once. The region has `durability = "replicated"`, so it
 //! acknowledged writes that were only in memory.
 
-use super::{
-    cluster::{MultiRegionCluster, TestNodeOptions},
-    process::wait_for,
-    streams::{IDS, build_rows, define_common_views, direct_settings, wait_for_values, write_rows},
+use super::streams::{
+    IDS, build_rows, define_common_views, direct_settings, wait_for_values, write_rows,
 };
 use serde_json::json;
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt as _,
+};
+use test_harness::{
+    multi_region::{MultiRegionCluster, TestNodeOptions},
+    process::wait_for,
 };
 
 const REGION_B: usize = 1;

@@ -1,13 +1,13 @@
 //! A region forwards reads and writes to another region if it has no primaries, has no replicas or
 //! does not store the view.
 
-use super::{
-    cluster::{MultiRegionCluster, REGIONS},
-    process::{atoll, wait_for},
-    streams::{apply_definitions, direct_settings, wait_for_blocked_replication},
-};
+use super::streams::{apply_definitions, direct_settings, wait_for_blocked_replication};
 use serde_json::{Value as Json, json};
 use std::{io::Write as _, process::Stdio};
+use test_harness::{
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::{atoll, wait_for},
+};
 
 const DEFINITIONS: &str = "
 project: lab

@@ -1,20 +1,20 @@
 //! Snapshots in an object store. A region was stopped for so long that the log of another region no
 //! longer contains all missing records. It loads a snapshot of that region instead.
 
-use super::{
-    broker::KafkaBroker,
-    cluster::{MultiRegionCluster, REGIONS, TestNodeOptions},
-    object_store_server::{ObjectStoreKind, ObjectStoreServer},
-    process::wait_for,
-    streams::{
-        IDS, build_rows, define_common_views, kafka_settings_with, wait_for_values, write_rows,
-    },
+use super::streams::{
+    IDS, build_rows, define_common_views, kafka_settings_with, wait_for_values, write_rows,
 };
 use serde_json::json;
 use std::{
     fs,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
+};
+use test_harness::{
+    broker::KafkaBroker,
+    multi_region::{MultiRegionCluster, REGIONS, TestNodeOptions},
+    object_store_server::{ObjectStoreKind, ObjectStoreServer},
+    process::wait_for,
 };
 
 /// With this setting, the nodes start a new snapshot every few seconds.
@@ -89,7 +89,7 @@ fn region_restores_snapshots_when_the_log_lacks_records() {
 
     cluster.kill_region(2);
     write_rows(&cluster, 0, "state", state_rows(2));
-    brokers[0].delete_records();
+    brokers[0].delete_records().unwrap();
     // The log still contains the entries after the snapshot and some earlier ones.
     write_rows(&cluster, 0, "state", state_rows(3));
     std::thread::sleep(Duration::from_secs(4));

@@ -1,14 +1,13 @@
 //! Replication of rows between three regions, over Kafka brokers and over direct links.
 
-use super::{
-    backups,
-    broker::KafkaBroker,
-    cluster::{MultiRegionCluster, REGIONS, files_contain},
-    deletions, foreign_records,
-    process::wait_for,
-};
+use super::{backups, deletions, foreign_records};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
+use test_harness::{
+    broker::KafkaBroker,
+    multi_region::{MultiRegionCluster, REGIONS, files_contain},
+    process::wait_for,
+};
 use transport::region_log::kafka::topic_name;
 
 const DEFINITIONS: &str = "
@@ -349,7 +348,7 @@ fn check_copy_after_log_loss(cluster: &mut MultiRegionCluster, brokers: &[KafkaB
         let is_drained = outboxes.iter().all(|outbox| outbox["entries"] == json!(0));
         (!outboxes.is_empty() && is_drained).then_some(())
     });
-    brokers[1].restart_empty();
+    brokers[1].restart_empty().unwrap();
     let row = |id: i64| json!({ "a": id + 8, "event_time": "2026-11-20T17:00:00Z" });
     write_rows(cluster, 1, "state", build_rows(0..10, row));
     cluster.restart_region(2);
@@ -436,7 +435,7 @@ fn rows_reach_all_regions_over_kafka() {
     check_local_rows_stay_in_their_region(&cluster, &brokers);
     deletions::check_old_records_restore_no_rows(&cluster, &brokers[0]);
     // A killed broker does not stop writes. They reach other regions when the broker runs again.
-    brokers[0].kill();
+    brokers[0].kill().unwrap();
     // The write cannot reach other regions. It is durable in this region, and the response lists
     // only this region as confirmed.
     assert_eq!(
@@ -464,7 +463,7 @@ fn rows_reach_all_regions_over_kafka() {
     );
     wait_for_blocked_replication(&cluster, 1, "from a", "disconnected", "Connection refused");
     write_after_primary_kill(&mut cluster);
-    brokers[0].restart();
+    brokers[0].restart().unwrap();
     wait_for_values(&cluster, "state:a", |id| {
         json!(if id < 30 { -id } else { id })
     });

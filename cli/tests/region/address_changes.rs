@@ -1,7 +1,7 @@
 //! All nodes of a region change their addresses at once, as after a move to another subnet.
 
-use super::{client, cluster::SingleRegionCluster, process::wait_for};
 use serde_json::{Value as Json, json};
+use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 
 #[test]
 fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
@@ -16,7 +16,7 @@ fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
     // A single node finds no majority, so it must not receive traffic.
     cluster.restart(0);
     wait_for("the node to report that it has no leader", || {
-        let (status, reason) = client::get(cluster.http_port(0), "/readyz")?;
+        let (status, reason) = http::get(cluster.http_port(0), "/readyz")?;
         (status == 503 && reason.contains("may have no leader")).then_some(())
     });
     cluster.restart(1);

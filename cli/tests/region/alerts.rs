@@ -3,15 +3,15 @@
 //! `access/alerts.rs` has the alerts of a secure cluster, and `regions/region_losses.rs` those of
 //! several regions.
 
-use super::{
-    client,
-    cluster::SingleRegionCluster,
-    process::wait_for,
-    prometheus::{Scrape, Situation, alert_names, firing_alerts, has_promtool},
-};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
+use test_harness::{
+    http,
+    process::wait_for,
+    prometheus::{Scrape, Situation, alert_names, firing_alerts, has_promtool},
+    single_region::SingleRegionCluster,
+};
 
 /// Long enough for the alerts of most situations. promtool needs seconds for each hour, so no
 /// situation lasts longer than its alerts need.
@@ -49,7 +49,7 @@ struct AlertTest {
 impl AlertTest {
     fn scrape(&self) -> Scrape {
         Scrape::new(SingleRegionCluster::nodes().map(|node| {
-            let page = client::get(self.cluster.http_port(node), "/metrics");
+            let page = http::get(self.cluster.http_port(node), "/metrics");
             page.and_then(|(status, text)| (status == 200).then_some(text))
         }))
     }

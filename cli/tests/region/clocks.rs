@@ -1,7 +1,7 @@
 //! A node whose clock is wrong is no primary and changes nothing. It returns by itself.
 
-use super::{client, cluster::SingleRegionCluster, process::wait_for};
 use serde_json::{Value as Json, json};
+use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 
 const HOUR: i64 = 3_600;
 
@@ -43,7 +43,7 @@ fn node_with_a_wrong_clock_is_no_primary_and_returns_when_the_clock_is_right() {
     for (round, ahead_seconds) in [(2, 2 * HOUR), (3, -HOUR)] {
         cluster.set_clock(1, ahead_seconds);
         let reason = wait_for("the node to notice its clock", || {
-            let (status, body) = client::get(cluster.http_port(1), "/readyz")?;
+            let (status, body) = http::get(cluster.http_port(1), "/readyz")?;
             (status == 503 && body.contains("the clock of this node")).then_some(body)
         });
         assert!(
@@ -51,7 +51,7 @@ fn node_with_a_wrong_clock_is_no_primary_and_returns_when_the_clock_is_right() {
             "{reason}"
         );
         wait_for("the metric of the alert `AtollClockWrong`", || {
-            let (_, metrics) = client::get(cluster.http_port(1), "/metrics")?;
+            let (_, metrics) = http::get(cluster.http_port(1), "/metrics")?;
             metrics.contains("\natoll_clock_wrong 1\n").then_some(())
         });
         wait_for("other primaries", || {

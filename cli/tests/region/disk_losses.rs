@@ -1,6 +1,5 @@
 //! Disks that lose data: a whole store, or a byte of one row.
 
-use super::{client, cluster::SingleRegionCluster, process::wait_for};
 use serde_json::{Value as Json, json};
 use std::{
     collections::BTreeSet,
@@ -8,6 +7,7 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
+use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 
 const ROWS: i64 = 200;
 const FILLER_BYTES: usize = 100 << 10;
@@ -134,7 +134,7 @@ fn list_snapshot_attachments(store: &Path) -> BTreeSet<PathBuf> {
 }
 
 fn read_metric(cluster: &SingleRegionCluster, node: usize, name: &str) -> f64 {
-    let (_, text) = client::get(cluster.http_port(node), "/metrics").unwrap();
+    let (_, text) = http::get(cluster.http_port(node), "/metrics").unwrap();
     let line = text.lines().find(|line| line.starts_with(name));
     let line = line.unwrap_or_else(|| panic!("{name} in {text}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()

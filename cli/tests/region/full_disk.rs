@@ -5,11 +5,6 @@
 //! stores of secondaries, and one uses a small file system. The last one needs permission to mount,
 //! and is skipped if [`WITHOUT_MOUNT`] is set.
 
-use super::{
-    client,
-    cluster::SingleRegionCluster,
-    process::{ChildProcess, atoll, free_ports, wait_for},
-};
 use serde_json::{Value as Json, json};
 use std::{
     fs::{self, File},
@@ -18,6 +13,12 @@ use std::{
     process::{Command, Stdio},
 };
 use tempfile::TempDir;
+use test_harness::{
+    http,
+    ports::free_ports,
+    process::{ChildProcess, atoll, wait_for},
+    single_region::SingleRegionCluster,
+};
 
 const CLUSTER: &str = "[cluster]\nname = \"lab\"\nshards = 4\n[[region]]\nname = \"eu\"\ncopies = 1\nmin_in_sync = 1\n";
 const DEFINITIONS: &str = "
@@ -98,13 +99,13 @@ impl FullDiskNode {
         self.process.kill();
         self.process = start_node(self.dir.path(), &self.data, self.port, max_bytes);
         wait_for("the node to be ready", || {
-            let ready = client::get(self.port + 1, "/readyz");
+            let ready = http::get(self.port + 1, "/readyz");
             ready.filter(|(status, _)| *status == 200)
         });
     }
 
     fn post(&self, path: &str, body: &Json) -> (u16, Json) {
-        client::post(self.port + 1, path, &body.to_string()).expect("the gateway responds")
+        http::post(self.port + 1, path, &body.to_string()).expect("the gateway responds")
     }
 
     /// Writes a batch of rows whose ids start at `first_id`. Returns whether all rows were

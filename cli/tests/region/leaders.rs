@@ -1,9 +1,9 @@
 //! The leader of the region's Raft group stops while clients write. Followers that stop and return
 //! do not make the group elect another leader.
 
-use super::{cluster::SingleRegionCluster, process::wait_for};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
+use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 
 const ATTEMPTS: usize = 4;
 

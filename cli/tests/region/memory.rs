@@ -2,17 +2,14 @@
 //! memory. A killed node rejoins as a new replica, without its old data. If all nodes are killed,
 //! the region reports the loss, and it works again when an operator accepts the loss.
 
-use super::{
-    cluster::SingleRegionCluster,
-    process::wait_for,
-    writes::{create_request, read_outcome, write_until_stopped},
-};
+use super::writes::{create_request, read_outcome, write_until_stopped};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
 };
+use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 
 /// Kills and restarts one node after the other while clients write. Returns the requests with their
 /// responses.

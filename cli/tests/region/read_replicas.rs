@@ -1,10 +1,10 @@
 //! An entity with a replica on every node: each gateway reads its own replica, even if no other
 //! node responds.
 
-use super::{cluster::SingleRegionCluster, process::wait_for};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::time::{Duration, Instant};
+use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 
 const ROWS: usize = 40;
 /// The id of the first of the four shards with a replica on every node.

@@ -1,8 +1,8 @@
 //! Lookups through every gateway: exact values, consistency tokens, staleness and a frozen replica.
 
-use super::cluster::SingleRegionCluster;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
+use test_harness::single_region::SingleRegionCluster;
 
 const ROWS: i64 = 200;
 
@@ -70,7 +70,7 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
     // Each node has two thirds of the shards. It must report its staleness, which is about the
     // interval between closed timestamps.
     for reader in SingleRegionCluster::nodes() {
-        let staleness_seconds = super::process::wait_for("a known staleness", || {
+        let staleness_seconds = test_harness::process::wait_for("a known staleness", || {
             let response = cluster.lookup(reader, &ids, &Json::Null);
             parse_seconds(&response["staleness"]["worst"])
         });
@@ -82,7 +82,7 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
 
     // The region reports the staleness of its stalest node. A single region has no links and no
     // outboxes.
-    let lag = super::process::wait_for("a known lag", || {
+    let lag = test_harness::process::wait_for("a known lag", || {
         let lag = cluster.lag(0);
         parse_seconds(&lag["origins"]["eu"]).map(|worst| (worst, lag))
     });

@@ -2,8 +2,8 @@
 //! received the request and on the nodes that the gateway called. The test also checks the metric of
 //! clock offsets between nodes.
 
-use super::{client, cluster::SingleRegionCluster, process::wait_for};
 use serde_json::{Value as Json, json};
+use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
@@ -29,7 +29,7 @@ fn slow_requests_are_logged_with_their_trace_on_all_nodes_involved() {
         "deadline": "10s",
     });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = client::post_with(
+    let response = http::post_with(
         cluster.http_port(0),
         "/v1/lookup",
         &header,
@@ -66,7 +66,7 @@ fn slow_requests_are_logged_with_their_trace_on_all_nodes_involved() {
     // All nodes use this machine's clock. A node does not know the offset while responses take a
     // second or longer.
     let offset_seconds = wait_for("the offset of another clock", || {
-        let (_, text) = client::get(cluster.http_port(0), "/metrics")?;
+        let (_, text) = http::get(cluster.http_port(0), "/metrics")?;
         let mut lines = text.lines();
         let name = r#"atoll_clock_offset_seconds{peer="eu-2"} "#;
         lines.find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok())
@@ -79,7 +79,7 @@ fn check_slow_write(cluster: &SingleRegionCluster) {
     let rows: Json = (0..100).map(|id| json!({ "id": id, "a": id })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "10s" });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = client::post_with(
+    let response = http::post_with(
         cluster.http_port(0),
         "/v1/write",
         &header,

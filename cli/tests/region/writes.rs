@@ -1,13 +1,13 @@
 //! Writes through gateways that forward them to primaries on other nodes, while a primary is
 //! killed.
 
-use super::{cluster::SingleRegionCluster, process::wait_for};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
 };
+use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 use uuid::Uuid;
 
 const WRITERS: i64 = 3;

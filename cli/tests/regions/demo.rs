@@ -1,10 +1,10 @@
 //! Runs `atoll demo` with less load. `--cut` selects three regions.
 
-use super::process::{CommandOutput, atoll};
 use std::{
     net::{Ipv4Addr, TcpListener},
     process,
 };
+use test_harness::process::{CommandOutput, atoll};
 
 /// No other test uses ports from this one on.
 const PORTS_BEGIN: u16 = 10_000;

@@ -1,13 +1,13 @@
 //! Definitions that several regions share, and the requests that a region still serves when the
 //! others are stopped.
 
-use super::{
-    cluster::{MultiRegionCluster, REGIONS},
+use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
+use test_harness::{
+    multi_region::{MultiRegionCluster, REGIONS},
     process::wait_for,
     prometheus::{Scrape, Situation, firing_alerts, has_promtool},
 };
-use serde_json::{Value as Json, json};
-use std::collections::BTreeSet;
 
 const DEFINITIONS: &str = "
 project: lab

@@ -1,7 +1,7 @@
 //! Loads a real data set. Then checks that every value of every article can be read exactly over
 //! gRPC and HTTP, and a sample of articles by a command.
 
-use super::{client, process::NodeProcess, reflection::ReflectionClient};
+use super::reflection::ReflectionClient;
 use arrow_array::{Int64Array, RecordBatch, cast::AsArray as _, types::Int64Type};
 use parquet::{
     arrow::{ArrowWriter, arrow_reader::ParquetRecordBatchReaderBuilder},
@@ -16,6 +16,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use test_harness::{http, single_node::SingleNode};
 
 const ARTICLES: usize = 9_874;
 const FEATURES: usize = 58;
@@ -105,7 +106,7 @@ fn write_with_event_times(target: &Path) {
     writer.close().unwrap();
 }
 
-pub fn load_articles(node: &NodeProcess) {
+pub fn load_articles(node: &SingleNode) {
     let file = node.file("articles.parquet");
     write_with_event_times(&file);
     let (state_file, rejects_file) = (node.file("state"), node.file("rejects"));
@@ -143,7 +144,7 @@ fn read_list(message: &DynamicMessage, field: &str) -> Vec<Value> {
 }
 
 /// Looks up all articles with a client that reads the schema from the server.
-pub fn check_over_grpc(node: &NodeProcess, project: &str, articles: &[Article]) {
+pub fn check_over_grpc(node: &SingleNode, project: &str, articles: &[Article]) {
     let client = ReflectionClient::connect(node);
     for chunk in articles.chunks(ROWS_PER_LOOKUP) {
         let urls: Vec<&str> = chunk.iter().map(|article| article.url.as_str()).collect();
@@ -248,20 +249,20 @@ fn check_json(response: &Json, articles: &[&Article]) {
     }
 }
 
-fn check_over_http(node: &NodeProcess, articles: &[Article]) {
+fn check_over_http(node: &SingleNode, articles: &[Article]) {
     for chunk in articles.chunks(ROWS_PER_LOOKUP) {
         let urls: Vec<&str> = chunk.iter().map(|article| article.url.as_str()).collect();
         let request = json!({
             "project": "shop", "features": ["article_features:*"], "rows": { "url": urls }, "event_times": true,
         });
         let (status, response) =
-            client::post(node.http_port(), "/v1/lookup", &request.to_string()).unwrap();
+            http::post(node.http_port(), "/v1/lookup", &request.to_string()).unwrap();
         assert_eq!(status, 200, "{response}");
         check_json(&response, &chunk.iter().collect::<Vec<_>>());
     }
 }
 
-fn check_with_command(node: &NodeProcess, articles: &[Article]) {
+fn check_with_command(node: &SingleNode, articles: &[Article]) {
     let sample: Vec<&Article> = articles
         .iter()
         .step_by(articles.len() / 100)
@@ -290,7 +291,7 @@ fn check_with_command(node: &NodeProcess, articles: &[Article]) {
 
 #[test]
 fn every_loaded_value_is_read_exactly_with_its_event_time_also_after_a_restart() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.atoll(&["apply", "--yes", example_path("shop").to_str().unwrap()])
         .expect_success();
     load_articles(&node);

@@ -1,13 +1,14 @@
 //! Backup and restore: all rows of a cluster are restored exactly into a cluster with another
 //! number of shards.
 
-use super::{
-    client,
-    process::{CommandOutput, NodeProcess, atoll},
-    unjoined_node::{UnjoinedNode, wait_until_ready},
-};
 use serde_json::{Value as Json, json};
 use std::{fs, path::Path};
+use test_harness::{
+    http,
+    process::{CommandOutput, atoll},
+    single_node::SingleNode,
+    unjoined_node::{UnjoinedNode, wait_until_ready},
+};
 
 const DEFINITIONS: &str = "
 entities:
@@ -44,10 +45,9 @@ fn parse_output(output: CommandOutput) -> Json {
     serde_json::from_str(&output.expect_success()).unwrap()
 }
 
-fn write(node: &NodeProcess, project: &str, view: &str, rows: &[Json]) {
+fn write(node: &SingleNode, project: &str, view: &str, rows: &[Json]) {
     let body = json!({ "project": project, "view": view, "rows": rows });
-    let (status, response) =
-        client::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
+    let (status, response) = http::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
     assert_eq!(
         (status, &response["rejected"]),
         (200, &json!([])),
@@ -57,7 +57,7 @@ fn write(node: &NodeProcess, project: &str, view: &str, rows: &[Json]) {
 
 /// Writes rows to two projects. Some rows have all values, some are partial, some are deleted, one
 /// is written again after its deletion, and one is expired.
-fn write_test_data(node: &NodeProcess) {
+fn write_test_data(node: &SingleNode) {
     for (project, sign) in [("lab", 1), ("other", -1)] {
         node.apply(&format!("project: {project}{DEFINITIONS}"));
         let row_with_key = |id: i64, values: Json| {
@@ -112,7 +112,7 @@ fn lookup_all(http: u16) -> Vec<Json> {
         let ids: Vec<i64> = (0..ROWS).collect();
         let body = json!({ "project": project, "service": "model", "shared": { "at": "größe" }, "rows": { "id": ids },
             "event_times": true });
-        let (status, response) = client::post(http, "/v1/lookup", &body.to_string()).unwrap();
+        let (status, response) = http::post(http, "/v1/lookup", &body.to_string()).unwrap();
         assert_eq!(status, 200, "{response}");
         response["features"].clone()
     });
@@ -123,7 +123,7 @@ fn lookup_all(http: u16) -> Vec<Json> {
 fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     let folder = tempfile::tempdir().unwrap();
     let backup_url = format!("file://{}/shop", folder.path().display());
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     write_test_data(&node);
     let before = lookup_all(node.http_port());
     let backup = parse_output(run_command(
@@ -157,7 +157,7 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     // The restored tombstones supersede older writes, and newer writes are accepted.
     let rows = json!([{ "id": 4, "at": "größe", "event_time": TIME, "s": "late" }, { "id": 6, "at": "größe", "s": "new" }]);
     let body = json!({ "project": "lab", "view": "kinds", "rows": rows });
-    let (_, response) = client::post(new_node.http_port(), "/v1/write", &body.to_string()).unwrap();
+    let (_, response) = http::post(new_node.http_port(), "/v1/write", &body.to_string()).unwrap();
     assert_eq!(
         (&response["accepted"], &response["superseded"]),
         (&json!(2), &json!(1)),
@@ -176,7 +176,7 @@ fn read_parts(folder: &Path) -> Vec<Json> {
 fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     let folder = tempfile::tempdir().unwrap();
     let backup_path = folder.path().to_str().unwrap();
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     write_test_data(&node);
     let before = lookup_all(node.http_port());
     let backup = parse_output(run_command(
@@ -214,7 +214,7 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
         .unwrap();
     let (object, moved_object) = (folder.path().join(object), folder.path().join("aside"));
     fs::rename(&object, &moved_object).unwrap();
-    let new_node = NodeProcess::start();
+    let new_node = SingleNode::start();
     run_command(
         new_node.grpc_port(),
         &["restore", "--from", backup_path, "--shards", "7"],
@@ -222,7 +222,7 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     .expect_failure(1, &["created with 64 shards"]);
     run_command(new_node.grpc_port(), &["restore", "--from", backup_path])
         .expect_failure(1, &["is missing", "refuses clients"]);
-    let (status, reason) = client::get(new_node.http_port(), "/readyz").unwrap();
+    let (status, reason) = http::get(new_node.http_port(), "/readyz").unwrap();
     assert!(
         status == 503 && reason.contains("restored from a backup"),
         "{status} {reason}"

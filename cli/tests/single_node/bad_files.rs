@@ -1,10 +1,10 @@
 //! Invalid files: definitions with errors, and data files whose columns do not match the view.
 
-use super::process::NodeProcess;
 use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
 use parquet::arrow::ArrowWriter;
 use serde_json::{Value as Json, json};
 use std::{fs, path::PathBuf, sync::Arc};
+use test_harness::single_node::SingleNode;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -20,8 +20,8 @@ views:
       - { name: b, type: string }
 ";
 
-fn start_node() -> NodeProcess {
-    let node = NodeProcess::start();
+fn start_node() -> SingleNode {
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node.write(
         "state",
@@ -30,7 +30,7 @@ fn start_node() -> NodeProcess {
     node
 }
 
-fn check_row_is_unchanged(node: &NodeProcess) {
+fn check_row_is_unchanged(node: &SingleNode) {
     assert_eq!(
         (&node.row("state", 1)["a"][0], &node.row("state", 1)["b"][0]),
         (&json!(1), &json!("unchanged"))
@@ -45,7 +45,7 @@ fn text_column(values: &[&str]) -> ArrayRef {
     Arc::new(StringArray::from(values.to_vec()))
 }
 
-fn write_parquet(node: &NodeProcess, name: &str, columns: Vec<(&str, ArrayRef)>) -> PathBuf {
+fn write_parquet(node: &SingleNode, name: &str, columns: Vec<(&str, ArrayRef)>) -> PathBuf {
     let batch = RecordBatch::try_from_iter(columns).unwrap();
     let path = node.file(name);
     let mut writer =
@@ -84,7 +84,7 @@ fn invalid_definition_files_are_refused_with_file_and_line() {
         for command in ["plan", "apply"] {
             let output = node.atoll(&[command, file]);
             assert_eq!(output.status, Some(1), "{text}: {output:?}");
-            let command_output = format!("{}{}", output.out, output.err);
+            let command_output = format!("{}{}", output.stdout, output.stderr);
             assert!(
                 words.iter().all(|word| command_output.contains(word)),
                 "not all of {words:?} in {command_output}"
@@ -209,7 +209,7 @@ fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
         Some(1),
         "the command must fail if rows are rejected: {output:?}"
     );
-    let report: Json = serde_json::from_str(output.out.trim())
+    let report: Json = serde_json::from_str(output.stdout.trim())
         .unwrap_or_else(|error| panic!("{error} in {output:?}"));
     assert_eq!(
         (&report["accepted"], &report["rejected"]),
@@ -255,7 +255,7 @@ fn write_command_reports_rejected_rows_and_exits_with_1() {
         "json",
     ]);
     output.expect_failure(1, &["row 2", "a", "WRONG_TYPE"]);
-    let report: Json = serde_json::from_str(&output.out).unwrap();
+    let report: Json = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(report["accepted"], 2, "{report}");
     assert_eq!(
         [2, 3, 4].map(|id| node.row("state", id)["a"][1].clone()),

@@ -1,10 +1,8 @@
 //! Request bodies that are not valid JSON, or not the JSON that the endpoint expects.
 
-use super::{
-    bad_requests::NodeWithRow,
-    client::{check_refusal, post},
-};
+use super::bad_requests::NodeWithRow;
 use serde_json::json;
+use test_harness::{http::post, single_node::check_refusal};
 
 #[test]
 fn malformed_json_is_refused_with_line_and_column() {

@@ -1,8 +1,9 @@
 //! Invalid requests. Each is refused over gRPC and HTTP with the same reason, the matching status
 //! code and a message that names the error. Stored rows do not change.
 
-use super::{client::check_rejection, process::NodeProcess, reflection::ReflectionClient};
+use super::reflection::ReflectionClient;
 use serde_json::{Value as Json, json};
+use test_harness::single_node::{SingleNode, check_rejection};
 use tonic::Code;
 
 const DEFINITIONS: &str = "
@@ -33,13 +34,13 @@ const TOO_LONG_KEY: usize = 1_025;
 
 /// A node with one row that no invalid request may change.
 pub struct NodeWithRow {
-    pub node: NodeProcess,
+    pub node: SingleNode,
     row: Json,
 }
 
 impl NodeWithRow {
     pub fn new() -> Self {
-        let node = NodeProcess::start();
+        let node = SingleNode::start();
         node.apply(DEFINITIONS);
         node.write("state", json!([{ "id": 1, "event_time": TIME, "small": 1, "text": "unchanged", "vector": [1, 2] }]));
         let row = node.row("state", 1);

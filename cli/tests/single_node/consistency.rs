@@ -1,8 +1,9 @@
 //! Request ids, which make retries safe, and consistency tokens, which let a client read its own
 //! writes.
 
-use super::{process::NodeProcess, reflection::ReflectionClient};
+use super::reflection::ReflectionClient;
 use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
 use tonic::Code;
 use uuid::Uuid;
 
@@ -20,13 +21,13 @@ views:
 ";
 const TIME: &str = "2024-03-01T10:00:00Z";
 
-fn start_node() -> NodeProcess {
-    let node = NodeProcess::start();
+fn start_node() -> SingleNode {
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node
 }
 
-fn write_with_id(node: &NodeProcess, request_id: &str, rows: Json) -> Json {
+fn write_with_id(node: &SingleNode, request_id: &str, rows: Json) -> Json {
     node.post_ok(
         "/v1/write",
         &json!({ "project": "lab", "view": "state", "request_id": request_id, "rows": rows }),

@@ -1,8 +1,8 @@
 //! Changes of definitions while rows exist. A plan shows the changes before they are applied, and
 //! incompatible changes are refused.
 
-use super::process::{CommandOutput, NodeProcess};
 use serde_json::{Value as Json, json};
+use test_harness::{process::CommandOutput, single_node::SingleNode};
 
 const DEFINITIONS_HEAD: &str = "
 project: lab
@@ -35,13 +35,13 @@ fn definitions(features: &str) -> String {
     format!("{DEFINITIONS_HEAD}{features}")
 }
 
-fn run_plan(node: &NodeProcess, features: &str) -> CommandOutput {
+fn run_plan(node: &SingleNode, features: &str) -> CommandOutput {
     let file = node.write_file("planned.yaml", &definitions(features));
     node.atoll(&["plan", "--output", "json", file.to_str().unwrap()])
 }
 
-fn read_revision(node: &NodeProcess) -> u64 {
-    let (_, text) = super::client::get(node.http_port(), "/v1/registry/projects/lab").unwrap();
+fn read_revision(node: &SingleNode) -> u64 {
+    let (_, text) = test_harness::http::get(node.http_port(), "/v1/registry/projects/lab").unwrap();
     serde_json::from_str::<Json>(&text).unwrap()["revision"]
         .as_u64()
         .unwrap()
@@ -49,7 +49,7 @@ fn read_revision(node: &NodeProcess) -> u64 {
 
 /// Returns the name, type, values and statuses of each feature. `*` does not include deprecated
 /// features.
-fn look_up(node: &NodeProcess, features: &[&str], ids: &[u64]) -> Json {
+fn look_up(node: &SingleNode, features: &[&str], ids: &[u64]) -> Json {
     let features: Vec<String> = features
         .iter()
         .map(|name| format!("state:{name}"))
@@ -66,8 +66,8 @@ fn look_up(node: &NodeProcess, features: &[&str], ids: &[u64]) -> Json {
 
 /// Starts a node with the features [`OLD_FEATURES`] and two rows. Returns the node and the result of a
 /// lookup of these rows.
-fn start_node() -> (NodeProcess, Json) {
-    let node = NodeProcess::start();
+fn start_node() -> (SingleNode, Json) {
+    let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
     node.write(
         "state",
@@ -180,7 +180,7 @@ fn rows_stay_readable_when_features_are_added_widened_or_deprecated() {
 
 #[test]
 fn incompatible_change_is_refused_with_reason_and_solution() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
     node.write(
         "state",
@@ -190,7 +190,7 @@ fn incompatible_change_is_refused_with_reason_and_solution() {
 
     let output = run_plan(&node, INCOMPATIBLE_FEATURES);
     assert_eq!(output.status, Some(1), "{output:?}");
-    let errors: Json = serde_json::from_str::<Json>(&output.out).unwrap()["errors"].clone();
+    let errors: Json = serde_json::from_str::<Json>(&output.stdout).unwrap()["errors"].clone();
     assert_eq!(errors[0]["reason"], "INCOMPATIBLE_CHANGE", "{errors}");
     let message = errors[0]["message"].as_str().unwrap();
     assert!(
@@ -226,7 +226,7 @@ fn incompatible_change_is_refused_with_reason_and_solution() {
 
 #[test]
 fn applied_definitions_are_usable_in_the_next_request() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     for round in 0..40 {
         let text =
             definitions(OLD_FEATURES).replace("name: state", &format!("name: state_{round}"));
@@ -239,7 +239,7 @@ fn applied_definitions_are_usable_in_the_next_request() {
 
 #[test]
 fn objects_missing_from_a_file_remain_without_prune() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
     node.write(
         "state",

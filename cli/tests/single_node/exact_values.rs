@@ -1,9 +1,10 @@
 //! Checks that extreme values of every type are read back exactly, through JSON and through gRPC.
 
-use super::{process::NodeProcess, reflection::ReflectionClient};
+use super::reflection::ReflectionClient;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use prost_reflect::Value;
 use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -50,7 +51,7 @@ fn expected_rows() -> Vec<Json> {
     ]
 }
 
-fn check_over_http(node: &NodeProcess, expected_rows: &[Json]) {
+fn check_over_http(node: &SingleNode, expected_rows: &[Json]) {
     let ids: Vec<u64> = (0..).take(expected_rows.len()).collect();
     for (id, (found, expected_row)) in node
         .rows("exact", &ids)
@@ -95,7 +96,7 @@ fn float32_text(value: &Json) -> String {
 
 #[test]
 fn extreme_values_are_exact_in_json_and_after_a_restart() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let written_rows = expected_rows();
     let rows_with_ids = (0..).zip(&written_rows).map(|(id, row): (u64, &Json)| {
@@ -111,7 +112,7 @@ fn extreme_values_are_exact_in_json_and_after_a_restart() {
 
 #[test]
 fn commands_write_and_read_the_same_values_as_http() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let written_rows = expected_rows();
     let lines = (0..).zip(&written_rows).map(|(id, row): (u64, &Json)| {
@@ -194,7 +195,7 @@ fn lookup_bits_over_grpc(client: &ReflectionClient, ids: &[u64]) -> Vec<u64> {
 
 #[test]
 fn floats_keep_their_bits_over_grpc_and_json() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let client = ReflectionClient::connect(&node);
     let json_values = DOUBLES.map(float_to_json);
@@ -222,7 +223,7 @@ fn floats_keep_their_bits_over_grpc_and_json() {
 
 #[test]
 fn grpc_write_distinguishes_values_nulls_and_unset_cells() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let request = json!({
         "project": "lab",

@@ -1,20 +1,21 @@
 //! Export and load: exported rows are loaded exactly.
 
-use super::{
-    articles::{self, example_path},
-    process::{CommandOutput, NodeProcess, atoll},
-};
+use super::articles::{self, example_path};
 use jiff::{SignedDuration, Timestamp};
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use serde_json::{Value as Json, json};
 use std::{collections::BTreeMap, fs, fs::File};
+use test_harness::{
+    process::{CommandOutput, atoll},
+    single_node::SingleNode,
+};
 
 type Environment = Vec<(String, String)>;
 
 /// Runs a command against a node with additional environment variables. The working directory is
 /// the node's test folder.
 pub fn run_command(
-    node: &NodeProcess,
+    node: &SingleNode,
     environment: &Environment,
     arguments: &[&str],
 ) -> CommandOutput {
@@ -39,8 +40,8 @@ fn parse_output(output: CommandOutput) -> Json {
 
 /// Starts a node with the articles in project `shop`. Its project `copy` has the same definitions
 /// and no rows.
-fn start_node_with_articles() -> NodeProcess {
-    let node = NodeProcess::start();
+fn start_node_with_articles() -> SingleNode {
+    let node = SingleNode::start();
     let text = fs::read_to_string(example_path("shop/articles.yaml")).unwrap();
     node.apply(&text);
     node.apply(&text.replace("project: shop", "project: copy"));
@@ -49,7 +50,7 @@ fn start_node_with_articles() -> NodeProcess {
 }
 
 fn export_articles(
-    node: &NodeProcess,
+    node: &SingleNode,
     environment: &Environment,
     target: &str,
     more_arguments: &[&str],
@@ -226,7 +227,7 @@ views:
 
 #[test]
 fn every_type_is_exported_and_loaded_exactly_without_expired_rows() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     for project in ["lab", "copy"] {
         node.apply(&format!("project: {project}{TYPES_DEFINITIONS}"));
     }
@@ -322,7 +323,7 @@ fn every_type_is_exported_and_loaded_exactly_without_expired_rows() {
 
 #[test]
 fn expired_value_of_an_exported_row_is_not_loaded_as_null() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     for project in ["lab", "copy"] {
         node.apply(&format!(
             "project: {project}

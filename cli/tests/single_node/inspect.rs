@@ -1,14 +1,15 @@
 //! `atoll inspect` reads the files of a stopped node and of its backup without a running node, and
 //! reports corrupt records.
 
-use super::{
-    client,
-    process::{CommandOutput, NodeProcess, atoll},
-};
 use serde_json::{Value as Json, json};
 use std::{
     fs,
     path::{Path, PathBuf},
+};
+use test_harness::{
+    http,
+    process::{CommandOutput, atoll},
+    single_node::SingleNode,
 };
 
 const DEFINITIONS: &str = "
@@ -41,7 +42,7 @@ fn run_inspect(format: &str, files: &[PathBuf], flags: &[&str]) -> CommandOutput
 
 /// Returns the JSON records of the output, one for each line.
 fn parse_records(output: &CommandOutput) -> Vec<Json> {
-    let lines = output.out.lines();
+    let lines = output.stdout.lines();
     lines
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
@@ -54,13 +55,12 @@ fn count_records(records: &[Json], kind: &str) -> usize {
 #[test]
 fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let row = |id: i64| json!({ "id": id, "at": "größe", "x": id });
     let rows: Vec<Json> = (0..ROWS).map(row).collect();
     let body = json!({ "project": "shop", "view": "orders", "rows": rows });
-    let (status, response) =
-        client::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
+    let (status, response) = http::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
     assert_eq!((status, &response["accepted"]), (200, &json!(ROWS)));
     node.atoll(&["backup", "--to", folder.path().to_str().unwrap()])
         .expect_success();
@@ -123,7 +123,7 @@ fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf],
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
     let output = run_inspect("segment", segment_files, &["--rows"]);
-    assert_eq!(output.status, Some(1), "{}", output.err);
+    assert_eq!(output.status, Some(1), "{}", output.stderr);
     let records = parse_records(&output);
     assert_eq!(count_records(&records, "row"), ROWS as usize);
     let corrupt: Vec<&Json> = records

@@ -1,11 +1,8 @@
 //! Clients that would use up the node's file descriptors or its memory.
 
-use super::{
-    client,
-    process::{NodeProcess, limit_open_files},
-};
 use serde_json::json;
 use std::net::{Ipv4Addr, TcpStream};
+use test_harness::{http, process::limit_open_files, single_node::SingleNode};
 use transport::components::raise_open_file_limit;
 
 const DEFINITIONS: &str = "
@@ -26,7 +23,7 @@ fn idle_connections_neither_end_the_node_nor_keep_others_out() {
         limit >= 4_096,
         "raise the hard limit on open files: {limit}"
     );
-    let node = NodeProcess::start_with(|command| limit_open_files(&command, 1_024));
+    let node = SingleNode::start_with(|command| limit_open_files(&command, 1_024));
     node.apply(DEFINITIONS);
     let connect = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
     let [grpc, http, peer] = [0, 1, 2].map(|offset| node.grpc_port() + offset);
@@ -40,14 +37,14 @@ fn idle_connections_neither_end_the_node_nor_keep_others_out() {
 /// A body of 30 MiB is refused because of its content. Its parsed values would take 750 MiB.
 #[test]
 fn large_json_bodies_need_little_more_memory_than_their_size() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node.write("state", json!([{ "id": 1, "a": 5 }]));
     let numbers = vec!["0"; 15 << 20].join(",");
     let before = node.peak_memory_bytes();
     let write =
         format!(r#"{{"project":"lab","view":"state","rows":[{{"id":1,"numbers":[{numbers}]}}]}}"#);
-    let (status, response) = client::post(node.http_port(), "/v1/write", &write).unwrap();
+    let (status, response) = http::post(node.http_port(), "/v1/write", &write).unwrap();
     assert_eq!(
         (status, &response["rejected"][0]["reason"]),
         (400, &json!("TOO_LARGE")),
@@ -56,8 +53,8 @@ fn large_json_bodies_need_little_more_memory_than_their_size() {
     drop(write);
     let lookup =
         format!(r#"{{"project":"lab","features":["state:a"],"rows":{{"id":[{numbers}]}}}}"#);
-    let (status, response) = client::post(node.http_port(), "/v1/lookup", &lookup).unwrap();
-    client::check_refusal(status, &response, 400, "TOO_MANY_ROWS", &["10000"]);
+    let (status, response) = http::post(node.http_port(), "/v1/lookup", &lookup).unwrap();
+    test_harness::single_node::check_refusal(status, &response, 400, "TOO_MANY_ROWS", &["10000"]);
     let added = node.peak_memory_bytes() - before;
     assert!(added < 90 * MIB, "{} MiB", added / MIB);
 }

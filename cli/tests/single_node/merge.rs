@@ -1,8 +1,8 @@
 //! The merge rule from a client's point of view: the value with the latest event time wins, in any
 //! order of arrival.
 
-use super::process::NodeProcess;
 use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -19,8 +19,8 @@ views:
       - { name: c, type: float64 }
 ";
 
-fn start_node() -> NodeProcess {
-    let node = NodeProcess::start();
+fn start_node() -> SingleNode {
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node
 }

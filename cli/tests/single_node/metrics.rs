@@ -1,11 +1,11 @@
 //! The names of metrics that dashboards and alerts use.
 
-use super::{client, process::NodeProcess};
 use serde_json::json;
+use test_harness::{http, single_node::SingleNode};
 
 #[test]
 fn metrics_have_the_names_that_dashboards_use() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(
         "
 project: lab
@@ -17,7 +17,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64, default
     let lookup_request =
         json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1, 2] } });
     node.post_ok("/v1/lookup", &lookup_request);
-    let (status, text) = client::get(node.http_port(), "/metrics").unwrap();
+    let (status, text) = http::get(node.http_port(), "/metrics").unwrap();
     assert_eq!(status, 200);
     for line in [
         r#"atoll_requests_total{method="lookup",code="OK"} 1"#,
@@ -67,7 +67,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64, default
 
 #[test]
 fn served_value_ages_and_write_rejections_are_counted() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(
         "
 project: lab
@@ -93,7 +93,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
     for _ in 0..9 {
         node.post_ok("/v1/lookup", &lookup_request);
     }
-    let (_, text) = client::get(node.http_port(), "/metrics").unwrap();
+    let (_, text) = http::get(node.http_port(), "/metrics").unwrap();
     for line in [
         r#"atoll_write_rejections_total{reason="EVENT_TIME_IN_FUTURE"} 2"#,
         r#"atoll_served_value_age_seconds_count{view="state"} 2"#,

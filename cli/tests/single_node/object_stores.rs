@@ -1,15 +1,16 @@
 //! Every kind of object store is used as users do: by exports, loads and backups, and with the
 //! settings of a region, whose snapshots are stored there.
 
-use super::{
-    export::run_command,
-    object_store_server::{ObjectStoreKind, ObjectStoreServer},
-    process::{CommandOutput, NodeProcess, atoll},
-    unjoined_node::wait_until_ready,
-};
+use super::export::run_command;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use std::{env, fs, process::Command};
+use test_harness::{
+    object_store_server::{ObjectStoreKind, ObjectStoreServer},
+    process::{CommandOutput, atoll},
+    single_node::SingleNode,
+    unjoined_node::wait_until_ready,
+};
 use transport::object_location::ObjectLocation;
 
 /// `gs://` is missing, because no emulator that can be installed here accepts its uploads.
@@ -26,7 +27,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
 const ROWS: u64 = 100;
 
 /// Looks up all rows of a project.
-fn lookup_all(node: &NodeProcess, project: &str) -> Json {
+fn lookup_all(node: &SingleNode, project: &str) -> Json {
     let ids: Vec<u64> = (0..ROWS).collect();
     let body = json!({ "project": project, "features": ["state:a"], "rows": { "id": ids }, "event_times": true });
     node.post_ok("/v1/lookup", &body)["features"].clone()
@@ -34,7 +35,7 @@ fn lookup_all(node: &NodeProcess, project: &str) -> Json {
 
 #[test]
 fn exports_and_backups_in_each_object_store_can_be_read_again() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(&format!("project: lab{DEFINITIONS}"));
     let rows: Vec<Json> = (0..ROWS)
         .map(|id| json!({ "id": id, "a": id * 10 }))
@@ -44,7 +45,7 @@ fn exports_and_backups_in_each_object_store_can_be_read_again() {
     let servers = STORES.into_iter().filter_map(ObjectStoreServer::start);
     for (number, server) in servers.enumerate() {
         let environment = server.environment_with_endpoint();
-        let run = |node: &NodeProcess, arguments: &str| {
+        let run = |node: &SingleNode, arguments: &str| {
             let arguments: Vec<&str> = arguments.split(' ').collect();
             run_command(node, &environment, &arguments)
         };
@@ -62,7 +63,7 @@ fn exports_and_backups_in_each_object_store_can_be_read_again() {
 
         run(&node, &format!("backup --to {backup}")).expect_success();
         run(&node, &format!("backup verify {backup}")).expect_success();
-        let new_node = NodeProcess::start();
+        let new_node = SingleNode::start();
         run(&new_node, &format!("restore --from {backup}")).expect_success();
         wait_until_ready(new_node.http_port());
         assert_eq!(lookup_all(&new_node, "lab"), expected, "{backup}");

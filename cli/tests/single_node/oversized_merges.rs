@@ -1,7 +1,7 @@
 //! Writes whose merged rows need far more space than one log entry has.
 
-use super::{client::check_rejection, process::NodeProcess};
 use serde_json::{Value as Json, json};
+use test_harness::single_node::{SingleNode, check_rejection};
 
 const DEFINITIONS: &str = "
 project: lab
@@ -41,7 +41,7 @@ fn create_rows(feature: &str) -> Vec<Json> {
     (0..ROWS).map(row).collect()
 }
 
-fn check_values(node: &NodeProcess) {
+fn check_values(node: &SingleNode) {
     for first_id in (0..ROWS).step_by(1_000) {
         let ids: Vec<usize> = (first_id..first_id + 1_000).collect();
         let body = json!({
@@ -66,7 +66,7 @@ fn check_values(node: &NodeProcess) {
 
 #[test]
 fn one_write_updates_ten_thousand_large_rows() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let request_ids = [(); 2].map(|()| uuid::Uuid::now_v7().to_string());
     node.post_ok(
@@ -100,7 +100,7 @@ fn one_write_updates_ten_thousand_large_rows() {
 
 #[test]
 fn row_larger_than_a_log_entry_is_rejected_and_others_are_accepted() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let large_text = |letter: &str| letter.repeat(250 << 10);
     let new_request_id = || uuid::Uuid::now_v7().to_string();

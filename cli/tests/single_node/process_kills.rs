@@ -1,10 +1,6 @@
 //! Clients write while the process is killed or stopped. No acknowledged write is lost.
 
-use super::{
-    client,
-    process::{NodeProcess, wait_for},
-    reflection::ReflectionClient,
-};
+use super::reflection::ReflectionClient;
 use serde_json::{Value as Json, json};
 use std::{
     collections::BTreeMap,
@@ -15,6 +11,7 @@ use std::{
     },
     thread::{self, JoinHandle},
 };
+use test_harness::{http, process::wait_for, single_node::SingleNode};
 use uuid::Uuid;
 
 const DEFINITIONS: &str = "
@@ -55,7 +52,7 @@ struct WrittenKeys {
 }
 
 impl WriteLoad {
-    fn start(node: &NodeProcess) -> Self {
+    fn start(node: &SingleNode) -> Self {
         let port = Arc::new(AtomicU16::new(node.http_port()));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let stop = Arc::new(AtomicBool::new(false));
@@ -84,7 +81,7 @@ impl WriteLoad {
         });
     }
 
-    fn set_port(&self, node: &NodeProcess) {
+    fn set_port(&self, node: &SingleNode) {
         self.port.store(node.http_port(), Ordering::Relaxed);
     }
 
@@ -123,7 +120,7 @@ fn run_writer(
                 return keys;
             }
             let Some((status, response)) =
-                client::post(port.load(Ordering::Relaxed), "/v1/write", &body)
+                http::post(port.load(Ordering::Relaxed), "/v1/write", &body)
             else {
                 thread::yield_now();
                 continue;
@@ -162,7 +159,7 @@ fn create_row(id: u64, value: u64) -> Json {
     json!({ "id": id, "event_time": event_time.to_string(), "a": value, "b": format!("value {value}") })
 }
 
-fn check_values(node: &NodeProcess, keys: &WrittenKeys) {
+fn check_values(node: &SingleNode, keys: &WrittenKeys) {
     let ids: Vec<u64> = keys.acknowledged.keys().copied().collect();
     for (id, row) in ids.iter().zip(node.rows("state", &ids)) {
         let value = row["a"][0]
@@ -183,7 +180,7 @@ fn check_values(node: &NodeProcess, keys: &WrittenKeys) {
 
 #[test]
 fn every_acknowledged_write_survives_kills_under_load() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let load = WriteLoad::start(&node);
     for _ in 0..3 {
@@ -203,7 +200,7 @@ fn every_acknowledged_write_survives_kills_under_load() {
 
 #[test]
 fn terminated_node_stops_cleanly_and_keeps_acknowledged_writes() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let load = WriteLoad::start(&node);
     load.wait_for_acknowledged(60);

@@ -1,11 +1,11 @@
 //! Quotas that are set by a command and enforced by the gateway.
 
-use super::process::NodeProcess;
 use serde_json::{Value as Json, json};
 use std::{
     thread::sleep,
     time::{Duration, Instant},
 };
+use test_harness::single_node::SingleNode;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -15,12 +15,12 @@ views:
   - { name: state, entity: thing, ttl: none, features: [{ name: count, type: int64 }] }
 ";
 
-fn lookup(node: &NodeProcess) -> (u16, Json) {
+fn lookup(node: &SingleNode) -> (u16, Json) {
     let body = json!({ "project": "lab", "features": ["state:count"], "rows": { "id": [1] } });
     node.post("/v1/lookup", &body)
 }
 
-fn write_rows(node: &NodeProcess, row_count: i64) -> (u16, Json) {
+fn write_rows(node: &SingleNode, row_count: i64) -> (u16, Json) {
     let rows: Json = (0..row_count)
         .map(|id| json!({ "id": id, "count": id }))
         .collect();
@@ -45,7 +45,7 @@ fn call_until_refused(mut call: impl FnMut() -> (u16, Json)) -> (usize, Json) {
 
 #[test]
 fn quota_limits_the_requests_of_a_project() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     assert_eq!(write_rows(&node, 1).0, 200);
     let output = node.atoll(&["quota", "set", "lab", "--lookups-per-second", "20"]);
@@ -107,7 +107,7 @@ fn quota_limits_the_requests_of_a_project() {
 
 #[test]
 fn invalid_quota_is_refused_with_a_reason() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let check_refusal = |arguments: &[&str], words: &str| {
         node.atoll(arguments).expect_failure(1, &[words]);

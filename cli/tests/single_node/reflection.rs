@@ -1,13 +1,14 @@
 //! A generic gRPC client without the schema of Atoll. It reads the services and messages from the
 //! server by reflection.
 
-use super::{dynamic_messages, process::NodeProcess};
+use super::dynamic_messages;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor,
     prost::{Message as _, bytes::Buf},
     prost_types::FileDescriptorProto,
 };
 use serde_json::Value as Json;
+use test_harness::single_node::SingleNode;
 use tokio::runtime::{Builder, Runtime};
 use tonic::{
     Status,
@@ -35,7 +36,7 @@ pub struct ReflectionClient {
 
 impl ReflectionClient {
     /// Connects to a node and reads the schema of its feature service.
-    pub fn connect(node: &NodeProcess) -> Self {
+    pub fn connect(node: &SingleNode) -> Self {
         Self::connect_to_service(node.grpc_port(), SERVICE)
     }
 

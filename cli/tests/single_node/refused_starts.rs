@@ -1,14 +1,16 @@
 //! Starts that must be refused with a clear message. The data must not change.
 
-use super::process::{
-    ChildProcess, CommandOutput, NodeProcess, atoll, free_ports, serve_command, wait_for,
-};
 use serde_json::json;
 use std::{
     fs,
     net::{Ipv4Addr, TcpListener, UdpSocket},
     path::Path,
     process::Stdio,
+};
+use test_harness::{
+    ports::free_ports,
+    process::{ChildProcess, CommandOutput, atoll, wait_for},
+    single_node::{SingleNode, serve_command},
 };
 
 const DEFINITIONS: &str = "
@@ -24,8 +26,8 @@ views:
       - { name: a, type: int64 }
 ";
 
-fn start_node_with_row() -> NodeProcess {
-    let node = NodeProcess::start();
+fn start_node_with_row() -> SingleNode {
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node.write(
         "state",
@@ -34,7 +36,7 @@ fn start_node_with_row() -> NodeProcess {
     node
 }
 
-fn check_row_is_unchanged(node: &NodeProcess) {
+fn check_row_is_unchanged(node: &SingleNode) {
     assert_eq!(node.row("state", 1)["a"][0], 1);
 }
 
@@ -47,8 +49,8 @@ fn run_refused_start(data_dir: &Path, port: u16) -> CommandOutput {
     let status = wait_for("the refused start to end", || process.exit_status());
     CommandOutput {
         status: status.code(),
-        out: String::new(),
-        err: fs::read_to_string(log.path()).unwrap(),
+        stdout: String::new(),
+        stderr: fs::read_to_string(log.path()).unwrap(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `atoll registry` and the commands that belong to it: export, history, rollback and prune.
 
-use super::process::NodeProcess;
 use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
 
 const DEFINITIONS: &str = "
 project: lab
@@ -24,7 +24,7 @@ services:
   - { name: feed, features: [\"state:*\"], owner: ml, description: the feed }
 ";
 
-fn run_for_json(node: &NodeProcess, arguments: &[&str]) -> Json {
+fn run_for_json(node: &SingleNode, arguments: &[&str]) -> Json {
     let arguments: Vec<&str> = arguments
         .iter()
         .copied()
@@ -43,7 +43,7 @@ fn definitions_with_new_feature() -> String {
 
 #[test]
 fn exported_definitions_plan_without_changes() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     node.apply(&definitions_with_new_feature());
     let exported = node.atoll(&["registry", "export"]).expect_success();
@@ -92,7 +92,7 @@ fn exported_definitions_plan_without_changes() {
 
 #[test]
 fn rollback_requires_confirmation_and_restores_the_definitions() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let revision = run_for_json(&node, &["registry", "show", "state"])["revision"]
         .as_u64()
@@ -147,7 +147,7 @@ fn rollback_requires_confirmation_and_restores_the_definitions() {
 
 #[test]
 fn objects_with_readers_are_removed_only_with_break_readers() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     node.apply(DEFINITIONS);
     let without_views = DEFINITIONS.split("views:").next().unwrap();
     let file = node.write_file("bare.yaml", without_views);
@@ -176,7 +176,7 @@ fn objects_with_readers_are_removed_only_with_break_readers() {
 
 #[test]
 fn definition_errors_name_the_position_and_suggest_a_correction() {
-    let node = NodeProcess::start();
+    let node = SingleNode::start();
     let expect_error = |text: &str, words: &[&str]| {
         let file = node.write_file("faulty.yaml", text);
         node.atoll(&["plan", file.to_str().unwrap()])
@@ -187,7 +187,7 @@ fn definition_errors_name_the_position_and_suggest_a_correction() {
         let output = node.atoll(&["plan", file.to_str().unwrap()]);
         assert_eq!(output.status, Some(1), "{output:?}");
         let line = output
-            .out
+            .stdout
             .lines()
             .find(|line| words.iter().all(|word| line.contains(word)));
         assert!(line.is_some(), "{words:?} are not in {output:?}");

@@ -1,17 +1,18 @@
 //! Responses of a node that is not a member of a cluster yet, and of a node without the role
 //! `gateway`.
 
-use super::{
-    client,
-    process::{ChildProcess, atoll, free_ports, wait_for},
-    reflection::ReflectionClient,
-};
+use super::reflection::ReflectionClient;
 use serde_json::json;
 use std::{
     fs::{self, File},
     net::{Ipv4Addr, TcpListener},
     path::Path,
     process::{Command, Stdio},
+};
+use test_harness::{
+    http,
+    ports::free_ports,
+    process::{ChildProcess, atoll, wait_for},
 };
 
 const CLUSTER: &str = "
@@ -54,7 +55,7 @@ fn check_health(port: u16, service: &str) -> String {
 }
 
 fn read_not_ready_reason(port: u16) -> Option<String> {
-    let (status, response) = client::get(port + 1, "/readyz")?;
+    let (status, response) = http::get(port + 1, "/readyz")?;
     (status == 503).then_some(response)
 }
 
@@ -86,7 +87,7 @@ fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
         .output();
     assert!(init_output.unwrap().status.success());
     wait_for("the node to be ready", || {
-        let response = client::get(port + 1, "/readyz")?;
+        let response = http::get(port + 1, "/readyz")?;
         (response.0 == 200).then_some(())
     });
     check_refuses_client_requests(port);
@@ -99,7 +100,7 @@ fn check_refuses_client_requests(port: u16) {
     let lookup = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1] } });
     let write = json!({ "project": "lab", "view": "state", "rows": [{ "id": 1, "a": 1 }] });
     for (path, body) in [("/v1/lookup", lookup), ("/v1/write", write)] {
-        let (status, response) = client::post(port + 1, path, &body.to_string()).unwrap();
+        let (status, response) = http::post(port + 1, path, &body.to_string()).unwrap();
         assert_eq!(status, 412, "{response}");
         assert_eq!(response["error"]["reason"], "NOT_A_GATEWAY");
     }

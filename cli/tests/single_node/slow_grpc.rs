@@ -1,9 +1,7 @@
 //! gRPC clients that stall, send single bytes slowly, nest messages deeply or exceed limits. The
 //! node ends each such connection or call with a defined result, and still serves other clients.
 
-use super::{
-    bad_requests::NodeWithRow, client, process::NodeProcess, reflection::ReflectionClient,
-};
+use super::{bad_requests::NodeWithRow, reflection::ReflectionClient};
 use h2::client::SendRequest;
 use serde_json::json;
 use std::{
@@ -15,6 +13,7 @@ use std::{
     thread,
     time::Duration,
 };
+use test_harness::{http, single_node::SingleNode};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -262,7 +261,7 @@ async fn check_idle_write_stream(port: u16) {
 }
 
 /// Looks up the same row over HTTP and gRPC until `stop` is set. Returns the number of rounds.
-fn lookup_until_stopped(node: &NodeProcess, stop: &AtomicBool) -> usize {
+fn lookup_until_stopped(node: &SingleNode, stop: &AtomicBool) -> usize {
     let client = ReflectionClient::connect(node);
     let grpc_request = json!({
         "project": "lab", "features": { "names": ["state:small"] }, "rows": [{ "name": "id", "ints": [1] }],
@@ -273,7 +272,7 @@ fn lookup_until_stopped(node: &NodeProcess, stop: &AtomicBool) -> usize {
     while !stop.load(Ordering::Relaxed) {
         let response = client.call_json("Lookup", &grpc_request);
         assert_eq!(response["columns"][0]["i32"], json!([1]), "{response}");
-        let response = client::post(node.http_port(), "/v1/lookup", &http_request.to_string());
+        let response = http::post(node.http_port(), "/v1/lookup", &http_request.to_string());
         let (status, response) = response.expect("the node responds");
         assert_eq!(
             (status, &response["features"][0]["values"]),

@@ -1,9 +1,9 @@
 //! Rows that are older than the TTL of their view. The TTL applies when a row is read, so a longer
 //! TTL makes older rows visible again.
 
-use super::process::NodeProcess;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
 
 fn definitions(ttl: &str) -> String {
     format!(
@@ -26,14 +26,14 @@ views:
 }
 
 /// Returns the value and status of each feature of a row.
-fn read_cells(node: &NodeProcess, id: u64) -> [Json; 2] {
+fn read_cells(node: &SingleNode, id: u64) -> [Json; 2] {
     let row = node.row("state", id);
     ["a", "b"].map(|name| json!([row[name][0], row[name][1]]))
 }
 
 #[test]
 fn expired_rows_are_outside_max_age_and_become_present_with_a_longer_ttl() {
-    let mut node = NodeProcess::start();
+    let mut node = SingleNode::start();
     node.apply(&definitions("1h"));
     let now = Timestamp::now();
     let two_hours_ago = (now - SignedDuration::from_hours(2)).to_string();
@@ -54,7 +54,7 @@ fn expired_rows_are_outside_max_age_and_become_present_with_a_longer_ttl() {
     node.write("state", json!([{ "id": 3, "event_time": now, "b": "new" }]));
     let expired = json!([null, "OUTSIDE_MAX_AGE"]);
     let present = |value: Json| json!([value, "PRESENT"]);
-    let check_with_short_ttl = |node: &NodeProcess| {
+    let check_with_short_ttl = |node: &SingleNode| {
         assert_eq!(read_cells(node, 1), [expired.clone(), expired.clone()]);
         assert_eq!(
             read_cells(node, 2),
@@ -69,7 +69,7 @@ fn expired_rows_are_outside_max_age_and_become_present_with_a_longer_ttl() {
     node.kill_and_restart();
     check_with_short_ttl(&node);
     node.apply(&definitions("3h"));
-    let check_with_long_ttl = |node: &NodeProcess| {
+    let check_with_long_ttl = |node: &SingleNode| {
         assert_eq!(
             read_cells(node, 1),
             [present(json!(1)), present(json!("old"))]

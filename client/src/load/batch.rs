@@ -7,6 +7,7 @@ use super::{
 };
 use crate::rows::{TypedRow, view_rows};
 use arrow_array::RecordBatch;
+use hashbrown::HashTable;
 use std::sync::Arc;
 use wire::{codec, packed};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -33,6 +34,33 @@ pub struct LoadBatch {
     /// one must be written last.
     pub conflict_hashes: Vec<u64>,
     pub row_errors: Vec<(u64, OriginalRow, RowError)>,
+}
+
+/// The [`LoadBatch::conflict_hashes`] of several batches.
+#[derive(Debug, Default)]
+pub struct ConflictHashes(HashTable<u64>);
+
+impl ConflictHashes {
+    #[must_use]
+    pub fn contains_any(&self, batch: &LoadBatch) -> bool {
+        let mut hashes = batch.conflict_hashes.iter();
+        hashes.any(|hash| self.0.find(*hash, |other| other == hash).is_some())
+    }
+
+    pub fn insert(&mut self, batch: &LoadBatch) {
+        for hash in &batch.conflict_hashes {
+            let entry = self.0.entry(*hash, |other| other == hash, |other| *other);
+            entry.or_insert(*hash);
+        }
+    }
+
+    pub fn remove(&mut self, batch: &LoadBatch) {
+        for hash in &batch.conflict_hashes {
+            if let Ok(entry) = self.0.find_entry(*hash, |other| other == hash) {
+                entry.remove();
+            }
+        }
+    }
 }
 
 /// The rows of the file behind the rows of a request, in the same order.

@@ -2,7 +2,7 @@
 //! is sent and after it is answered.
 
 use super::{
-    batch::{BatchLimits, BatchReader, LoadBatch},
+    batch::{BatchLimits, BatchReader, ConflictHashes, LoadBatch},
     column_binding::{ColumnBinding, ColumnBindingError},
     progress::LoadProgress,
     rate_limiter::RowRateLimiter,
@@ -155,7 +155,7 @@ struct LoadRun {
     /// The next batch, if it was read but has to wait for a batch in flight.
     blocked_batch: Option<LoadBatch>,
     /// The [`LoadBatch::conflict_hashes`] of all batches in flight.
-    conflict_hashes: HashSet<u64>,
+    conflict_hashes: ConflictHashes,
     in_flight: JoinSet<(LoadBatch, Result<v1::WriteResponse, ClientError>)>,
 }
 
@@ -273,7 +273,7 @@ impl LoadRun {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
             earlier_batches: state.batches.clone().into(),
             blocked_batch: None,
-            conflict_hashes: HashSet::new(),
+            conflict_hashes: ConflictHashes::default(),
             in_flight: JoinSet::new(),
             absent_features,
             is_resumed,
@@ -310,8 +310,7 @@ impl LoadRun {
             return Ok(SendOutcome::EndOfFile);
         };
         let is_answered = earlier_batch.as_ref().is_some_and(|batch| batch.answered);
-        let mut hashes = batch.conflict_hashes.iter();
-        if !is_answered && hashes.any(|hash| self.conflict_hashes.contains(hash)) {
+        if !is_answered && self.conflict_hashes.contains_any(&batch) {
             self.blocked_batch = Some(batch);
             return Ok(SendOutcome::Blocked);
         }
@@ -325,7 +324,7 @@ impl LoadRun {
         self.state.record_sent(batch.last_row, id);
         self.state.write(&self.options.state_path)?;
         self.rate_limiter.wait(batch.sent.count()).await;
-        self.conflict_hashes.extend(&batch.conflict_hashes);
+        self.conflict_hashes.insert(&batch);
         self.spawn_request(batch, id);
         Ok(SendOutcome::Sent)
     }
@@ -360,9 +359,7 @@ impl LoadRun {
         if rows > 0 {
             return Err(LoadError::Unfinished { rows, first, last });
         }
-        for hash in &batch.conflict_hashes {
-            self.conflict_hashes.remove(hash);
-        }
+        self.conflict_hashes.remove(&batch);
         let rejected_by_cluster = self
             .write_rejects(&batch, &response)
             .map_err(|cause| rejects_error(&self.options.rejects_path, cause))?;

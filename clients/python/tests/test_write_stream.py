@@ -91,7 +91,12 @@ both_clients = pytest.mark.parametrize("is_async", [False, True])
 
 
 @both_clients
-def test_batches_share_a_stream(gateway: FaultyGateway, is_async: bool) -> None:
+def test_batches_share_a_stream(
+    gateway: FaultyGateway, is_async: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The result must not depend on how fast the machine is.
+    monkeypatch.setattr("atoll._write_stream.MAX_STREAM_SECONDS", 600)
+    monkeypatch.setattr("atoll._writer.IDLE_SECONDS", 600)
     assert write_rows(gateway.address, is_async, timeout=600) == len(ROWS)
     assert [len(set(request_ids)) for request_ids in gateway.streams] == [len(ROWS)]
     assert 590_000 < int(gateway.timeouts[0].removesuffix("m")) <= 600_000
@@ -123,6 +128,22 @@ def test_batch_without_acknowledgement_ends_at_the_timeout(gateway: FaultyGatewa
 @both_clients
 def test_writer_uses_the_next_address(address: str, is_async: bool) -> None:
     assert write_rows(f"127.0.0.1:9,{address}", is_async) == len(ROWS)
+
+
+def test_writer_moves_to_the_next_gateway_when_its_own_stops(gateway: FaultyGateway, address: str) -> None:
+    with atoll.Client(f"{gateway.address},{address}", project="lab") as client:
+        with client.writer("profile", timeout=60) as writer:
+            writer.write(ROWS[0])
+            writer.flush()
+            # The gateway takes no new calls, and waits for the end of the stream.
+            has_stopped = gateway.server.stop(grace=60)
+            count = 1
+            while not has_stopped.is_set():
+                writer.write(ROWS[1])
+                writer.flush()
+                count += 1
+            writer.write(ROWS[2])
+        assert writer.result.accepted == count + 1
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")

@@ -1,6 +1,6 @@
 //! The `FeatureService` of the gRPC API, except `Lookup`.
 
-use super::status::{parse_timeout, to_grpc_code, to_status};
+use super::status::{parse_request_timeout, parse_timeout, to_grpc_code, to_status};
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
@@ -70,6 +70,7 @@ impl FeatureService for GrpcFeatureHandler {
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
         let caller = Caller::from_request(&request);
         let class = RequestClass::for_writes(request.metadata().as_ref());
+        let timeout = parse_request_timeout(request.metadata().as_ref());
         let gateway = Arc::clone(&self.gateway);
         let acks = request.into_inner().then(move |batch| {
             let (gateway, caller) = (Arc::clone(&gateway), caller.clone());
@@ -79,7 +80,7 @@ impl FeatureService for GrpcFeatureHandler {
                 gateway.guard().recheck(&caller).map_err(to_status)?;
                 Ok(match admit(&gateway, class, &batch).await {
                     Ok(_permits) => {
-                        let response = gateway.write(&caller, &batch, Vec::new(), None).await;
+                        let response = gateway.write(&caller, &batch, Vec::new(), timeout).await;
                         acknowledge(batch, response)
                     }
                     Err(failure) => acknowledge(batch, Err(failure)),

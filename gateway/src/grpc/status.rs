@@ -48,7 +48,16 @@ pub fn to_grpc_code(code: GrpcCode) -> tonic::Code {
 /// Parses the timeout in the call's `grpc-timeout` header. Returns `None` if it is missing or
 /// invalid.
 pub fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    parse_duration(headers.get("grpc-timeout")?.to_str().ok()?)
+}
+
+/// Parses the timeout for each request of a stream. It has the format of `grpc-timeout`, which limits
+/// the whole stream.
+pub fn parse_request_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_duration(headers.get("atoll-request-timeout")?.to_str().ok()?)
+}
+
+fn parse_duration(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     // The gRPC protocol allows at most 8 digits.
     let amount: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;

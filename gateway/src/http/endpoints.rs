@@ -4,6 +4,7 @@
 use super::{
     cluster, examples, feast, lookup,
     lookup_format::LookupFormat,
+    lookup_response::LookupResponseBody,
     openapi,
     operation::{
         BodyDescription, ErrorFormat, HttpOperation, OperationDescription, get, json_body,
@@ -81,7 +82,7 @@ fn feature_operations() -> Vec<HttpOperation> {
                 summary: "Reads features of one shared entity (the user) and any number of rows (the candidates)",
                 request: Some(json_body::<lookup::LookupBody>(examples::LOOKUPS)),
                 response: with_binary_forms(
-                    json_body::<lookup::LookupResponseBody<'static>>(examples::LOOKUP_RESPONSES),
+                    json_body::<LookupResponseBody<'static>>(examples::LOOKUP_RESPONSES),
                     LookupFormat::BINARY_FORMS,
                 ),
                 errors: ErrorFormat::Atoll(LOOKUP_ERRORS),

@@ -105,9 +105,9 @@ pub fn respond(
     let mut fetched_from = fetch_response.regions;
     fetched_from.retain(|region| region != context.region);
     let rest = packed::LookupResponse {
-        // The columns are already encoded.
+        // The columns and the matrix are already encoded.
         columns: Vec::new(),
-        matrix: columns.matrix,
+        matrix: Bytes::new(),
         statuses: columns.arrays.statuses,
         times: columns.arrays.times,
         row_count: u32::try_from(context.row_count).expect("rows of a lookup are limited"),

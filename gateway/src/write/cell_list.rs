@@ -4,7 +4,7 @@
 //! The buffer contains for each cell, in the order of the features' ids: the feature 2 | the length 4
 //! | the value. A null has the length `u32::MAX`.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use proto::{id::FeatureId, row::CellValue};
 
 const NULL: u32 = u32::MAX;
@@ -98,13 +98,19 @@ impl CellListBuilder {
 
     /// Adds a cell to the current row, with the stored bytes of its value, or `None` for a null.
     /// Features must be in the order of their ids.
+    #[inline]
     pub fn push(&mut self, feature: FeatureId, value: Option<&[u8]>) {
         let length = value.map_or(NULL, |value| {
             u32::try_from(value.len()).expect("the size of a cell is limited")
         });
         let ([e, f], [a, b, c, d]) = (feature.0.to_le_bytes(), length.to_le_bytes());
-        self.bytes.put_slice(&[e, f, a, b, c, d]);
-        self.bytes.put_slice(value.unwrap_or_default());
+        self.bytes.extend_from_slice(&[e, f, a, b, c, d]);
+        match value.unwrap_or_default() {
+            // With a constant length, the copy is one instruction instead of a call.
+            value if value.len() == 8 => self.bytes.extend_from_slice(&value[..8]),
+            value if value.len() == 4 => self.bytes.extend_from_slice(&value[..4]),
+            value => self.bytes.extend_from_slice(value),
+        }
         self.count += 1;
     }
 

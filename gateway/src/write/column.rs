@@ -23,6 +23,8 @@ pub struct FeatureValues {
     name: String,
     stored_type: FeatureType,
     sent_type: FeatureType,
+    /// Whether the values need neither a check nor a conversion.
+    is_stored_as_sent: bool,
     cells: Bytes,
     data: ColumnData,
 }
@@ -83,6 +85,9 @@ pub fn parse(
         name: name.to_owned(),
         stored_type,
         sent_type,
+        is_stored_as_sent: sent_type == stored_type
+            && sent_type != FeatureType::Scalar(ScalarType::Bool)
+            && sent_type.width().is_some_and(|width| width <= CELL_BYTES),
         cells: column.cells.clone(),
         data,
     })
@@ -366,7 +371,25 @@ fn encode_list(items: &[Bytes]) -> Vec<u8> {
 
 impl FeatureValues {
     /// Adds the cell of a row to `cells`, unless the row leaves the feature unchanged.
+    #[inline]
     pub fn push_cell(&self, row: usize, cells: &mut CellListBuilder) -> Result<(), RequestError> {
+        match &self.data {
+            ColumnData::Fixed(bytes, width)
+                if self.is_stored_as_sent
+                    && self.cells.get(row).is_none_or(|cell| *cell == VALUE) =>
+            {
+                cells.push(self.feature, Some(&bytes[row * width..][..*width]));
+                Ok(())
+            }
+            _ => self.check_and_push_cell(row, cells),
+        }
+    }
+
+    fn check_and_push_cell(
+        &self,
+        row: usize,
+        cells: &mut CellListBuilder,
+    ) -> Result<(), RequestError> {
         match self.cells.get(row).copied().unwrap_or(VALUE) {
             UNCHANGED => {}
             NULL => cells.push(self.feature, None),

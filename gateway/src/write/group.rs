@@ -5,12 +5,13 @@
 //! parts, and each part is deduplicated.
 
 use super::{rows::RoutedRow, writer::WritePart};
+use hashbrown::HashTable;
 use proto::{
     id::{ResidencyId, ShardId},
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     request::RequestPartNumber,
 };
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 /// Space in an entry for its header and for the rejections that the primary records with it.
 const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
@@ -22,70 +23,68 @@ const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
 /// first part is appended.
 #[must_use]
 pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
-    let mut by_target: BTreeMap<(ShardId, ResidencyId), Vec<RoutedRow>> = BTreeMap::new();
-    for row in rows {
+    // Rows are large, so each is moved once: first their parts are determined from their indexes.
+    let mut by_target: BTreeMap<(ShardId, ResidencyId), Vec<usize>> = BTreeMap::new();
+    for (index, row) in rows.iter().enumerate() {
         by_target
             .entry((row.shard, row.residency))
             .or_default()
-            .push(row);
+            .push(index);
     }
     let mut parts: Vec<WritePart> = Vec::new();
-    for ((shard, residency), rows) in by_target {
-        let mut capacity = PartCapacity::none();
-        for row in rows {
-            if !capacity.try_add(&row) {
-                capacity = PartCapacity::for_new_part();
-                capacity.try_add(&row);
-                let number = next_part_number(&parts, shard);
-                parts.push(WritePart {
-                    shard,
-                    residency,
-                    number,
-                    rows: Vec::new(),
-                });
+    let mut part_of_row = vec![0; rows.len()];
+    let mut capacity = PartCapacity::default();
+    for ((shard, residency), indexes) in by_target {
+        let mut remaining = indexes.as_slice();
+        while !remaining.is_empty() {
+            capacity.begin_part();
+            let fitting = remaining
+                .iter()
+                .take_while(|index| capacity.try_add(&rows[**index]));
+            let (part_indexes, rest) = remaining.split_at(fitting.count());
+            for index in part_indexes {
+                part_of_row[*index] = parts.len();
             }
-            parts
-                .last_mut()
-                .expect("a part was just added")
-                .rows
-                .push(row.row);
+            parts.push(WritePart {
+                shard,
+                residency,
+                number: next_part_number(&parts, shard),
+                rows: Vec::with_capacity(part_indexes.len()),
+            });
+            remaining = rest;
         }
+    }
+    for (row, part) in rows.into_iter().zip(part_of_row) {
+        parts[part].rows.push(row.row);
     }
     parts
 }
 
 /// The remaining capacity of a part.
+#[derive(Default)]
 struct PartCapacity {
     free_bytes: usize,
     free_rows: usize,
     /// Hashes of the part's rows. A hash collision only starts an additional part.
-    hashes: HashSet<u64>,
+    hashes: HashTable<u64>,
 }
 
 impl PartCapacity {
-    fn none() -> Self {
-        Self {
-            free_bytes: 0,
-            free_rows: 0,
-            hashes: HashSet::new(),
-        }
-    }
-
-    fn for_new_part() -> Self {
-        Self {
-            free_bytes: ENTRY_BYTES - ENTRY_OVERHEAD_BYTES,
-            free_rows: ROWS_PER_ENTRY,
-            hashes: HashSet::new(),
-        }
+    fn begin_part(&mut self) {
+        self.free_bytes = ENTRY_BYTES - ENTRY_OVERHEAD_BYTES;
+        self.free_rows = ROWS_PER_ENTRY;
+        self.hashes.clear();
     }
 
     /// Adds a row if it fits. A new part accepts any row.
     fn try_add(&mut self, row: &RoutedRow) -> bool {
         let is_new_part = self.free_rows == ROWS_PER_ENTRY;
         let fits = self.free_rows > 0 && (is_new_part || row.entry_bytes <= self.free_bytes);
-        if !fits || !self.hashes.insert(row.row.hash.with_view(row.row.view)) {
+        let hash = row.row.hash.with_view(row.row.view);
+        if !fits || self.hashes.find(hash, |other| *other == hash).is_some() {
             return false;
         }
+        self.hashes.insert_unique(hash, hash, |hash| *hash);
         self.free_bytes = self.free_bytes.saturating_sub(row.entry_bytes);
         self.free_rows -= 1;
         true

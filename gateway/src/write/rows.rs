@@ -23,6 +23,9 @@ use proto::{
 use std::collections::BTreeSet;
 use wire::{codec::concat_pieces, packed};
 
+/// The number of rows that are parsed before lookups on the same thread get their turn.
+const ROWS_PER_TURN: usize = 1_024;
+
 /// A row and its destination.
 #[derive(Debug, Clone)]
 pub struct RoutedRow {
@@ -91,7 +94,7 @@ pub const NO_EVENT_TIME: i64 = i64::MIN + 1;
 
 impl RowParser<'_> {
     /// Parses rows that set features of one view; `write` is the index of the write in the request.
-    pub fn parse_writes(
+    pub async fn parse_writes(
         &self,
         write: u32,
         rows: &packed::ViewRows,
@@ -107,18 +110,13 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
-        self.parse_rows(
-            write,
-            view,
-            &rows.keys,
-            &times,
-            &RowChanges::Set(columns),
-            out,
-        )
+        let changes = RowChanges::Set(columns);
+        self.parse_rows(write, view, &rows.keys, &times, &changes, out)
+            .await
     }
 
     /// Parses the keys of rows to delete from one view.
-    pub fn parse_deletions(
+    pub async fn parse_deletions(
         &self,
         write: u32,
         view: &GatewayView,
@@ -131,10 +129,11 @@ impl RowParser<'_> {
             Some(micros) => RowEventTimes::One(parse_event_time(micros)?),
         };
         self.parse_rows(write, view, keys, &times, &RowChanges::Delete, out)
+            .await
     }
 
     /// Parses the keys of rows to erase from one view.
-    pub fn parse_erasures(
+    pub async fn parse_erasures(
         &self,
         write: u32,
         view: &GatewayView,
@@ -143,6 +142,7 @@ impl RowParser<'_> {
     ) -> Result<(), ApiError> {
         let times = RowEventTimes::None;
         self.parse_rows(write, view, keys, &times, &RowChanges::Erase, out)
+            .await
     }
 
     fn parse_event_times(
@@ -171,7 +171,7 @@ impl RowParser<'_> {
         }
     }
 
-    fn parse_rows(
+    async fn parse_rows(
         &self,
         write: u32,
         view: &GatewayView,
@@ -188,7 +188,11 @@ impl RowParser<'_> {
             sharding: &self.catalog.sharding,
         };
         let mut cells = CellListBuilder::new(count, changes.column_count());
+        out.rows.reserve(count);
         for row in 0..count {
+            if row > 0 && row % ROWS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
             let number = u32::try_from(row).expect("rows of a write are limited");
             if out.skipped.contains(&(write, number)) {
                 continue;

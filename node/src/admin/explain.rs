@@ -19,13 +19,13 @@ impl AdminHandler {
     ) -> Result<v1::ExplainResponse, ApiError> {
         caller.require_in_project(Permission::Read, &request.project)?;
         let now_micros = self.clock.now().wall_micros;
-        let row = self.find_row(&request)?;
+        let row = self.find_row(&request).await?;
         Ok(self.row_explainer.explain(row, now_micros).await)
     }
 
     /// Parses the keys of the request with the parser for deletions, which name rows in the same
     /// way.
-    fn find_row(&self, request: &v1::ExplainRequest) -> Result<RoutedRow, ApiError> {
+    async fn find_row(&self, request: &v1::ExplainRequest) -> Result<RoutedRow, ApiError> {
         let catalog = self.catalog_feed.current()?;
         let project = catalog.project(&request.project)?;
         let reader = RowParser {
@@ -39,7 +39,9 @@ impl AdminHandler {
             keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let mut rows = ParsedRows::default();
         let view = project.view(&request.view)?;
-        reader.parse_deletions(0, view, &keys, None, &mut rows)?;
+        reader
+            .parse_deletions(0, view, &keys, None, &mut rows)
+            .await?;
         if let Some(rejected) = rows.rejected.pop() {
             return Err(rejected.error.into());
         }

@@ -203,7 +203,8 @@ impl GossipDependencies {
             for (node, member) in &self.region.placement().nodes {
                 let info = &mut livenesses.entry(*node).or_default().info;
                 // A process that has ended counts as alive for some seconds. If the node was
-                // restarted with more disk space, the old report must not refuse writes.
+                // restarted with more disk space, the old report must not refuse writes. A new
+                // process is registered before it becomes an in-sync replica.
                 if info.usage.is_nearly_full && info.process_run != member.process_run {
                     Arc::make_mut(info).usage.is_nearly_full = false;
                 }

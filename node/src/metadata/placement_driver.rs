@@ -206,7 +206,7 @@ impl PlacementDriver {
             wait_for_next_period(VOTER_ADDRESS_INTERVAL).await;
             self.group.wait_until_leader().await;
             let peers = peer_addresses(&self.group.latest(), &self.group.status().voters);
-            update_voter_addresses(&self.group, &peers).await;
+            maintain_voters(&self.group, &peers).await;
         }
     }
 
@@ -476,17 +476,21 @@ pub async fn change_voters<S: StateMachine>(
     }
 }
 
-/// Records the new addresses of voters in their group. Succeeds on the leader only.
-pub async fn update_voter_addresses<S: StateMachine>(
+/// Completes an interrupted change of voters, and records the new addresses of voters in their group.
+/// Succeeds on the leader only.
+pub async fn maintain_voters<S: StateMachine>(
     group: &MetadataGroup<S>,
     peers: &BTreeMap<NodeId, PeerAddress>,
 ) {
     let Some(member) = group.member() else {
         return;
     };
-    let updated = timeout(CHANGE_VOTERS_TIMEOUT, member.update_addresses(peers)).await;
-    if let Ok(Err(error)) = updated {
-        tracing::debug!(group = %group.id(), %error, "the addresses of voters could not be updated; retrying");
+    let update = async {
+        member.complete_voter_change().await?;
+        member.update_addresses(peers).await
+    };
+    if let Ok(Err(error)) = timeout(CHANGE_VOTERS_TIMEOUT, update).await {
+        tracing::debug!(group = %group.id(), %error, "the voters could not be updated; retrying");
     }
 }
 
@@ -543,66 +547,4 @@ fn replica_id(member: &MemberId) -> ReplicaId {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proto::id::{Epoch, Incarnation, StoreId};
-    use replication::{FencingToken, PrimaryId};
-
-    fn replica(node: u64) -> ReplicaId {
-        ReplicaId {
-            node: NodeId(node),
-            store: StoreId(node),
-            process_run: None,
-        }
-    }
-
-    fn check(process_run: u64, in_sync: &[u64], expected: &ShardChange) {
-        let config = ShardConfig {
-            incarnation: Incarnation(1),
-            epoch: Epoch(4),
-            primary: replica(1),
-            process_run: ProcessRunId(7),
-            in_sync: [1, 2, 3].map(replica).into(),
-            joining: BTreeSet::new(),
-        };
-        let member = |node: &u64| MemberId {
-            node: NodeId(*node),
-            store: StoreId(*node),
-            process_run: None,
-        };
-        let proposal = ConfigProposal {
-            expected: FencingToken {
-                incarnation: Incarnation(1),
-                epoch: Epoch(4),
-            },
-            primary: PrimaryId {
-                node: NodeId(1),
-                process_run: ProcessRunId(process_run),
-            },
-            in_sync: in_sync.iter().map(member).collect(),
-        };
-        assert_eq!(to_shard_change(&config, &proposal), *expected);
-    }
-
-    #[test]
-    fn proposal_of_primary_becomes_one_shard_change() {
-        check(
-            8,
-            &[1, 2, 3],
-            &ShardChange::Restart {
-                process_run: ProcessRunId(8),
-            },
-        );
-        check(7, &[1, 2, 3, 4], &ShardChange::Grow { joiner: replica(4) });
-        check(7, &[1, 3], &ShardChange::Shrink { leaver: replica(2) });
-        let leavers = [2, 3].map(replica).into();
-        check(7, &[1], &ShardChange::Leave { leavers });
-        check(
-            7,
-            &[1, 2, 3],
-            &ShardChange::Renew {
-                process_run: ProcessRunId(7),
-            },
-        );
-    }
-}
+mod tests;

@@ -9,7 +9,7 @@ mod other_regions;
 
 use super::{
     group::MetadataGroup,
-    placement_driver::{change_voters, update_voter_addresses},
+    placement_driver::{change_voters, maintain_voters},
     region_directory::RegionDirectory,
 };
 use crate::membership::gossip::liveness::Liveness;
@@ -113,7 +113,7 @@ impl VoterManager {
                 .filter(is_replaceable)
                 .copied()
                 .collect();
-            update_voter_addresses(&self.global, &candidates).await;
+            maintain_voters(&self.global, &candidates).await;
             self.update_voters(&candidates, &responsive, &status.voters, &replaceable)
                 .await;
         }

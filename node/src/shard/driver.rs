@@ -410,6 +410,16 @@ impl ShardDriver {
         }
     }
 
+    /// Whether a shard of this node has a replica on another one.
+    pub(super) fn has_peers(&self) -> bool {
+        let configurations = self
+            .replicas
+            .values()
+            .filter_map(ReplicaProtocol::configuration);
+        let mut members = configurations.flat_map(ReplicaSetConfig::members);
+        members.any(|(member, _)| member.node != self.host.node)
+    }
+
     /// Asks for the next tick soon.
     pub(super) fn request_tick(&self) {
         self.activity.notify_one();

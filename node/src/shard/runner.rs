@@ -6,17 +6,20 @@
 //! a third thread syncs what the disk thread has written. Another thread reads old log entries.
 
 use super::{driver::ShardDriver, event::ShardDriverEvent, log_reads::LogRead};
+use futures::FutureExt as _;
 use raft::group::BlockingExecutor;
 use std::{
     sync::{
         Arc,
         mpsc::{SyncSender, sync_channel},
     },
-    thread::{self, JoinHandle},
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, JoinHandle, Thread},
     time::Duration,
 };
 use store::{StoreWriteBatch, segment::SegmentWriteError};
 use tokio::{
+    runtime::Handle,
     sync::{Notify, mpsc},
     time::{Instant, sleep_until, timeout_at},
 };
@@ -35,8 +38,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(25);
 /// tick.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(255);
 
-/// Sends ticks to the driver until it stops. `activity` is notified when the driver needs the next
-/// one soon.
+/// Sends ticks to a driver that runs inline, until it stops. `activity` is notified when the driver
+/// needs the next one soon.
 pub async fn send_ticks(events: mpsc::Sender<ShardDriverEvent>, activity: Arc<Notify>) {
     loop {
         let sent_at = Instant::now();
@@ -46,6 +49,75 @@ pub async fn send_ticks(events: mpsc::Sender<ShardDriverEvent>, activity: Arc<No
         let is_active = timeout_at(sent_at + IDLE_TICK_INTERVAL, activity.notified()).await;
         if is_active.is_ok() {
             sleep_until(sent_at + TICK_INTERVAL).await;
+        }
+    }
+}
+
+/// The events of the log thread: those of its queue, and ticks. The thread times the ticks itself, so
+/// an idle node without peers wakes up only one thread for each tick.
+struct LogThreadEvents {
+    queue: mpsc::Receiver<ShardDriverEvent>,
+    sender: mpsc::Sender<ShardDriverEvent>,
+    runtime: Handle,
+    waker: Waker,
+    /// Notified when the driver needs the next tick soon.
+    activity: Arc<Notify>,
+    ticked_at: Instant,
+    tick_interval: Duration,
+}
+
+struct ThreadWaker(Thread);
+
+impl Wake for ThreadWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl LogThreadEvents {
+    /// Must be called on the thread that waits for the events.
+    fn new(
+        queue: mpsc::Receiver<ShardDriverEvent>,
+        sender: mpsc::Sender<ShardDriverEvent>,
+        runtime: Handle,
+        activity: Arc<Notify>,
+    ) -> Self {
+        Self {
+            queue,
+            sender,
+            runtime,
+            waker: Arc::new(ThreadWaker(thread::current())).into(),
+            activity,
+            ticked_at: Instant::now(),
+            tick_interval: Duration::ZERO,
+        }
+    }
+
+    /// Waits for the next event. Returns `None` if the queue is closed.
+    fn wait(&mut self, driver: &ShardDriver) -> Option<ShardDriverEvent> {
+        if self.activity.notified().now_or_never().is_some() {
+            self.tick_interval = self.tick_interval.min(TICK_INTERVAL);
+        }
+        loop {
+            let remaining = self.tick_interval.saturating_sub(self.ticked_at.elapsed());
+            if remaining.is_zero() {
+                (self.ticked_at, self.tick_interval) = (Instant::now(), IDLE_TICK_INTERVAL);
+                if !driver.has_peers() {
+                    return Some(ShardDriverEvent::Tick);
+                }
+                // The messages of peers pass through the runtime. If it stalls, ticks must be late
+                // too: a primary then does not count that time as silence of its secondaries.
+                let sender = self.sender.clone();
+                self.runtime.spawn(async move {
+                    // This fails only after the log thread has ended.
+                    let _ = sender.send(ShardDriverEvent::Tick).await;
+                });
+                continue;
+            }
+            match self.queue.poll_recv(&mut Context::from_waker(&self.waker)) {
+                Poll::Ready(event) => return event,
+                Poll::Pending => thread::park_timeout(remaining),
+            }
         }
     }
 }
@@ -110,19 +182,21 @@ fn error_to_string<T>(result: Result<T, SegmentWriteError>) -> Result<T, String>
 fn run_on_threads(
     mut driver: ShardDriver,
     event_sender: mpsc::Sender<ShardDriverEvent>,
-    mut events: mpsc::Receiver<ShardDriverEvent>,
+    events: mpsc::Receiver<ShardDriverEvent>,
     clock: Arc<dyn Clock>,
     on_stop: impl FnOnce(Option<String>) + Send + 'static,
 ) {
     let (disk_jobs, disk_thread) = spawn_disk_thread("disk", event_sender.clone());
     let (sync_jobs, sync_thread) = spawn_disk_thread("sync", event_sender.clone());
-    let (read_jobs, read_thread) = spawn_disk_thread("log-read", event_sender);
+    let (read_jobs, read_thread) = spawn_disk_thread("log-read", event_sender.clone());
+    let runtime = Handle::current();
     let run_log_thread = move || {
-        while let Some(first) = events.blocking_recv() {
+        let mut events = LogThreadEvents::new(events, event_sender, runtime, driver.activity());
+        while let Some(first) = events.wait(&driver) {
             let mut turn = DriverTurn::default();
             turn.handle_event(&mut driver, first, &*clock);
             while turn.weight < MAX_TURN_WEIGHT
-                && let Ok(event) = events.try_recv()
+                && let Ok(event) = events.queue.try_recv()
             {
                 turn.handle_event(&mut driver, event, &*clock);
             }

@@ -10,7 +10,7 @@ use super::{
     event::PartWriteRequest,
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
 };
-use gateway::write::writer::{WriteBatch, WriteRow};
+use gateway::write::writer::{WriteBatch, WritePart, WriteRow};
 use proto::{
     hlc::Hlc,
     id::{RegionId, Revision},
@@ -123,12 +123,8 @@ impl WritePreparer {
 impl PrepareTask {
     fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
         let part = &self.batch.parts[self.part_index];
-        let locate = |row: &WriteRow| {
-            let IndexedRowKey { view, hash, .. } = IndexedRowKey::from_write(row);
-            self.store.locate_row(part.shard, view, hash)
-        };
         // A row that changes after this has another location when the log thread looks.
-        let stored_rows: Option<Vec<RowLocation>> = part.rows.iter().map(locate).collect();
+        let stored_rows = locate_rows(&self.store, part);
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
         let min_write_time = Hlc::from_millis(self.wall_millis);
         let context = ValidationContext {
@@ -162,6 +158,12 @@ impl PrepareTask {
     }
 }
 
+fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
+    let keys = part.rows.iter().map(IndexedRowKey::from_write);
+    let rows: Vec<_> = keys.map(|key| (key.view, key.hash)).collect();
+    store.locate_rows(part.shard, &rows)
+}
+
 impl ShardDriver {
     /// Returns the rows that the caller has prepared, if this thread would prepare the same ones
     /// now.
@@ -185,17 +187,17 @@ impl ShardDriver {
         let is_not_before_last_write = prepared
             .default_event_time
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
-        let is_unchanged = |(row, location): (&WriteRow, &RowLocation)| {
+        let is_committed = |row: &WriteRow| {
             let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
-            let uncommitted = self.writer.newest_uncommitted(shard, view, hash, key);
-            let stored = self.writer.store().locate_row(shard, view, hash);
-            uncommitted.is_none() && stored == Some(*location)
+            self.writer
+                .newest_uncommitted(shard, view, hash, key)
+                .is_none()
         };
-        let mut rows = write.part().rows.iter().zip(&prepared.stored_rows);
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late
             && is_not_before_last_write
-            && rows.all(is_unchanged);
+            && write.part().rows.iter().all(is_committed)
+            && locate_rows(self.writer.store(), write.part()) == Some(prepared.stored_rows);
         is_current.then_some(prepared.part)
     }
 }

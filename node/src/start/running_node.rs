@@ -13,7 +13,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 use store::Store;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task::JoinHandle,
+    task::{JoinHandle, JoinSet},
     time::{Instant, sleep, timeout, timeout_at},
 };
 use transport::components::NodeStorage;
@@ -80,11 +80,19 @@ impl RunningNode {
                 Err(_) => std::future::pending().await,
             }
         };
+        // `wait_for_failure` wakes up with each change of its group. In a task, that does not wake
+        // the main thread.
+        let mut group_failures = JoinSet::new();
+        let (global, regional) = (self.groups.global.clone(), self.groups.regional.clone());
+        group_failures
+            .spawn(async move { format!("the global group: {}", global.wait_for_failure().await) });
+        group_failures.spawn(async move {
+            format!("the regional group: {}", regional.wait_for_failure().await)
+        });
         tokio::select! {
             error = shards_failure => error,
             error = registration_failure => error,
-            error = self.groups.global.wait_for_failure() => format!("the global group: {error}"),
-            error = self.groups.regional.wait_for_failure() => format!("the regional group: {error}"),
+            Some(Ok(error)) = group_failures.join_next() => error,
         }
     }
 

@@ -431,10 +431,12 @@ fn run_driver(
 ) -> watch::Receiver<Option<Option<String>>> {
     let (end_sender, end) = watch::channel(None);
     let report_end = move |error: Option<String>| drop(end_sender.send(Some(error)));
-    background.spawn(shard::runner::send_ticks(
-        shard_events.clone(),
-        driver.activity(),
-    ));
+    if matches!(components.blocking, BlockingExecutor::Inline) {
+        background.spawn(shard::runner::send_ticks(
+            shard_events.clone(),
+            driver.activity(),
+        ));
+    }
     shard::runner::spawn_driver(
         driver,
         (shard_events, shard_event_queue),

@@ -138,7 +138,7 @@ pub fn encode_cells<'a>(
             let variable_end = (bytes.len() - variable_start) as u32;
             bytes[offset..end].copy_from_slice(&variable_end.to_le_bytes());
         } else if let Some(value) = value {
-            bytes[offset..end].copy_from_slice(value);
+            copy_value(value, &mut bytes[offset..end]);
         }
         offset = end;
     }
@@ -149,6 +149,16 @@ pub fn encode_cells<'a>(
     bytes.resize(length, 0);
     bytes[4..8].copy_from_slice(&(length as u32).to_le_bytes());
     Ok(out)
+}
+
+/// Copies a value of fixed width. For the usual widths this is one instruction instead of a call.
+#[inline]
+fn copy_value(value: &[u8], target: &mut [u8]) {
+    match value.len() {
+        8 => target[..8].copy_from_slice(value),
+        4 => target[..4].copy_from_slice(value),
+        _ => target.copy_from_slice(value),
+    }
 }
 
 /// Sets the write time of the versions that have none yet. In a view ordered by write time,
@@ -427,28 +437,25 @@ fn write_header(
         } else {
             0
         };
-    let bytes = &mut out.bytes;
-    bytes.extend([0; 4]);
-    bytes.extend((record_length as u32).to_le_bytes());
-    bytes.extend(schema.view().0.to_le_bytes());
-    bytes.extend(schema.version().0.to_le_bytes());
-    bytes.extend([layout.kind as u8, flags]);
-    bytes.extend(event_time.micros().to_le_bytes());
-    bytes.extend(write_time.0.to_le_bytes());
-    bytes.extend([0; 6]);
-    bytes.extend(origin.0.to_le_bytes());
-    for field in [
+    let mut header = [0; HEADER_BYTES];
+    header[4..8].copy_from_slice(&(record_length as u32).to_le_bytes());
+    header[8..12].copy_from_slice(&schema.view().0.to_le_bytes());
+    header[12..14].copy_from_slice(&schema.version().0.to_le_bytes());
+    header[14..16].copy_from_slice(&[layout.kind as u8, flags]);
+    header[16..24].copy_from_slice(&event_time.micros().to_le_bytes());
+    header[24..32].copy_from_slice(&write_time.0.to_le_bytes());
+    header[38..40].copy_from_slice(&origin.0.to_le_bytes());
+    let counts = [
         key_length,
         cells_start,
         layout.extra_versions.len(),
         layout.column_count,
-    ] {
-        bytes.extend(
-            u16::try_from(field)
-                .expect("keys, versions and columns are limited")
-                .to_le_bytes(),
-        );
+    ];
+    for (field, count) in header[40..].as_chunks_mut().0.iter_mut().zip(counts) {
+        let count = u16::try_from(count).expect("keys, versions and columns are limited");
+        *field = count.to_le_bytes();
     }
+    out.bytes.extend_from_slice(&header);
 }
 
 fn write_version(

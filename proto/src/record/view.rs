@@ -28,6 +28,7 @@ pub struct RecordView<'a> {
 
 impl<'a> RecordView<'a> {
     /// Parses the record at the start of `bytes`; more bytes may follow.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         if bytes.len() < HEADER_BYTES {
             return Err(malformed("it ends within its header"));

@@ -421,6 +421,22 @@ impl<S: StateMachine> RaftGroup<S> {
             .map_err(|error| raft_error("change the voters")(&error))
     }
 
+    /// Completes a change of voters that was interrupted, for example by an election. Until then the
+    /// group is in Raft's *joint consensus*: it needs a majority of the old voters too, so the loss
+    /// of a single one can stop it. Only works on the leader.
+    pub async fn complete_voter_change(&self) -> Result<(), RaftGroupError> {
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        if membership.membership().get_joint_config().len() < 2 {
+            return Ok(());
+        }
+        // openraft applies a change to the new voters.
+        let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+        let result = self.raft.change_membership(no_change, false).await;
+        result
+            .map(|_| ())
+            .map_err(|error| raft_error("complete a change of voters")(&error))
+    }
+
     /// Records the new addresses of voters. Ignores other nodes. Only works on the leader.
     pub async fn update_addresses(
         &self,

@@ -94,6 +94,14 @@ pub trait DiskFile: Send + Sync {
     fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Writes all `pieces`, one after the other, from `offset`.
+    fn write_pieces_at(&self, mut offset: u64, pieces: &[Vec<u8>]) -> io::Result<()> {
+        for piece in pieces {
+            self.write_at(offset, piece)?;
+            offset += piece.len() as u64;
+        }
+        Ok(())
+    }
     /// Makes all written bytes and the length of the file durable.
     fn sync(&self) -> io::Result<()>;
 }

@@ -159,6 +159,25 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    fn write_pieces_at(&self, mut offset: u64, pieces: &[Vec<u8>]) -> io::Result<()> {
+        let mut slices: Vec<_> = pieces.iter().map(|piece| io::IoSlice::new(piece)).collect();
+        let mut remaining = slices.as_mut_slice();
+        while !remaining.is_empty() {
+            let written = match rustix::io::pwritev(&self.file, remaining, offset) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => written,
+                Err(rustix::io::Errno::INTR) => continue,
+                Err(error) => return Err(error.into()),
+            };
+            io::IoSlice::advance_slices(&mut remaining, written);
+            offset += written as u64;
+            self.counters
+                .written
+                .fetch_add(written as u64, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }

@@ -85,13 +85,13 @@ impl RowIndex {
 
     /// All entries with this hash; nearly always one or none.
     pub(crate) fn find(&self, hash: u64) -> SmallVec<[IndexEntry; 1]> {
-        let table = &self.tables[self.find_table(hash)];
-        table
-            .entries
-            .iter_hash(hash)
-            .filter(|entry| entry.hash == hash)
-            .copied()
-            .collect()
+        self.iter_hash(hash).copied().collect()
+    }
+
+    /// Like [`Self::find`], without copies.
+    pub(crate) fn iter_hash(&self, hash: u64) -> impl Iterator<Item = &IndexEntry> {
+        let entries = self.tables[self.find_table(hash)].entries.iter_hash(hash);
+        entries.filter(move |entry| entry.hash == hash)
     }
 
     /// Replaces the entry with the same hash that `is_same` selects, and returns the old entry. If

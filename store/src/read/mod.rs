@@ -13,6 +13,7 @@ pub use staging::{RowState, StagedRow, StagingBuffer};
 
 use crate::{
     cache::RecordId,
+    config::ROWS_PER_LOCK,
     counters::ReadCounts,
     disk::BatchRead,
     index::RowIndex,
@@ -108,61 +109,71 @@ pub enum RowPresence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowLocation(Option<RecordId>);
 
+/// Returns the index entry of a row, if it has one. The outer `None` means that several rows of the
+/// view have this hash.
+fn find_only_entry(
+    index: &RowIndex,
+    view: Option<ViewNumber>,
+    hash: u64,
+) -> Option<Option<IndexEntry>> {
+    let mut entries = index
+        .iter_hash(hash)
+        .filter(|entry| Some(entry.view_and_event_time.view()) == view);
+    let entry = entries.next().copied();
+    entries.next().is_none().then_some(entry)
+}
+
 impl Store {
     /// Looks a row up in the index, without reading its record. The caller must check the
     /// uncommitted entries first, with [`crate::StoreWriter::newest_uncommitted`].
     #[must_use]
     pub fn check_presence(&self, shard: ShardId, view: ViewId, hash: u64) -> RowPresence {
-        let to_presence = |entry: Option<&IndexEntry>| match entry {
-            None => RowPresence::Absent,
-            Some(entry)
+        let Some(shard) = self.shard(shard) else {
+            return RowPresence::Absent;
+        };
+        let rows = shard.rows.read();
+        if !rows.is_usable() {
+            return RowPresence::Unknown;
+        }
+        let view = self.views.read().find_number(view);
+        match find_only_entry(&rows.index, view, hash) {
+            Some(None) => RowPresence::Absent,
+            Some(Some(entry))
                 if entry.location.is_full()
                     && entry.view_and_event_time.view() != ViewNumber::SHARED =>
             {
                 RowPresence::Full(entry.view_and_event_time.event_time())
             }
-            Some(_) => RowPresence::Unknown,
-        };
-        self.find_entry(shard, view, hash, to_presence)
-            .unwrap_or(RowPresence::Unknown)
-    }
-
-    /// Returns the location of a row's committed record, without reading the record. `None` if only
-    /// the records tell which row is meant, or if the shard cannot be read.
-    #[must_use]
-    pub fn locate_row(&self, shard: ShardId, view: ViewId, hash: u64) -> Option<RowLocation> {
-        let to_record_id = |entry: &IndexEntry| {
-            let segment = self.segments.segment_id(entry.location.slot());
-            RecordId::new(hash, segment, entry.location)
-        };
-        self.find_entry(shard, view, hash, |entry| {
-            RowLocation(entry.map(to_record_id))
-        })
-    }
-
-    /// Passes the only index entry of a row to `use_entry` while the shard is locked. `None` if
-    /// several rows of the view have this hash, or if the shard cannot be read.
-    fn find_entry<T>(
-        &self,
-        shard: ShardId,
-        view: ViewId,
-        hash: u64,
-        use_entry: impl FnOnce(Option<&IndexEntry>) -> T,
-    ) -> Option<T> {
-        let Some(shard) = self.shard(shard) else {
-            return Some(use_entry(None));
-        };
-        let rows = shard.rows.read();
-        if !rows.is_usable() {
-            return None;
+            Some(Some(_)) | None => RowPresence::Unknown,
         }
-        let number = self.views.read().find_number(view);
-        let entries = rows.index.find(hash);
-        let mut entries_of_view = entries
-            .iter()
-            .filter(|entry| Some(entry.view_and_event_time.view()) == number);
-        let entry = entries_of_view.next();
-        entries_of_view.next().is_none().then(|| use_entry(entry))
+    }
+
+    /// Returns the location of each row's committed record, without reading the records. `rows` has
+    /// the view and the hash of each. `None` if only the records tell which row is meant, or if the
+    /// shard cannot be read.
+    #[must_use]
+    pub fn locate_rows(&self, shard: ShardId, rows: &[(ViewId, u64)]) -> Option<Vec<RowLocation>> {
+        let Some(shard) = self.shard(shard) else {
+            return Some(vec![RowLocation(None); rows.len()]);
+        };
+        let mut locations = Vec::with_capacity(rows.len());
+        let rows_by_view = rows.chunk_by(|row, next| row.0 == next.0);
+        for chunk in rows_by_view.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+            let shard_rows = shard.rows.read();
+            if !shard_rows.is_usable() {
+                return None;
+            }
+            let view = self.views.read().find_number(chunk[0].0);
+            for (_, hash) in chunk {
+                let to_record_id = |entry: IndexEntry| {
+                    let segment = self.segments.segment_id(entry.location.slot());
+                    RecordId::new(*hash, segment, entry.location)
+                };
+                let entry = find_only_entry(&shard_rows.index, view, *hash)?;
+                locations.push(RowLocation(entry.map(to_record_id)));
+            }
+        }
+        Some(locations)
     }
 
     /// Reads all rows, and waits for the device where necessary.

@@ -65,10 +65,11 @@ enum WriteOp {
         spare: String,
         previous: Option<Arc<Segment>>,
     },
+    /// Groups that follow each other in one segment.
     Write {
         segment: Arc<Segment>,
         offset: u64,
-        bytes: Vec<u8>,
+        groups: Vec<Vec<u8>>,
     },
 }
 
@@ -172,11 +173,14 @@ impl SegmentLogWriter {
         self.end += encoded.len() as u64;
         self.next_group += 1;
         let payload_offset = offset + bytes - proto::codec::align16(payload_bytes) as u64;
-        self.queued_ops.push(WriteOp::Write {
-            segment: Arc::clone(&segment),
-            offset,
-            bytes: encoded,
-        });
+        match self.queued_ops.last_mut() {
+            Some(WriteOp::Write { groups, .. }) => groups.push(encoded),
+            Some(WriteOp::Start { .. }) | None => self.queued_ops.push(WriteOp::Write {
+                segment: Arc::clone(&segment),
+                offset,
+                groups: vec![encoded],
+            }),
+        }
         Ok(WriteGroupLocation {
             segment,
             offset,
@@ -228,7 +232,7 @@ impl SegmentLogWriter {
         let ops = std::mem::take(&mut self.queued_ops);
         let bytes = ops.iter().map(|op| match op {
             WriteOp::Start { .. } => 0,
-            WriteOp::Write { bytes, .. } => bytes.len() as u64,
+            WriteOp::Write { groups, .. } => groups.iter().map(|group| group.len() as u64).sum(),
         });
         SegmentWriteBatch {
             bytes: bytes.sum(),
@@ -332,11 +336,11 @@ impl SegmentWriteBatch {
             WriteOp::Write {
                 segment,
                 offset,
-                bytes,
+                groups,
             } => {
                 let written = segment
                     .file()
-                    .and_then(|file| file.write_at(offset, &bytes));
+                    .and_then(|file| file.write_pieces_at(offset, &groups));
                 self.poison_on_error("writing a group", written)
             }
         }

@@ -102,6 +102,9 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
 fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRow<'_>]) {
     store.advance_largest_hlc(entry.header.hlc);
+    store
+        .cache
+        .prefetch_buckets(rows.iter().map(|row| row.row.hash));
     for (committed_row, row) in rows.iter().zip(&entry.rows) {
         let id = RecordId::new(
             row.hash,

@@ -87,6 +87,15 @@ impl SaslMechanism {
 }
 
 impl BrokerConfig {
+    /// One broker without encryption and authentication.
+    #[must_use]
+    pub fn plaintext(address: String) -> Self {
+        Self {
+            addresses: vec![address],
+            security: BrokerSecurity::Plaintext,
+        }
+    }
+
     /// The settings that all clients share.
     pub(crate) fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new();

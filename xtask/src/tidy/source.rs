@@ -5,7 +5,7 @@ use super::scan::{Function, Role, ScannedFile, scan};
 use crate::finding::Finding;
 use crate::tree::RepositoryTree;
 
-const FILE_LINES: usize = 700;
+const FILE_LINES: usize = 600;
 const TEST_FILE_LINES: usize = 1_200;
 const FUNCTION_LINES: usize = 120;
 
@@ -136,10 +136,10 @@ mod tests {
     #[test]
     fn files_and_test_files_have_a_maximum_length() {
         let file = |lines: usize| format!("//! A thing.\n{}", "\n".repeat(lines - 1));
-        expect(findings_in("a.rs", &file(700)), &[]);
+        expect(findings_in("a.rs", &file(600)), &[]);
         expect(
-            findings_in("a.rs", &file(701)),
-            &["a.rs: 701 lines, at most 700"],
+            findings_in("a.rs", &file(601)),
+            &["a.rs: 601 lines, at most 600"],
         );
         for path in ["store/tests/crash.rs", "src/tests.rs", "src/merge_tests.rs"] {
             expect(findings_in(path, &file(1_200)), &[]);

@@ -62,8 +62,10 @@ def new_lookup_request(
     if type(features) is list:
         features = tuple(features)
     options = (project, service, features, max_staleness, on_stale, defaults, event_times, matrix)
+    # Another collection may change while its hash stays the same.
+    encode = _encode_repeated_options if features is None or type(features) is tuple else _encode_options
     try:
-        encoded = _encode_repeated_options(*options)
+        encoded = encode(*options)
     except TypeError:
         # An argument has no hash, so it cannot be remembered.
         encoded = _encode_options(*options)
@@ -130,7 +132,7 @@ _encode_repeated_options = lru_cache(CACHED_FIELDS)(_encode_options)
 
 
 @lru_cache(CACHED_FIELDS)
-def _encode_before_integers(field: str, name: str, count: int) -> bytes:
+def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
     """Encodes a column of `count` integer keys in `field`, up to the integers, which are its end."""
     column = messages.KeyColumn(name=name, ints=[bytes(8 * count)])
     return messages.LookupRequest(**{field: [column]}).SerializeToString()[: -8 * count]  # type: ignore[arg-type]
@@ -138,7 +140,7 @@ def _encode_before_integers(field: str, name: str, count: int) -> bytes:
 
 def _encode_shared(name: str, value: object) -> bytes:
     if type(value) is int and type(name) is str and -(2**63) <= value < 2**63:
-        return _encode_before_integers("shared", name, 1) + value.to_bytes(8, "little", signed=True)
+        return _encode_column_prefix("shared", name, 1) + value.to_bytes(8, "little", signed=True)
     require_type("shared", name, str, "the names of join keys are strings")
     if type(value) is str:
         column = messages.KeyColumn(name=name, strings=[value])
@@ -163,12 +165,12 @@ def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
     if type(name) is not str:
         return None
     if type(values) is np.ndarray and values.ndim == 1 and values.dtype.str == "<i8" and len(values):
-        return _encode_before_integers("rows", name, len(values)) + values.tobytes(), len(values)
+        return _encode_column_prefix("rows", name, len(values)) + values.tobytes(), len(values)
     kinds = set(map(type, values)) if type(values) is list else None
     try:
         if kinds == {int}:
             count = len(values)
-            return _encode_before_integers("rows", name, count) + struct.pack(f"<{count}q", *values), count
+            return _encode_column_prefix("rows", name, count) + struct.pack(f"<{count}q", *values), count
         if kinds == {str}:
             column = messages.KeyColumn(name=name, strings=values)
             return messages.LookupRequest(rows=[column]).SerializeToString(), len(values)

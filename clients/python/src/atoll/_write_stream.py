@@ -1,7 +1,7 @@
 """The streams over which writers send their batches.
 
 A stream carries one request at a time, so the retries of `_calls` apply as they do to single calls. It
-opens with the first request, and closes after a failure and while its writer is idle.
+opens with the first request, and closes after a failure, after a second, and while its writer is idle.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 import math
 import queue
 import threading
+import time
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -22,6 +23,11 @@ from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure
 
 # A timeout in a header has at most 8 digits.
 MAX_TIMEOUT_MILLIS = 99_999_999
+
+# A gateway that stops waits some seconds for its open streams and then cuts them, which leaves the
+# outcome of a request unknown. A new stream is refused before it sends anything, and another gateway
+# takes it.
+MAX_STREAM_SECONDS = 1.0
 
 TIMED_OUT = CallFailure(DEADLINE_EXCEEDED, "the request was not acknowledged in time")
 ENDED = CallFailure(UNAVAILABLE, "the gateway ended the stream")
@@ -40,16 +46,22 @@ def _read_ack(ack: messages.WriteAck) -> messages.WriteAck | CallFailure:
     return CallFailure(error.code, error.message, error.reason, error.field or None, retry_after)
 
 
-def _is_compatible(first: Call | None, call: Call) -> bool:
-    """Whether the stream that `first` opened can carry `call`.
+class _OpenStream:
+    """A stream of grpcio, and the call that opened it."""
 
-    A retry has less time than later requests, so the stream that it opened is not kept for them.
-    """
-    return (
-        first is not None
-        and (first.address, first.is_bulk) == (call.address, call.is_bulk)
-        and math.isclose(first.timeout, call.timeout, rel_tol=0.01)
-    )
+    def __init__(self, stream: Any, first: Call) -> None:
+        self.stream = stream
+        self._first = first
+        self._end = time.monotonic() + MAX_STREAM_SECONDS
+
+    def can_carry(self, call: Call) -> bool:
+        # A retry has less time than later requests, so the stream that it opened is not kept for them.
+        return (
+            (self._first.address, self._first.is_bulk) == (call.address, call.is_bulk)
+            and math.isclose(self._first.timeout, call.timeout, rel_tol=0.01)
+            and time.monotonic() < self._end
+            and not self.stream.done()
+        )
 
 
 class WriteStream:
@@ -58,45 +70,53 @@ class WriteStream:
     def __init__(self, channels: Channels, config: ConnectionConfig) -> None:
         self._channels = channels
         self._config = config
-        self._first_call: Call | None = None
+        self._open: _OpenStream | None = None
         self._requests: queue.SimpleQueue[object] = queue.SimpleQueue()
-        self._acks: Any = None
         self._cleanup = ExitStack()
 
     def call(self, call: Call) -> messages.WriteAck | CallFailure:
         """Sends a request, and waits for its acknowledgement."""
-        if not _is_compatible(self._first_call, call):
-            self._open(call)
+        if self._open is None or not self._open.can_carry(call):
+            self.close()
+            self._open = _OpenStream(self._open_stream(call), call)
+        acks = self._open.stream
         self._requests.put(call.request)
-        timer = threading.Timer(call.timeout, self._acks.cancel)
+        timer = threading.Timer(call.timeout, acks.cancel)
         timer.daemon = True
         timer.start()
         try:
-            reply = _read_ack(next(self._acks))
+            reply = _read_ack(next(acks))
         except StopIteration:
             reply = ENDED
         except grpc.RpcError as error:
-            reply = TIMED_OUT if self._acks.cancelled() else read_failure(error)
+            reply = TIMED_OUT if acks.cancelled() else read_failure(error)
         finally:
             timer.cancel()
-        # The timer may have ended the stream just after the acknowledgement.
-        if isinstance(reply, CallFailure) or self._acks.done() or FORK_GATE.is_forking:
+            timer.join()
+        if isinstance(reply, CallFailure) or FORK_GATE.is_forking:
             self.close()
         return reply
 
-    def _open(self, call: Call) -> None:
-        self.close()
+    def _open_stream(self, call: Call) -> Any:
         # For gRPC, an open stream is a call in progress.
         self._cleanup.enter_context(FORK_GATE)
-        self._requests = queue.SimpleQueue()
-        self._cleanup.callback(self._requests.put, None)
-        requests = iter(self._requests.get, None)
-        self._acks = self._channels.method(call)(requests, metadata=_stream_metadata(self._config, call))
-        self._cleanup.callback(self._acks.cancel)
-        self._first_call = call
+        requests = self._requests = queue.SimpleQueue()
+        method = self._channels.method(call)
+        acks = method(iter(requests.get, None), metadata=_stream_metadata(self._config, call))
+        has_ended = threading.Event()
+        acks.add_done_callback(lambda _: has_ended.set())
+
+        def end() -> None:
+            requests.put(None)
+            # The gateway ends the stream in turn. After `cancel`, gRPC would still be busy with it.
+            if not has_ended.wait(MAX_STREAM_SECONDS):
+                acks.cancel()
+
+        self._cleanup.callback(end)
+        return acks
 
     def close(self) -> None:
-        self._first_call = None
+        self._open = None
         self._cleanup.close()
 
 
@@ -106,18 +126,16 @@ class AsyncWriteStream:
     def __init__(self, channels: Channels, config: ConnectionConfig) -> None:
         self._channels = channels
         self._config = config
-        self._first_call: Call | None = None
-        self._stream: Any = None
+        self._open: _OpenStream | None = None
 
     async def call(self, call: Call) -> messages.WriteAck | CallFailure:
         """Sends a request, and waits for its acknowledgement."""
-        if not _is_compatible(self._first_call, call):
+        if self._open is None or not self._open.can_carry(call):
             self.close()
             method = self._channels.method(call, asyncio.get_running_loop())
-            self._stream = method(metadata=_stream_metadata(self._config, call))
-            self._first_call = call
+            self._open = _OpenStream(method(metadata=_stream_metadata(self._config, call)), call)
         try:
-            reply = await asyncio.wait_for(self._exchange(call), call.timeout)
+            reply = await asyncio.wait_for(_exchange(self._open.stream, call), call.timeout)
         except asyncio.TimeoutError:
             reply = TIMED_OUT
         except grpc.RpcError as error:
@@ -126,14 +144,15 @@ class AsyncWriteStream:
             self.close()
         return reply
 
-    async def _exchange(self, call: Call) -> messages.WriteAck | CallFailure:
-        # If the stream has ended, only `read` tells why.
-        with suppress(asyncio.InvalidStateError, grpc.RpcError):
-            await self._stream.write(call.request)
-        ack = await self._stream.read()
-        return _read_ack(ack) if isinstance(ack, messages.WriteAck) else ENDED
-
     def close(self) -> None:
-        if self._first_call is not None:
-            self._stream.cancel()
-        self._first_call = None
+        if self._open is not None:
+            self._open.stream.cancel()
+        self._open = None
+
+
+async def _exchange(stream: Any, call: Call) -> messages.WriteAck | CallFailure:
+    # If the stream has ended, only `read` tells why.
+    with suppress(asyncio.InvalidStateError, grpc.RpcError):
+        await stream.write(call.request)
+    ack = await stream.read()
+    return _read_ack(ack) if isinstance(ack, messages.WriteAck) else ENDED

@@ -18,12 +18,12 @@ use crate::{
         staging::StagedRows,
     },
 };
-use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32};
 use proto::{limits::MESSAGE_BYTES, types::ScalarType, value};
 
 /// Fields of `LookupResponse` and `Column`.
 const COLUMNS_FIELD: u32 = 1;
+const MATRIX_FIELD: u32 = 12;
 const STATUSES_FIELD: u32 = 5;
 const TIMES_FIELD: u32 = 6;
 const ENDS_FIELD: u32 = 15;
@@ -51,11 +51,9 @@ pub struct ResolvedView<'a> {
 /// The columns of a response, and the arrays that they refer to.
 #[derive(Debug)]
 pub struct EncodedColumns {
-    /// Space for the header of a gRPC message, and the encoded columns.
+    /// Space for the header of a gRPC message, and the encoded matrix and columns.
     pub bytes: Vec<u8>,
     pub arrays: ResponseArrays,
-    /// The values, if the request asks for a matrix.
-    pub matrix: Bytes,
     pub value_counts: ValueCounts,
 }
 
@@ -92,7 +90,8 @@ pub fn encode_columns(
     ))
 }
 
-/// Encodes the columns of `selection` without values, and the values as a matrix.
+/// Encodes the values as a matrix, and the columns of `selection` without values. The matrix is the
+/// first field, so that a client finds it without decoding the others.
 pub fn encode_matrix(
     selection: &FeatureSelection,
     views: &[ResolvedView<'_>],
@@ -105,17 +104,22 @@ pub fn encode_matrix(
     let capacity = column_bytes.sum::<usize>() + layout.byte_count() + OTHER_FIELDS_BYTES;
     let mut bytes = Vec::with_capacity(capacity);
     bytes.resize(FRAME_HEADER_BYTES, 0);
+    put_packed(MATRIX_FIELD, layout.byte_count(), &mut bytes);
+    let matrix = bytes.len()..bytes.len() + layout.byte_count();
+    bytes.resize(matrix.end, 0);
     let mut status_indexes = Vec::with_capacity(selection.columns.len());
     for column in &selection.columns {
         let encoder = ColumnEncoder::new(selection, column, views, options);
         status_indexes.push(encoder.encode_without_values(&mut bytes, &mut arrays)?);
     }
-    let mut matrix = vec![0; layout.byte_count()];
-    layout.fill(&mut matrix, views, &status_indexes, &arrays.statuses);
-    Ok(EncodedColumns {
-        matrix: matrix.into(),
-        ..EncodedColumns::new(selection, views, bytes, &status_indexes, arrays)
-    })
+    layout.fill(&mut bytes[matrix], views, &status_indexes, &arrays.statuses);
+    Ok(EncodedColumns::new(
+        selection,
+        views,
+        bytes,
+        &status_indexes,
+        arrays,
+    ))
 }
 
 impl EncodedColumns {
@@ -133,7 +137,6 @@ impl EncodedColumns {
         });
         Self {
             bytes,
-            matrix: Bytes::new(),
             value_counts: ValueCounts::new(views.len(), columns, &arrays.statuses),
             arrays,
         }

@@ -23,6 +23,9 @@ use std::ops::Range;
 /// If a stream has no new entries, its progress is logged after this many entries of the shard's
 /// log.
 const IDLE_ENTRIES: u64 = 4_096;
+/// Or after this time. An idle shard still logs how far it has read other regions, a few entries in
+/// each segment. All shards share the segments, so none could be deleted while these are retained.
+const IDLE_INTERVAL: MonotonicMicros = MonotonicMicros(60_000_000);
 /// The shortest time for which entries are retained after they were sent.
 const RETENTION_AFTER_SEND: MonotonicMicros = MonotonicMicros(60_000_000);
 /// How long to wait before a *skip* entry is requested again. The clock's bound may have prevented
@@ -210,7 +213,8 @@ impl ShardDriver {
         }
         let has_progress = stream.shipped_through > stream.logged_through;
         let is_drained = has_shared_log && stream.outbox.is_drained();
-        let is_position_old = committed.0 > stream.logged_through.0 + IDLE_ENTRIES;
+        let new_entries = committed.0.saturating_sub(stream.logged_through.0);
+        let is_position_old = is_position_old(new_entries, now.since(stream.logged_at));
         if !(has_progress || is_drained && is_position_old) {
             return;
         }
@@ -226,6 +230,12 @@ impl ShardDriver {
         self.step(shard, ReplicaEvent::Remote(remote));
         failpoint::reach("link-shipped");
     }
+}
+
+/// Whether the position of a stream without new entries must be logged again. It was logged `age`
+/// ago, and the shard's log has `new_entries` after it.
+fn is_position_old(new_entries: u64, age: MonotonicMicros) -> bool {
+    new_entries > IDLE_ENTRIES || new_entries > 0 && age >= IDLE_INTERVAL
 }
 
 /// Returns the position of the entry before `entry` in its stream.
@@ -246,4 +256,28 @@ fn previous_entry(entry: &LogEntry) -> StreamPosition {
             incarnation: incarnation.incarnation,
             sequence: incarnation.last_sequence,
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::limits::REQUEST_ID_WINDOW;
+
+    /// The log is retained for request ids anyway. `chaos soak` checks that segments are deleted.
+    #[test]
+    fn idle_stream_retains_the_log_no_longer_than_request_ids_do() {
+        assert!(is_position_old(
+            1,
+            MonotonicMicros::from(REQUEST_ID_WINDOW / 2)
+        ));
+        assert!(!is_position_old(
+            0,
+            MonotonicMicros::from(REQUEST_ID_WINDOW)
+        ));
+        assert!(!is_position_old(IDLE_ENTRIES, TRANSPORT_POSITION_INTERVAL));
+        assert!(is_position_old(
+            IDLE_ENTRIES + 1,
+            TRANSPORT_POSITION_INTERVAL
+        ));
+    }
 }

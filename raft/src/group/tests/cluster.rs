@@ -355,6 +355,31 @@ async fn group_grows_to_three_voters_and_survives_the_loss_of_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn group_survives_the_loss_of_its_first_voter_only_if_an_interrupted_change_is_completed() {
+    for is_completed in [false, true] {
+        let cluster = RaftTestCluster::new(3);
+        let first = cluster.start_initialized(&[1]).await.remove(0);
+        first.propose(&command(1), TIMEOUT).await.unwrap();
+        let (second, _third) = (cluster.start(2).await, cluster.start(3).await);
+        tokio::select! {
+            biased;
+            _ = first.wait_for_status(TIMEOUT, |status| status.voters.len() == 3) => {}
+            _ = first.change_voters(cluster.peers(&[1, 2, 3])) => panic!("the change was not interrupted"),
+        }
+        first.propose(&command(2), TIMEOUT).await.unwrap();
+        if is_completed {
+            first.complete_voter_change().await.unwrap();
+        }
+        drop(first);
+        cluster.crash(NodeId(1)).await;
+        let has_new_leader = second.wait_for_status(TIMEOUT, |status| {
+            status.leader.is_some_and(|leader| leader != NodeId(1))
+        });
+        assert_eq!(has_new_leader.await.is_some(), is_completed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unsupported_command_stops_the_member() {
     let cluster = RaftTestCluster::new(1);
     let group = cluster.start_initialized(&[1]).await.remove(0);

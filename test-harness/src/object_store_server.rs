@@ -1,9 +1,10 @@
 //! Starts a real object store for a test: versitygw for S3 or Azurite for Azure Blob Storage.
 //! `deploy/dev/object-store.sh` installs them.
 
-use super::{
-    client,
-    process::{ChildProcess, free_ports, wait_for},
+use crate::{
+    http,
+    ports::free_ports,
+    process::{ChildProcess, wait_for},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use jiff::Timestamp;
@@ -152,10 +153,6 @@ impl ObjectStoreServer {
     }
 
     /// Returns the folder that contains the objects of an S3 bucket as files.
-    #[allow(
-        dead_code,
-        reason = "only the tests of region snapshots read the files"
-    )]
     pub fn files(&self) -> PathBuf {
         self.folder.path().join("objects").join(BUCKET)
     }
@@ -190,6 +187,6 @@ fn create_container(port: u16) {
          content-length: 0\r\nauthorization: SharedKey {ACCOUNT}:{signature}\r\n{}\r\n",
         headers.replace('\n', "\r\n")
     );
-    let (status, text) = client::send_request(port, &request).expect("Azurite responds");
+    let (status, text) = http::send_request(port, &request).expect("Azurite responds");
     assert_eq!(status, 201, "{text}");
 }

@@ -3,9 +3,10 @@
 //! as seeds. Nodes of `c` also have nodes of their own region as seeds, so one of them can restart
 //! while all other regions are stopped.
 
-use super::{
-    client,
-    process::{ChildProcess, atoll, free_ports, wait_for},
+use crate::{
+    http,
+    ports::free_ports,
+    process::{ChildProcess, atoll, wait_for},
 };
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -20,7 +21,8 @@ pub const REGIONS: [&str; 3] = ["a", "b", "c"];
 /// The number of nodes in a region. Nodes 0 and 1 store rows, and node 2 is the gateway.
 const NODES: usize = 3;
 const GATEWAY: usize = 2;
-const CLUSTER: &str = r#"
+/// The settings of the cluster, unless a test has others.
+pub const CLUSTER: &str = r#"
 [cluster]
 name = "lab"
 shards = 8
@@ -135,7 +137,7 @@ impl MultiRegionCluster {
 
     /// Whether a region's gateway is ready and reports two in-sync replicas of each shard.
     fn is_fully_replicated(&self, region: usize) -> bool {
-        let ready = client::get(self.http_port(region), "/readyz");
+        let ready = http::get(self.http_port(region), "/readyz");
         if ready.is_none_or(|(status, _)| status != 200) {
             return false;
         }
@@ -149,7 +151,6 @@ impl MultiRegionCluster {
     }
 
     /// Returns the logs of a region's nodes that store rows, since their last start.
-    #[allow(dead_code, reason = "the tests of the metadata read no logs")]
     pub fn logs(&self, region: usize) -> String {
         let file_name = |node| format!("{}-{node}.log", REGIONS[region]);
         let read_log =
@@ -190,13 +191,11 @@ impl MultiRegionCluster {
     }
 
     /// Whether a process ended on its own.
-    #[allow(dead_code, reason = "the tests of the metadata kill all processes")]
     pub fn has_ended(&mut self, region: usize, node: usize) -> bool {
         self.regions[region].nodes[node].exit_status().is_some()
     }
 
     /// Starts the nodes of a region that was added to the cluster, and returns the region's index.
-    #[allow(dead_code, reason = "the tests of the metadata add no regions")]
     pub fn start_region(&mut self, name: &str) -> usize {
         let ports: Vec<u16> = (0..NODES).map(|_| free_ports()).collect();
         let first_region_ports = &self.regions[0].ports;
@@ -217,14 +216,12 @@ impl MultiRegionCluster {
     }
 
     /// Deletes the data directory of a killed node.
-    #[allow(dead_code, reason = "the tests of the metadata lose no disks")]
     pub fn delete_data(&self, region: usize, node: usize) {
         let name = format!("{}-{node}", REGIONS[region]);
         fs::remove_dir_all(self.files.dir.path().join(name)).unwrap();
     }
 
     /// Returns the files of a node's store with this extension.
-    #[allow(dead_code, reason = "the tests of the metadata read no stored files")]
     pub fn store_files(&self, region: usize, node: usize, extension: &str) -> Vec<PathBuf> {
         let name = format!("{}-{node}", REGIONS[region]);
         let files = fs::read_dir(self.files.dir.path().join(name).join("store"));
@@ -242,7 +239,6 @@ impl MultiRegionCluster {
     }
 
     /// Accepts that rows of a region are lost, because no replica has them any more.
-    #[allow(dead_code, reason = "the tests of the metadata lose no rows")]
     pub fn accept_loss(&self, region: usize) {
         wait_for("the loss to be accepted", || {
             let mut command = atoll();
@@ -262,10 +258,9 @@ impl MultiRegionCluster {
     }
 
     /// Returns the value of a metric at each node of a region that stores rows.
-    #[allow(dead_code, reason = "the tests of the metadata read no metrics")]
     pub fn metrics(&self, region: usize, name: &str) -> Option<Vec<u64>> {
         let read_metric = |port: &u16| {
-            let (_, text) = client::get(port + 1, "/metrics")?;
+            let (_, text) = http::get(port + 1, "/metrics")?;
             let mut lines = text.lines();
             let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line?.parse().ok()
@@ -277,9 +272,8 @@ impl MultiRegionCluster {
     }
 
     /// Returns the text of `/metrics` of each node of a region that stores rows.
-    #[allow(dead_code, reason = "only the test of the alerts reads all metrics")]
     pub fn metrics_pages(&self, region: usize) -> Vec<Option<String>> {
-        let read_page = |port: &u16| client::get(port + 1, "/metrics").map(|(_, text)| text);
+        let read_page = |port: &u16| http::get(port + 1, "/metrics").map(|(_, text)| text);
         let ports = self.regions[region].ports[..GATEWAY].iter();
         ports.map(read_page).collect()
     }
@@ -305,7 +299,6 @@ impl MultiRegionCluster {
 
     /// Runs `atoll verify` through a region's gateway. Returns whether all replicas of all regions
     /// are equal, and the output.
-    #[allow(dead_code, reason = "the tests of the metadata compare no replicas")]
     pub fn verify(&self, region: usize) -> (bool, String) {
         self.run(region, &["verify"])
     }
@@ -321,7 +314,6 @@ impl MultiRegionCluster {
     }
 
     /// Whether a file of a region's nodes contains a word.
-    #[allow(dead_code, reason = "the tests of the metadata search no files")]
     pub fn files_contain(&self, region: usize, word: &str) -> bool {
         let mut folders = (0..NODES).map(|node| {
             self.files
@@ -342,38 +334,34 @@ impl MultiRegionCluster {
     pub fn try_apply(&self, region: usize, text: &str) -> Option<(u16, Json)> {
         let body = json!({ "files": [{ "name": "lab.yaml", "text": text }] });
         let path = "/v1/registry/apply";
-        client::post(self.http_port(region), path, &body.to_string())
+        http::post(self.http_port(region), path, &body.to_string())
     }
 
     /// Sends a signal to a process.
-    #[allow(dead_code, reason = "the tests of the metadata only kill processes")]
     pub fn signal(&self, region: usize, node: usize, signal: Signal) {
         self.regions[region].nodes[node].signal(signal);
     }
 
     /// Like [`MultiRegionCluster::post`], but returns `None` if the gateway does not respond.
-    #[allow(dead_code, reason = "the tests of the metadata require a response")]
     pub fn try_post(&self, region: usize, path: &str, body: &Json) -> Option<(u16, Json)> {
-        client::post(self.http_port(region), path, &body.to_string())
+        http::post(self.http_port(region), path, &body.to_string())
     }
 
     /// Sends a `POST` to a region's gateway, and returns the status and body of the response.
     pub fn post(&self, region: usize, path: &str, body: &Json) -> (u16, Json) {
-        let response = client::post(self.http_port(region), path, &body.to_string());
+        let response = http::post(self.http_port(region), path, &body.to_string());
         response.expect("the gateway responds")
     }
 
     /// Sends a `GET` to a region's gateway, and returns the body of the response.
     pub fn get(&self, region: usize, path: &str) -> Json {
-        let (status, text) =
-            client::get(self.http_port(region), path).expect("the gateway responds");
+        let (status, text) = http::get(self.http_port(region), path).expect("the gateway responds");
         assert_eq!(status, 200, "{text}");
         serde_json::from_str(&text).unwrap()
     }
 }
 
 /// Whether a file below a folder contains a word.
-#[allow(dead_code, reason = "the tests of the metadata search no files")]
 pub fn files_contain(folder: PathBuf, word: &str) -> bool {
     let mut pending = vec![folder];
     while let Some(path) = pending.pop() {

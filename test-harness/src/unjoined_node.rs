@@ -1,8 +1,9 @@
 //! A node that is not a member of a cluster yet.
 
-use super::{
-    client,
-    process::{ChildProcess, atoll, free_ports, wait_for},
+use crate::{
+    http,
+    ports::free_ports,
+    process::{ChildProcess, atoll, wait_for},
 };
 use std::{
     fs::{self, File},
@@ -38,7 +39,7 @@ impl UnjoinedNode {
         let mut command = atoll();
         let command = command.args(["serve", "--config"]).arg(file);
         let process = ChildProcess::spawn(command.stdout(Stdio::null()).stderr(log));
-        wait_for("the node to listen", || client::get(port + 1, "/healthz"));
+        wait_for("the node to listen", || http::get(port + 1, "/healthz"));
         Self {
             _process: process,
             _dir: dir,
@@ -62,6 +63,6 @@ impl UnjoinedNode {
 
 pub fn wait_until_ready(http: u16) {
     wait_for("the node to be ready", || {
-        client::get(http, "/readyz").filter(|(status, _)| *status == 200)
+        http::get(http, "/readyz").filter(|(status, _)| *status == 200)
     });
 }

@@ -1,8 +1,9 @@
 //! Three nodes on loopback with two replicas of each shard. Every node is also a gateway.
 
-use super::{
-    client,
-    process::{ChildProcess, atoll, free_ports, wait_for},
+use crate::{
+    CLOCK_LIBRARY, http,
+    ports::free_ports,
+    process::{ChildProcess, atoll, wait_for},
 };
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -15,8 +16,6 @@ use std::{
 use tempfile::TempDir;
 
 const NODES: usize = 3;
-/// Shifts the wall clock of the process that preloads it.
-const CLOCK_LIBRARY: &str = include_str!("../../../chaos/src/regions/clock_offset.c");
 const CLOCK_LIBRARY_NAME: &str = "clock_offset.so";
 /// Settings that a test adds to those of each node.
 const MORE_SETTINGS: &str = "more.toml";
@@ -80,7 +79,6 @@ impl SingleRegionCluster {
     }
 
     /// Starts a cluster whose nodes have more settings, as TOML.
-    #[allow(dead_code, reason = "the tests of Kafka topics use it")]
     pub fn start_with_settings(settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(MORE_SETTINGS), settings).unwrap();
@@ -174,7 +172,7 @@ impl SingleRegionCluster {
 
     /// Whether a gateway is ready and reports two in-sync replicas of each shard.
     fn is_fully_replicated(&self, node: usize) -> bool {
-        let ready = client::get(self.ports[node] + 1, "/readyz");
+        let ready = http::get(self.ports[node] + 1, "/readyz");
         if ready.is_none_or(|(status, _)| status != 200) {
             return false;
         }
@@ -263,7 +261,7 @@ impl SingleRegionCluster {
     /// Sends a `POST` to a node and returns the status and body of the response, or `None` if the
     /// node does not respond.
     pub fn try_post(&self, node: usize, path: &str, body: &Json) -> Option<(u16, Json)> {
-        client::post(self.ports[node] + 1, path, &body.to_string())
+        http::post(self.ports[node] + 1, path, &body.to_string())
     }
 
     /// Runs a command through a node and returns the JSON that it prints. If it prints no JSON, the

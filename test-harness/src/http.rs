@@ -5,13 +5,14 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::Value as Json;
 use std::{
     io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
     time::Duration,
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Larger than any valid response. A longer response is truncated and then rejected as incomplete.
-const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+const MAX_RESPONSE_BYTES: u64 = 1 << 30;
+/// The timeout of the requests of tests. It is long enough for a busy machine.
+const TEST_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The status and the body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,14 +22,14 @@ pub struct HttpResponse {
 }
 
 /// Sends `GET path` to `address`.
-pub fn get(address: SocketAddr, path: &str, timeout: Duration) -> Result<HttpResponse> {
+pub fn get_from(address: SocketAddr, path: &str, timeout: Duration) -> Result<HttpResponse> {
     let head = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     exchange(address, &head, timeout).with_context(|| format!("GET {path} from {address}"))
 }
 
 /// Sends `POST path` with a JSON body to `address`. Returns the status and the JSON of the
 /// response.
-pub fn post(
+pub fn post_to(
     address: SocketAddr,
     path: &str,
     body: &Json,
@@ -46,8 +47,43 @@ pub fn post(
     Ok((response.status, json))
 }
 
+/// Sends a `GET` to a loopback port, and returns the status and body, or `None` if there is no
+/// complete response.
+pub fn get(port: u16, path: &str) -> Option<(u16, String)> {
+    send_request(
+        port,
+        &format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"),
+    )
+}
+
+/// Sends a `POST` to a loopback port, and returns the status and body, or `None` if there is no
+/// complete response.
+pub fn post(port: u16, path: &str, body: &str) -> Option<(u16, Json)> {
+    post_with(port, path, "", body)
+}
+
+/// Sends a `POST` with additional headers. Each of them ends with a line break.
+pub fn post_with(port: u16, path: &str, headers: &str, body: &str) -> Option<(u16, Json)> {
+    let head = format!(
+        "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}content-length: {}",
+        body.len()
+    );
+    let (status, text) = send_request(port, &format!("{head}\r\n\r\n{body}"))?;
+    Some((
+        status,
+        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error} in {text:?}")),
+    ))
+}
+
+/// Sends a request as it is and returns the status and body, or `None` if there is no complete
+/// response.
+pub fn send_request(port: u16, request: &str) -> Option<(u16, String)> {
+    let response = exchange((Ipv4Addr::LOCALHOST, port).into(), request, TEST_TIMEOUT).ok()?;
+    Some((response.status, response.body))
+}
+
 fn exchange(address: SocketAddr, request: &str, timeout: Duration) -> Result<HttpResponse> {
-    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
     stream.write_all(request.as_bytes())?;

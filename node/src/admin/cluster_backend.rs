@@ -1,0 +1,119 @@
+//! Answers the gateway's queries about the cluster, which it serves over gRPC and HTTP.
+
+use super::{AdminHandler, failure_tolerance, nodes_with_store, shard_counts::ShardCounts, shards};
+use crate::lookup::replica_fetcher::RemoteRowCache;
+use gateway::{
+    cluster::{ClusterBackend, ErasureRetention},
+    error::ApiError,
+};
+use proto::{
+    id::{RegionId, ResidencyId, ShardId},
+    reason::ErrorReason,
+};
+use raft::{
+    placement::ShardConfig,
+    registry::{definition::RemoteReads, region::Region, state::ALL_REGIONS},
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use wire::v1;
+
+#[tonic::async_trait]
+impl ClusterBackend for AdminHandler {
+    async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
+        let catalog = self.global.catalog();
+        let placement = self.region.placement();
+        let record = catalog.cluster_settings().ok_or_else(|| {
+            ApiError::new(
+                ErrorReason::NotReady,
+                "there is no cluster yet; create it with atoll init",
+            )
+        })?;
+        let alive = self.present_members(&placement);
+        let counts = ShardCounts::from_placement(&placement, &alive);
+        let blocked_streams = self.describe_blocked_streams(&placement, &alive).await;
+        Ok(v1::StatusResponse {
+            safety: failure_tolerance::describe_failure_tolerance(&placement, &alive),
+            moves: self.replica_moves(&placement).await,
+            cluster_name: record.name.clone(),
+            cluster_id: record.id.to_string(),
+            region: self.region.name(),
+            global_revision: catalog.revision().0,
+            regional_revision: placement.revision.0,
+            nodes: self.nodes(&placement),
+            groups: self
+                .groups()
+                .into_iter()
+                .map(|(name, status)| self.group_status(name, &status, &placement))
+                .collect(),
+            warnings: self.warnings(&placement, blocked_streams),
+            shards: counts.shards,
+            shards_without_primary: counts.without_primary,
+            shards_under_replicated: counts.under_replicated,
+        })
+    }
+
+    async fn shards(&self, request: v1::ShardsRequest) -> Result<v1::ShardsResponse, ApiError> {
+        let shard_numbers = request.shards;
+        let placement = self.region.placement();
+        let positions = self.collect_positions(&placement).await;
+        let selected = placement.shards.iter().filter(|(shard, _)| {
+            shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0))
+        });
+        let status = |(shard, config): (&ShardId, &Arc<ShardConfig>)| {
+            shards::status(*shard, config, &placement, &positions)
+        };
+        Ok(v1::ShardsResponse {
+            revision: placement.revision.0,
+            shards: selected.map(status).collect(),
+        })
+    }
+
+    async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
+        let placement = self.region.placement();
+        let nodes = nodes_with_store(&placement);
+        Ok(self.collect_lag(nodes, &placement).await)
+    }
+
+    fn gateways(&self) -> usize {
+        let placement = self.region.placement();
+        let alive = self.alive_members(&placement);
+        let members = placement.nodes.values();
+        let gateways = members.filter(|member| member.is_gateway && alive.contains(&member.node));
+        gateways.count().max(1)
+    }
+
+    fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {
+        Ok(self.all_regions())
+    }
+
+    fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
+        let catalog = self.global.catalog();
+        let registry = catalog.registry();
+        let resident_regions = residencies
+            .iter()
+            .flat_map(|residency| registry.residency_regions(*residency));
+        let resident_regions: BTreeSet<RegionId> = resident_regions.collect();
+        let mut views = catalog.views().map(|view| &view.view);
+        let is_cacheable = views.any(|view| {
+            residencies.contains(&view.residency)
+                && view.settings.remote_reads == RemoteReads::Cache
+        });
+        let all_regions = registry.residency_regions(ALL_REGIONS).into_iter();
+        let caching_regions =
+            all_regions.filter(|region| is_cacheable && !resident_regions.contains(region));
+        let resident = resident_regions.iter().map(|region| (*region, None));
+        let caching = caching_regions.map(|region| (region, Some(RemoteRowCache::MAX_STALENESS)));
+        let retention = |(region, cached): (RegionId, Option<Duration>)| {
+            let region: &Arc<Region> = registry.regions.get(&region)?;
+            let kafka = region.settings.kafka.as_ref();
+            let topics = kafka.map(|kafka| Duration::from_millis(kafka.retention_millis));
+            Some(ErasureRetention {
+                region: region.settings.name.to_string(),
+                disk_retention: self.store.settings().erase_within,
+                topic_retention: topics.filter(|_| cached.is_none()),
+                cache_retention: cached,
+            })
+        };
+        resident.chain(caching).filter_map(retention).collect()
+    }
+}

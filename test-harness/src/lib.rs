@@ -1,0 +1,23 @@
+//! Real processes for the tests in `cli/tests`, for `chaos` and for `benches`: nodes and clusters,
+//! Kafka brokers and object stores. No process outlives its owner.
+//!
+//! Functions that `chaos` and `benches` call return errors, so that these programs can clean up.
+//! Those that only tests call panic instead.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+pub mod http;
+pub mod ports;
+pub mod process;
+
+pub mod broker;
+pub mod object_store_server;
+pub mod prometheus;
+
+pub mod multi_region;
+pub mod single_node;
+pub mod single_region;
+pub mod unjoined_node;
+
+/// The C source of a library that shifts the wall clock of the process that preloads it.
+pub const CLOCK_LIBRARY: &str = include_str!("clock_offset.c");
