@@ -50,8 +50,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A change of voters that takes longer than this is cancelled; the controller requests it again.
 const CHANGE_VOTERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the leader compares the addresses of voters.
-const VOTER_ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the leader checks the voters and their addresses.
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of shards that one command may change.
 const MAX_CHANGES: usize = 256;
 /// The number of events about other nodes that may wait for the controller.
@@ -138,7 +138,7 @@ impl PlacementDriver {
         let (sender, placements) = watch::channel(self.group.latest());
         background.spawn(self.clone().follow_placement(sender));
         background.spawn(self.clone().propose_all(proposals));
-        background.spawn(self.clone().maintain_voter_addresses());
+        background.spawn(self.clone().check_voters_periodically());
         background.spawn(self.run_controller(node_events));
         placements
     }
@@ -199,11 +199,11 @@ impl PlacementDriver {
         }
     }
 
-    /// Records the addresses at which voters have registered in the Raft group, while this node leads
-    /// it. Nodes that join receive them from there.
-    async fn maintain_voter_addresses(self) {
+    /// Runs [`maintain_voters`] while this node leads the group. Nodes that join receive the
+    /// addresses of the voters from the group.
+    async fn check_voters_periodically(self) {
         loop {
-            wait_for_next_period(VOTER_ADDRESS_INTERVAL).await;
+            wait_for_next_period(VOTER_CHECK_INTERVAL).await;
             self.group.wait_until_leader().await;
             let peers = peer_addresses(&self.group.latest(), &self.group.status().voters);
             maintain_voters(&self.group, &peers).await;

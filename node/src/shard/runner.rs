@@ -21,6 +21,7 @@ use store::{StoreWriteBatch, segment::SegmentWriteError};
 use tokio::{
     runtime::Handle,
     sync::{Notify, mpsc},
+    task,
     time::{Instant, sleep_until, timeout_at},
 };
 use transport::components::Clock;
@@ -59,6 +60,8 @@ struct LogThreadEvents {
     queue: mpsc::Receiver<ShardDriverEvent>,
     sender: mpsc::Sender<ShardDriverEvent>,
     runtime: Handle,
+    /// The task that passes the latest tick through the runtime.
+    tick_task: Option<task::JoinHandle<()>>,
     waker: Waker,
     /// Notified when the driver needs the next tick soon.
     activity: Arc<Notify>,
@@ -86,10 +89,27 @@ impl LogThreadEvents {
             queue,
             sender,
             runtime,
+            tick_task: None,
             waker: Arc::new(ThreadWaker(thread::current())).into(),
             activity,
             ticked_at: Instant::now(),
             tick_interval: Duration::ZERO,
+        }
+    }
+
+    /// The messages of peers pass through the runtime. If it stalls, ticks must be late too: a
+    /// primary then does not count that time as silence of its secondaries. At most one tick waits.
+    fn send_tick_through_runtime(&mut self) {
+        if self
+            .tick_task
+            .as_ref()
+            .is_none_or(task::JoinHandle::is_finished)
+        {
+            let sender = self.sender.clone();
+            self.tick_task = Some(self.runtime.spawn(async move {
+                // This fails only after the log thread has ended.
+                let _ = sender.send(ShardDriverEvent::Tick).await;
+            }));
         }
     }
 
@@ -105,13 +125,7 @@ impl LogThreadEvents {
                 if !driver.has_peers() {
                     return Some(ShardDriverEvent::Tick);
                 }
-                // The messages of peers pass through the runtime. If it stalls, ticks must be late
-                // too: a primary then does not count that time as silence of its secondaries.
-                let sender = self.sender.clone();
-                self.runtime.spawn(async move {
-                    // This fails only after the log thread has ended.
-                    let _ = sender.send(ShardDriverEvent::Tick).await;
-                });
+                self.send_tick_through_runtime();
                 continue;
             }
             match self.queue.poll_recv(&mut Context::from_waker(&self.waker)) {

@@ -429,7 +429,7 @@ impl<S: StateMachine> RaftGroup<S> {
         if membership.membership().get_joint_config().len() < 2 {
             return Ok(());
         }
-        // openraft applies a change to the new voters.
+        // openraft adds these to the new voters, and drops the old ones.
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
         let result = self.raft.change_membership(no_change, false).await;
         result
