@@ -494,10 +494,15 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
         .unwrap();
     let response = runtime.block_on(response).unwrap().response;
     let decoded = response.decode();
+    let mut other_fields = decoded.clone();
+    let matrix = packed::LookupResponse {
+        matrix: std::mem::take(&mut other_fields.matrix),
+        ..Default::default()
+    };
     assert_eq!(
         response.into_frame()[5..],
-        decoded.encode_to_vec(),
-        "the response is encoded as protobuf libraries do"
+        [matrix.encode_to_vec(), other_fields.encode_to_vec()].concat(),
+        "the matrix comes first, and all fields are encoded as protobuf libraries do"
     );
     decoded
 }

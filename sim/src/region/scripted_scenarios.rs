@@ -134,12 +134,11 @@ async fn disk_replaced_in_sync(driver: ScenarioDriver, mut random: Random) {
     wait_random_millis(&mut random, 2_500..4_000).await;
 }
 
-/// Messages between a primary and the other nodes are slow, and the primary is paused while a round
-/// for a closed timestamp is on its way to them. The other nodes promise to write above this
-/// timestamp, and then promote another replica. The leader of the region's Raft group cannot reach the
-/// primary when it resumes, so the primary receives the promises before it learns of the new
-/// configuration, unless the connections ended meanwhile. It logs the timestamp as closed although it is no
-/// longer the primary of the shard. This is correct, because the successor keeps the promises.
+/// Messages between a primary and the other nodes are slow, and the primary is paused while their
+/// promises to write above a closed timestamp are on the way to it. They then promote another
+/// replica. When the primary resumes, it receives the promises before it learns of the new
+/// configuration, unless the connections ended meanwhile. It logs the timestamp as closed although
+/// it is no longer the primary. This is correct, because the successor keeps the promises.
 async fn paused_during_close_round(driver: ScenarioDriver, mut random: Random) {
     let leader = operator::wait_for_leader_among((0..NODES).map(Host)).await;
     let primary = others(leader).nth(random.next_below(2) as usize);
@@ -157,20 +156,14 @@ async fn paused_during_close_round(driver: ScenarioDriver, mut random: Random) {
     driver
         .wait_for(|shards| shards.closed_timestamp_count(primary, shard) > closed_before)
         .await;
-    wait_random_millis(&mut random, 172..195).await;
+    // The promises of the next round are on their way during its last 38 ms or more.
+    wait_random_millis(&mut random, 230..248).await;
     driver.pause(primary);
-    // The promises arrive meanwhile.
-    wait_random_millis(&mut random, 200..300).await;
-    driver.inject(
-        HostFault::PartitionOneWay(leader, primary),
-        HostFault::RepairOneWay(leader, primary),
-    );
     driver
         .wait_for(|shards| shards.newest_configuration(shard).primary != Some(primary))
         .await;
     driver.revert(HostFault::Resume(primary));
     wait_random_millis(&mut random, 100..200).await;
-    driver.revert(HostFault::RepairOneWay(leader, primary));
     driver.resume_clients_except(leader);
     wait_random_millis(&mut random, 500..1_500).await;
 }

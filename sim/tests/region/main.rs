@@ -35,8 +35,6 @@ const INJECTED_BUGS: [(&str, &str, u64); 6] = [
 
 /// The number of seeds per scripted scenario that run without an injected bug.
 const SEEDS_WITHOUT_BUG: u64 = 2;
-/// A scenario that needs more seeds, because about one of four reaches its rare state.
-const RARE_SCENARIO: (&str, u64) = ("paused-during-close-round", 4);
 
 #[test]
 fn equal_seeds_have_equal_traces() {
@@ -112,15 +110,7 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
 #[test]
 fn no_scripted_scenario_violates_a_guarantee_and_all_together_reach_their_rare_states() {
     let runs: Vec<_> = region::scripted_scenario_names()
-        .map(|scenario| {
-            let is_rare = scenario == RARE_SCENARIO.0;
-            let seeds = if is_rare {
-                RARE_SCENARIO.1
-            } else {
-                SEEDS_WITHOUT_BUG
-            };
-            (seeds, vec!["--scenario", scenario])
-        })
+        .map(|scenario| (SEEDS_WITHOUT_BUG, vec!["--scenario", scenario]))
         .collect();
     let mut counts = RareStateCounts::default();
     for text in run_processes(&runs) {

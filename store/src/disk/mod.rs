@@ -42,6 +42,8 @@ pub struct BatchRead {
     /// Identifies the read for the caller, because the batch is reordered.
     pub tag: usize,
     pub file: Arc<dyn DiskFile>,
+    /// Files are read in the order of their numbers, so that a simulation is deterministic.
+    pub file_number: u64,
     pub offset: u64,
     pub buffer: Vec<u8>,
     /// Whether the whole buffer was filled.
@@ -74,7 +76,7 @@ pub trait Disk: Send + Sync {
 
     /// Carries out reads that may wait for the device. Reads that lie close together are combined.
     fn read_batch(&self, reads: &mut [BatchRead]) {
-        reads.sort_by_key(|read| (Arc::as_ptr(&read.file).addr(), read.offset));
+        reads.sort_by_key(|read| (read.file_number, read.offset));
         let mut start = 0;
         while start < reads.len() {
             let end = start + count_adjacent(&reads[start..]);

@@ -301,29 +301,31 @@ mod tests {
     }
 
     #[test]
-    fn batch_reads_adjacent_and_distant_ranges() {
+    fn batch_reads_adjacent_and_distant_ranges_in_the_order_of_file_and_offset() {
         let (_dir, disk) = disk();
         let file = disk.create("a", 1 << 20).unwrap();
         let other = disk.create("b", 0).unwrap();
         file.write_at(100, b"near").unwrap();
         file.write_at(900_000, b"afar").unwrap();
         other.write_at(0, b"else").unwrap();
-        let read = |file: &Arc<dyn DiskFile>, offset| super::super::BatchRead {
+        let files = [other, file];
+        let read = |file_number: u64, offset| super::super::BatchRead {
             tag: 0,
-            file: Arc::clone(file),
+            file: Arc::clone(&files[file_number as usize]),
+            file_number,
             offset,
             buffer: vec![0; 4],
             result: Ok(()),
         };
         let mut reads = [
-            read(&file, 900_000),
-            read(&other, 0),
-            read(&file, 100),
-            read(&file, 104),
-            read(&other, 9),
+            read(1, 900_000),
+            read(0, 0),
+            read(1, 100),
+            read(1, 104),
+            read(0, 9),
         ];
         disk.read_batch(&mut reads);
-        let mut found: Vec<_> = reads
+        let found: Vec<_> = reads
             .iter()
             .map(|read| {
                 (
@@ -333,7 +335,6 @@ mod tests {
                 )
             })
             .collect();
-        found.sort();
         let expected = [
             (0, true, "else"),
             (9, false, "\0\0\0\0"),

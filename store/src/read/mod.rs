@@ -251,6 +251,7 @@ impl Store {
                         reads.push(BatchRead {
                             tag: pending_candidates.len(),
                             file,
+                            file_number: tracked.segment.id.0,
                             offset: location.offset(),
                             buffer: vec![0; location.length()],
                             result: Ok(()),
