@@ -19,7 +19,6 @@ use measurements::InSyncDeparture;
 pub use measurements::WriteLatencies;
 use sim::history::HistoryTime;
 use std::{
-    collections::BTreeSet,
     fmt,
     path::PathBuf,
     thread,
@@ -141,13 +140,6 @@ impl DegradedNodeRun {
         self.cluster.record_isolation(victim);
     }
 
-    /// Returns the shards for which a node is in sync.
-    pub fn fetch_in_sync_shards(&self, victim: usize) -> Result<BTreeSet<usize>> {
-        let state = self.cluster.fetch_state_from(usize::from(victim == 0))?;
-        let name = self.cluster.nodes()[victim].name();
-        Ok(find_in_sync_shards(&state, name))
-    }
-
     #[must_use]
     pub const fn cluster(&self) -> &Cluster {
         &self.cluster
@@ -176,14 +168,14 @@ impl DegradedNodeRun {
         victim: usize,
         fault: &mut dyn NodeFault,
     ) -> Result<()> {
-        let period = self.run_fault_unchecked(description, victim, fault)?;
+        let period = self.measure_fault(description, victim, fault)?;
         self.print_measurements(&period);
         self.check_departure(&period);
         Ok(())
     }
 
     /// Measures the load, injects a fault, waits for its duration, and removes it. Checks nothing.
-    pub fn run_fault_unchecked(
+    fn measure_fault(
         &mut self,
         description: &str,
         victim: usize,
@@ -235,7 +227,7 @@ impl DegradedNodeRun {
     }
 
     /// Prints the measurements of a fault.
-    pub fn print_measurements(&mut self, period: &FaultPeriod) {
+    fn print_measurements(&mut self, period: &FaultPeriod) {
         let seconds = Duration::from_micros(period.fault_start.0).as_secs_f64();
         self.report
             .print(format!("{seconds:6.1} s  {}", period.title));
@@ -308,22 +300,6 @@ impl FaultPeriod {
             ("after", self.fault_end, self.end),
         ]
     }
-
-    /// The number of shards for which the node was still in sync when the harness began to remove
-    /// the fault.
-    #[must_use]
-    pub const fn last_in_sync_shards(&self) -> usize {
-        self.departure.last_in_sync()
-    }
-}
-
-/// Returns the shards for which a node is in sync.
-fn find_in_sync_shards(state: &ClusterState, name: &str) -> BTreeSet<usize> {
-    let in_sync = state.shards.iter().filter(|shard| {
-        let mut replicas = shard.replicas.iter();
-        replicas.any(|replica| replica.node == name && replica.in_sync)
-    });
-    in_sync.map(|shard| shard.shard as usize).collect()
 }
 
 /// Returns for how many shards a node is in sync, and for how many it is the primary.
@@ -332,7 +308,9 @@ fn count_shards(state: &ClusterState, name: &str) -> (usize, usize) {
         .shards
         .iter()
         .filter(|shard| shard.primary.as_deref() == Some(name));
-    (find_in_sync_shards(state, name).len(), primaries.count())
+    let replicas = state.shards.iter().flat_map(|shard| &shard.replicas);
+    let in_sync = replicas.filter(|replica| replica.node == name && replica.in_sync);
+    (in_sync.count(), primaries.count())
 }
 
 impl fmt::Display for FaultTarget {

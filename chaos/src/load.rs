@@ -16,7 +16,7 @@ mod shard_writer;
 pub use load_context::LoadContext;
 
 use crate::{
-    availability_checker::{LookupRecord, WriteAck, WriteGap, longest_gap},
+    availability_checker::{LookupRecord, WriteGap, longest_gap},
     clients::LoadClients,
     clock::RunClock,
     cluster::{Cluster, NodeProcess},
@@ -202,13 +202,6 @@ impl ClientLoad {
     #[must_use]
     pub fn lookups(&self) -> Vec<LookupRecord> {
         self.context.lookups()
-    }
-
-    /// The acknowledgements that the shard writers have received so far. There is one writer for
-    /// each shard.
-    #[must_use]
-    pub fn write_acks(&self) -> Vec<WriteAck> {
-        self.context.write_acks()
     }
 
     /// The latencies of the shard writers' writes that were acknowledged in this time range.

@@ -17,7 +17,7 @@ use std::time::Duration;
 const WITHOUT_NAMESPACES: &str = "ATOLL_TESTS_WITHOUT_NAMESPACES";
 
 #[test]
-fn node_with_full_disk_refuses_writes_and_accepts_them_again() {
+fn node_with_full_disk_leaves_the_in_sync_sets_and_rejoins() {
     if std::env::var_os(WITHOUT_NAMESPACES).is_some() {
         eprintln!("skipped: {WITHOUT_NAMESPACES} is set");
         return;
@@ -42,7 +42,6 @@ fn node_with_full_disk_refuses_writes_and_accepts_them_again() {
         },
         targets: vec![FaultTarget::Leader],
         baseline_duration: Duration::from_secs(2),
-        // Other nodes learn of the full disk by gossip within about two seconds.
         fault_duration: Duration::from_secs(12),
         recovery_timeout: Duration::from_secs(120),
         output_dir: None,

@@ -385,6 +385,7 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
         Err(full),
         "this also applies to writes of other nodes"
     );
+    assert!(!store.is_disk_filled_by_other_files());
     write(&mut writer, SHARD, &[put(1, 77)]);
     assert_eq!(read(&store, SHARD, 1), found(77));
     assert!(

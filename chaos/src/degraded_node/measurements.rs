@@ -75,12 +75,6 @@ impl InSyncDeparture {
         self.no_primary_since = since(self.no_primary_since, primaries);
     }
 
-    /// The number of shards for which the node was in sync at the last observation.
-    #[must_use]
-    pub const fn last_in_sync(&self) -> usize {
-        self.last_in_sync
-    }
-
     /// Whether the node was neither in sync for any shard nor a primary at the last observation.
     #[must_use]
     pub const fn is_out(&self) -> bool {

@@ -125,8 +125,7 @@ impl RegionFault {
     #[must_use]
     pub const fn unavailable_region(self, region: usize) -> Option<usize> {
         match self {
-            // Both nodes with rows have a replica of each shard, so a full disk affects all shards.
-            Self::KillRegion | Self::ChangeAddresses | Self::FillDisk => Some(region),
+            Self::KillRegion => Some(region),
             Self::DeleteTopics | Self::ExpireRecords => Some(neighbour(region)),
             Self::KillPrimary
             | Self::FreezePrimary
@@ -140,6 +139,8 @@ impl RegionFault {
             | Self::PrimaryClockAhead
             | Self::PrimaryClockBehind
             | Self::LeaderClockAhead
+            | Self::FillDisk
+            | Self::ChangeAddresses
             | Self::IdleConnections => None,
         }
     }

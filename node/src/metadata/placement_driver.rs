@@ -18,7 +18,9 @@ use raft::{
     placement::{
         ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController,
         ShardChange, ShardConfig, ShardUpdate,
-        controller::{ControllerConfig, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd},
+        controller::{
+            ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
+        },
         state::ReplicaId,
     },
     registry::Registry,
@@ -385,7 +387,7 @@ impl PlacementDriver {
             health: NodeHealth::NotWritable,
             logs: BTreeMap::new(),
             damaged: BTreeSet::new(),
-            is_nearly_full: false,
+            disk_space: DiskSpace::Enough,
         }
     }
 
@@ -413,7 +415,7 @@ impl PlacementDriver {
             },
             logs: report.shards.iter().map(log_end).collect(),
             damaged: damaged.map(|report| report.shard).collect(),
-            is_nearly_full: report.is_nearly_full,
+            disk_space: report.disk_space,
         }
     }
 }

@@ -14,7 +14,7 @@ use proto::{
     request::RequestPartNumber,
     token::StreamPosition,
 };
-use raft::{regions::NodeStreamReport, registry::Catalog};
+use raft::{placement::controller::DiskSpace, regions::NodeStreamReport, registry::Catalog};
 use replication::{
     FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, deduplication::WriteReceipt,
     link::LinkState,
@@ -169,8 +169,7 @@ pub struct NodeReport {
     pub shards: Vec<ShardReport>,
     /// How long the disk has worked on its current job.
     pub disk_busy_for: Duration,
-    /// Whether the disk is so full that the node refuses writes.
-    pub is_nearly_full: bool,
+    pub disk_space: DiskSpace,
 }
 
 /// The state of one shard on this node.

@@ -7,6 +7,7 @@ use super::{
     status_table::ReplicaStatus,
 };
 use proto::id::ShardId;
+use raft::placement::controller::DiskSpace;
 use replication::{MonotonicMicros, ReplicaProtocol};
 use std::time::Duration;
 
@@ -93,7 +94,13 @@ impl ShardDriver {
         NodeReport {
             shards: self.replicas.iter().map(report).collect(),
             disk_busy_for: Duration::from_micros(disk_busy_micros.unwrap_or_default()),
-            is_nearly_full: self.writer.store().check_disk().is_err(),
+            disk_space: match self.writer.store().check_disk() {
+                Ok(()) => DiskSpace::Enough,
+                Err(_) if self.writer.store().is_disk_filled_by_other_files() => {
+                    DiskSpace::FilledByOtherFiles
+                }
+                Err(_) => DiskSpace::NearlyFull,
+            },
         }
     }
 }

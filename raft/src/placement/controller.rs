@@ -113,9 +113,22 @@ pub struct NodeStatusReport {
     /// The shards of which the disk has lost durable data.
     #[serde(default)]
     pub damaged: BTreeSet<ShardId>,
-    /// Whether the disk has so little free space that the node accepts no writes.
     #[serde(default)]
-    pub is_nearly_full: bool,
+    pub disk_space: DiskSpace,
+}
+
+/// Whether a node's disk has space for new writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskSpace {
+    #[default]
+    Enough,
+    /// Rows have filled the disk. The other nodes are probably close to their limits too, so the
+    /// node keeps its replicas and their writes are refused.
+    NearlyFull,
+    /// Other files have filled the disk. This is a fault of one machine, so the node leaves the
+    /// in-sync sets.
+    FilledByOtherFiles,
 }
 
 /// Whether a node's store accepts writes.
@@ -124,7 +137,7 @@ pub struct NodeStatusReport {
 pub enum NodeHealth {
     /// It accepts writes.
     Writable,
-    /// It accepts no writes, because its disk is full, slow or failed.
+    /// It accepts no writes, because its disk is slow or failed.
     NotWritable,
     /// It accepts writes as a secondary. Its clock is wrong, so other replicas should become
     /// primary.
@@ -364,8 +377,12 @@ impl PlacementController {
 
     /// Whether a node's disk has space for a shard of which it has no data.
     fn has_disk_space(&self, node: NodeId) -> bool {
+        self.disk_space(node) == DiskSpace::Enough
+    }
+
+    fn disk_space(&self, node: NodeId) -> DiskSpace {
         let report = self.reports.get(&node);
-        report.is_none_or(|report| !report.report.is_nearly_full)
+        report.map_or(DiskSpace::Enough, |report| report.report.disk_space)
     }
 
     /// Whether a replica's data of a shard is damaged and must not be used.

@@ -7,7 +7,7 @@
 use super::{
     command::{PlacementCommand, PlacementError, PlacementOutcome, ShardChange},
     controller::{
-        ControllerConfig, ControllerEffect, ControllerEvent, Leadership, NodeHealth,
+        ControllerConfig, ControllerEffect, ControllerEvent, DiskSpace, Leadership, NodeHealth,
         NodeStatusReport, PlacementController, ReplicaLogEnd,
     },
     state::Placement,
@@ -152,7 +152,7 @@ impl DryRunController<'_> {
                 health: NodeHealth::Writable,
                 logs: report(member.node),
                 damaged: BTreeSet::new(),
-                is_nearly_full: false,
+                disk_space: DiskSpace::Enough,
             })
             .collect()
     }

@@ -47,6 +47,20 @@ impl Store {
         Ok(())
     }
 
+    /// Whether the file system is nearly full, and files that do not belong to the store take more
+    /// than half of it. The other replicas of the shards are then unlikely to be full too.
+    #[must_use]
+    pub fn is_disk_filled_by_other_files(&self) -> bool {
+        let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
+        let free = self.progress.free_bytes.load(Ordering::Relaxed);
+        let available = free.saturating_add(spares);
+        let total = self.progress.total_bytes.load(Ordering::Relaxed);
+        let (used, _) = self.used_and_live_bytes();
+        let other_bytes = total.saturating_sub(available).saturating_sub(used);
+        available < self.reserve_bytes(total.min(self.settings.max_bytes))
+            && other_bytes > total / 2
+    }
+
     /// The memory that the indexes use, in bytes.
     #[must_use]
     pub fn index_bytes(&self) -> u64 {

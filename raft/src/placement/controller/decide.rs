@@ -1,7 +1,7 @@
 //! Decides what to propose for each shard: first placement, promotion, handover, or a change of its
 //! replicas.
 
-use super::{ControllerEffect, PlacementController, select::ReplicaCounts};
+use super::{ControllerEffect, DiskSpace, PlacementController, select::ReplicaCounts};
 use crate::placement::{
     command::{ShardChange, ShardUpdate},
     state::{PlacementPolicy, ReplicaId, ShardConfig},
@@ -161,6 +161,7 @@ impl PlacementController {
         self.replace_lost_primary(round, shard, config)
             .or_else(|| self.hand_over_primary(round, shard, config))
             .or_else(|| self.remove_stopping_secondary(round, shard, config))
+            .or_else(|| self.remove_replica_on_full_disk(round, shard, config))
             .or_else(|| self.remove_lost_joiner(round, config))
             .or_else(|| self.remove_drained_replica(round, shard, config))
             .or_else(|| self.add_missing_replica(round, shard, config))
@@ -261,6 +262,47 @@ impl PlacementController {
             .copied()
     }
 
+    /// Whether other files have filled the disk of `node`, and enough other members of the in-sync
+    /// set can accept writes without it.
+    fn must_avoid_full_disk(
+        &self,
+        round: &DecisionRound,
+        shard: ShardId,
+        config: &ShardConfig,
+        node: NodeId,
+    ) -> bool {
+        let accepts_writes = |member: &&ReplicaId| {
+            self.placement.is_current(**member)
+                && self.is_healthy(round.now_millis, member.node)
+                && self.has_disk_space(member.node)
+                && !self.is_damaged(**member, shard)
+        };
+        self.disk_space(node) == DiskSpace::FilledByOtherFiles
+            && config.in_sync.iter().filter(accepts_writes).count()
+                >= usize::from(round.policy.min_in_sync.max(1))
+    }
+
+    /// Removes a replica whose disk other files have filled, so that writes continue without it.
+    fn remove_replica_on_full_disk(
+        &self,
+        round: &mut DecisionRound,
+        shard: ShardId,
+        config: &ShardConfig,
+    ) -> Option<ShardChange> {
+        let is_full =
+            |replica: &&ReplicaId| self.must_avoid_full_disk(round, shard, config, replica.node);
+        if let Some(joiner) = config.joining.iter().find(is_full) {
+            return Some(ShardChange::RemoveJoiner { joiner: *joiner });
+        }
+        let leaver = *config.in_sync.iter().find(is_full)?;
+        if leaver != config.primary {
+            return Some(ShardChange::Shrink { leaver });
+        }
+        let new_primary =
+            self.select_new_primary(round, shard, config, |node| self.has_disk_space(node))?;
+        self.promote(round, new_primary, [leaver].into())
+    }
+
     fn remove_lost_joiner(
         &self,
         round: &DecisionRound,
@@ -303,11 +345,13 @@ impl PlacementController {
         if replica_ids.len() >= usize::from(round.policy.copies) {
             return None;
         }
+        let mut candidates = round.available_replicas.clone();
+        candidates.retain(|replica| !self.must_avoid_full_disk(round, shard, config, replica.node));
         let joiner = self.select_joiner(
             shard,
             config,
             &replica_ids,
-            &round.available_replicas,
+            &candidates,
             &round.replica_counts,
         )?;
         if let Some(draining_node) = self.find_move_source(round, shard, config) {

@@ -2,7 +2,7 @@
 //! fault.
 
 use super::{apply_successfully, controller::ControllerHarness, policy, replica};
-use crate::placement::{PlacementCommand, ShardChange};
+use crate::placement::{PlacementCommand, ShardChange, controller::DiskSpace};
 use proptest::prelude::*;
 use proto::id::{NodeId, ProcessRunId, ShardId};
 use std::collections::BTreeSet;
@@ -123,7 +123,7 @@ fn node_with_a_wrong_clock_gets_no_primaries_until_the_clock_is_right() {
 fn nearly_full_node_gets_no_new_copies() {
     let mut harness = ControllerHarness::new(3, policy(SHARDS, 2, 1));
     harness.forget_logs_of(&[3]);
-    harness.nearly_full.insert(3);
+    harness.full_disks.insert(3, DiskSpace::NearlyFull);
     create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
     assert_eq!(
         run_until_balanced(&mut harness, &[1, 2, 3]),
@@ -137,14 +137,50 @@ fn nearly_full_node_gets_no_new_copies() {
         "node 2 is lost: {changes:?}"
     );
 
-    harness.nearly_full.clear();
+    harness.full_disks.clear();
     assert!(harness.run(20_000, &[1, 3]).iter().any(adds_joiner));
+}
+
+#[test]
+fn node_whose_disk_other_files_fill_leaves_and_rejoins_when_it_has_space() {
+    let mut harness = ControllerHarness::new(2, policy(SHARDS, 2, 1));
+    let mut members = [(1, 2); SHARDS as usize];
+    members[..6].fill((2, 1));
+    create_shards(&mut harness, &members);
+    harness.full_disks.insert(1, DiskSpace::FilledByOtherFiles);
+    harness.run(100, &[1, 2]);
+    let on_second_node = (vec![0, 12], vec![0, 12]);
+    assert_eq!(count_replicas(&harness, &[1, 2]), on_second_node);
+    assert_eq!(harness.run(20_000, &[1, 2]), [], "it does not rejoin");
+
+    harness.full_disks.clear();
+    run_until_balanced(&mut harness, &[1, 2]);
+    assert_eq!(count_replicas(&harness, &[1, 2]).0, [12, 12]);
+}
+
+#[test]
+fn full_node_keeps_its_replicas_if_rows_filled_it_or_writes_need_it() {
+    use DiskSpace::{Enough, FilledByOtherFiles, NearlyFull};
+    for (min_in_sync, first, second) in [
+        (1, NearlyFull, Enough),
+        (1, FilledByOtherFiles, NearlyFull),
+        (1, FilledByOtherFiles, FilledByOtherFiles),
+        (2, FilledByOtherFiles, Enough),
+    ] {
+        let mut harness = ControllerHarness::new(2, policy(SHARDS, 2, min_in_sync));
+        let mut members = [(1, 2); SHARDS as usize];
+        members[..6].fill((2, 1));
+        create_shards(&mut harness, &members);
+        harness.full_disks = [(1, first), (2, second)].into();
+        let changes = harness.run(20_000, &[1, 2]);
+        assert_eq!(changes, [], "{min_in_sync}, {first:?}, {second:?}");
+    }
 }
 
 #[test]
 fn first_copies_avoid_nearly_full_nodes() {
     let mut harness = ControllerHarness::new(3, policy(SHARDS, 2, 1));
-    harness.nearly_full.insert(1);
+    harness.full_disks.insert(1, DiskSpace::NearlyFull);
     harness.run(2_300, &[1, 2, 3]);
     assert_eq!(count_replicas(&harness, &[1, 2, 3]).0, [0, 12, 12]);
 }

@@ -4,7 +4,9 @@ use super::{apply_successfully, policy, region, replica};
 use crate::placement::{
     ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController,
     ShardChange,
-    controller::{ControllerConfig, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd},
+    controller::{
+        ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
+    },
     state::PlacementPolicy,
 };
 use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
@@ -27,8 +29,8 @@ pub(super) struct ControllerHarness {
     stopping: BTreeSet<u64>,
     /// Nodes whose disks have lost data of the first shard.
     damaged: BTreeSet<u64>,
-    /// Nodes whose disks are nearly full.
-    pub(super) nearly_full: BTreeSet<u64>,
+    /// The nodes that lack disk space.
+    pub(super) full_disks: BTreeMap<u64, DiskSpace>,
     pub(super) wrong_clocks: BTreeSet<u64>,
 }
 
@@ -42,7 +44,7 @@ impl ControllerHarness {
             nodes_without_logs: Vec::new(),
             stopping: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            nearly_full: BTreeSet::new(),
+            full_disks: BTreeMap::new(),
             wrong_clocks: BTreeSet::new(),
         };
         harness.step(ControllerEvent::LeadershipChanged(Leadership::Leader));
@@ -81,7 +83,7 @@ impl ControllerHarness {
             health,
             logs,
             damaged: is_damaged.then_some(ShardId(0)).into_iter().collect(),
-            is_nearly_full: self.nearly_full.contains(&node),
+            disk_space: self.full_disks.get(&node).copied().unwrap_or_default(),
         }));
     }
 

@@ -15,7 +15,9 @@ use super::{policy, registered_node, replica};
 use crate::placement::{
     ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController, ReplicaId,
     ShardChange, ShardConfig,
-    controller::{ControllerConfig, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd},
+    controller::{
+        ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
+    },
 };
 use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
 use std::{
@@ -37,6 +39,7 @@ pub(super) struct Node {
     is_disconnected: bool,
     /// The process is about to stop, and reports it.
     pub(super) is_stopping: bool,
+    disk_space: DiskSpace,
     logs: BTreeMap<ShardId, Log>,
     /// The shards whose data the disk lost. The node accepts no entries for them and never becomes
     /// their primary until it gets a copy.
@@ -77,6 +80,7 @@ impl RegionModel {
             is_running: true,
             is_disconnected: false,
             is_stopping: false,
+            disk_space: DiskSpace::Enough,
             logs: BTreeMap::new(),
             damaged: BTreeSet::new(),
             known_placement: Arc::default(),
@@ -164,6 +168,11 @@ impl RegionModel {
                 self.nodes[index].is_stopping = true;
             }
             19 if self.nodes[index].is_stopping => self.nodes[index].is_running = false,
+            20 => {
+                self.observed_events.insert("other files filled a disk");
+                self.nodes[index].disk_space = DiskSpace::FilledByOtherFiles;
+            }
+            21..=23 => self.nodes[index].disk_space = DiskSpace::Enough,
             3..=6 if !self.nodes[index].is_running => self.start(index),
             7 => self.nodes[index].is_disconnected = true,
             8..=10 => self.nodes[index].is_disconnected = false,
@@ -275,7 +284,7 @@ impl RegionModel {
             },
             logs: logs.collect(),
             damaged: node.damaged.clone(),
-            is_nearly_full: false,
+            disk_space: node.disk_space,
         };
         self.controller.step(
             self.now_millis,
@@ -547,6 +556,7 @@ impl RegionModel {
                 self.nodes[index].is_disconnected,
                 self.nodes[index].is_stopping,
             ) = (false, false);
+            self.nodes[index].disk_space = DiskSpace::Enough;
             if !self.nodes[index].is_running {
                 self.start(index);
             }
@@ -616,6 +626,7 @@ fn acknowledged_writes_survive_random_faults_and_the_region_recovers() {
         "joiner removed",
         "a node was drained",
         "a node was stopping",
+        "other files filled a disk",
     ];
     for state in required {
         assert!(
