@@ -8,6 +8,7 @@ mod machine;
 mod results;
 mod server_process;
 
+mod ingest;
 mod links;
 mod load;
 mod lookup;
@@ -43,6 +44,9 @@ enum BenchmarkName {
     /// `atoll load` of a Parquet file with 20 columns: CPU time per row, also compared with another
     /// build (takes minutes)
     Load,
+    /// A Kafka topic that feeds a view, compared with a Java consumer that writes to Redis: CPU time
+    /// per record, throughput, and the time until a record can be read (takes minutes)
+    Ingest,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -55,7 +59,7 @@ struct BenchmarkArguments {
     #[arg(value_enum, default_value = "all")]
     benchmark: BenchmarkName,
 
-    /// Number of rows in the store, or in the file to load
+    /// Number of rows in the store or in the file to load, or of records in each round of `ingest`
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
     rows: u64,
 
@@ -126,14 +130,6 @@ enum ServerCommand {
         program: PathBuf,
         port: u16,
     },
-    /// The parent process of a region's Kafka broker
-    #[command(name = "serve-broker", hide = true)]
-    Broker {
-        data_dir: PathBuf,
-        region: String,
-        port: u16,
-        clients: SocketAddr,
-    },
 }
 
 impl ServerCommand {
@@ -157,12 +153,6 @@ impl ServerCommand {
                 program,
                 port,
             } => links::server_supervisor::run_single_node(data_dir, program, *port),
-            Self::Broker {
-                data_dir,
-                region,
-                port,
-                clients,
-            } => links::server_supervisor::run_broker(data_dir, region, *port, *clients),
         }
     }
 }
@@ -210,6 +200,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Load {
         result_rows.extend(load::measure(arguments.rows, baseline)?);
+    }
+    if arguments.benchmark == BenchmarkName::Ingest {
+        result_rows.extend(ingest::measure(arguments.rows, window)?);
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())

@@ -9,6 +9,6 @@ mod ingest {
     mod formats;
     mod how_to;
     mod one_node;
+    mod producers;
     mod regions;
-    mod topic;
 }

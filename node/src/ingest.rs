@@ -15,6 +15,7 @@ mod metrics;
 mod operator;
 mod progress;
 mod reader;
+mod sample;
 mod supervisor;
 
 #[cfg(test)]

@@ -77,6 +77,15 @@ pub enum ConsistencyTokenError {
 }
 
 impl ConsistencyToken {
+    /// An empty token with space for this number of streams.
+    #[must_use]
+    pub fn with_capacity(stream_count: usize) -> Self {
+        Self {
+            streams: Vec::with_capacity(stream_count),
+            hlc: Hlc::ZERO,
+        }
+    }
+
     /// Records that the client has seen `stream` up to `reached`, and timestamps up to `hlc`.
     pub fn advance(&mut self, stream: StreamId, reached: StreamPosition, hlc: Hlc) {
         self.hlc = self.hlc.max(hlc);
@@ -102,9 +111,10 @@ impl ConsistencyToken {
     pub fn merge(&mut self, other: &Self) {
         if self.streams.is_empty() {
             self.streams.clone_from(&other.streams);
-        }
-        for (stream, position) in &other.streams {
-            self.advance(*stream, *position, other.hlc);
+        } else {
+            for (stream, position) in &other.streams {
+                self.advance(*stream, *position, other.hlc);
+            }
         }
         self.hlc = self.hlc.max(other.hlc);
     }

@@ -10,16 +10,15 @@
 mod ring;
 
 use crate::{index_entry::RecordLocation, segment::SegmentId};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard};
 use ring::Ring;
 use smallvec::SmallVec;
-use std::{
-    hint::black_box,
-    sync::atomic::{AtomicBool, AtomicU16, Ordering},
-};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The number of parts of the cache. Each has its own lock.
 const STRIPES: usize = 16;
+/// For fewer rows, the locks of a prefetch cost more than the cache misses.
+const MIN_PREFETCH_ROWS: usize = 4;
 /// The first of the hash bits that select a row's entry in `read_once`.
 const READ_ONCE_SHIFT: u32 = 24;
 
@@ -91,40 +90,40 @@ impl RowCache {
         self.stripe(id)?.ring.read().record(id).map(use_record)
     }
 
-    /// Loads the records of rows into the CPU's cache; `rows` has the hash and the record size of
-    /// each. A single read waits for memory three times in a row. Here the waits of all rows overlap,
-    /// because no branch depends on what is loaded.
-    pub(crate) fn prefetch(&self, rows: &[(u64, usize)]) {
-        // A stripe that a writer holds is skipped, so this never waits while it holds other locks.
-        let rings = self.stripes.iter().map(|stripe| stripe.ring.try_read());
-        let rings: SmallVec<[_; STRIPES]> = rings.collect();
-        let rows = rows.iter().filter_map(|(hash, length)| {
-            let ring = rings.get(*hash as usize % STRIPES)?.as_ref()?;
-            let id = RecordId {
-                hash: *hash,
-                address: 0,
-            };
-            Some((ring, id, *length))
-        });
-        let buckets = rows.clone().map(|(ring, id, _)| ring.touch_bucket(id));
-        black_box(buckets.fold(0, u64::wrapping_add));
-        let records = rows.map(|(ring, id, length)| ring.touch_record(id, length));
-        black_box(records.fold(0, u8::wrapping_add));
+    /// Asks the CPU to load the buckets of rows that are about to be read or written. A read waits
+    /// for memory several times in a row, and the waits of prefetched rows overlap.
+    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
+        let rings = self.try_lock_rings(hashes.len());
+        for hash in hashes {
+            if let Some(Some(ring)) = rings.get(hash as usize % STRIPES) {
+                ring.prefetch_bucket(hash);
+            }
+        }
     }
 
-    /// Like [`Self::prefetch`], for rows that are about to be written.
-    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
-        // For a few rows, the locks cost more than the cache misses.
-        if hashes.len() < STRIPES {
-            return;
+    /// Asks the CPU to load records, after their buckets. `rows` has the hash and the size of each.
+    pub(crate) fn prefetch_records(&self, rows: impl ExactSizeIterator<Item = (u64, usize)>) {
+        let rings = self.try_lock_rings(rows.len());
+        for (hash, length) in rows {
+            if let Some(Some(ring)) = rings.get(hash as usize % STRIPES) {
+                ring.prefetch_record(hash, length);
+            }
         }
-        let rings = self.stripes.iter().map(|stripe| stripe.ring.try_read());
-        let rings: SmallVec<[_; STRIPES]> = rings.collect();
-        let buckets = hashes.filter_map(|hash| {
-            let ring = rings.get(hash as usize % STRIPES)?.as_ref()?;
-            Some(ring.touch_bucket(RecordId { hash, address: 0 }))
-        });
-        black_box(buckets.fold(0, u64::wrapping_add));
+    }
+
+    /// Locks the rings for a prefetch of this number of rows. It skips those that a writer holds, so
+    /// it never waits while it holds other locks.
+    fn try_lock_rings(
+        &self,
+        row_count: usize,
+    ) -> SmallVec<[Option<RwLockReadGuard<'_, Ring>>; STRIPES]> {
+        if row_count < MIN_PREFETCH_ROWS {
+            return SmallVec::new();
+        }
+        self.stripes
+            .iter()
+            .map(|stripe| stripe.ring.try_read())
+            .collect()
     }
 
     /// Offers a record that was read from a segment. It is cached if there is free space, or if its

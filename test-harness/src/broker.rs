@@ -23,6 +23,10 @@ const POLL: Duration = Duration::from_millis(20);
 pub struct BrokerOptions {
     /// The address to listen on, instead of loopback.
     pub address: Option<Ipv4Addr>,
+    /// The port to listen on, instead of any free one. The broker needs the next port too.
+    pub port: Option<u16>,
+    /// The port that the broker tells its clients, if they connect through a proxy.
+    pub advertised_port: Option<u16>,
     /// The file of the network namespace that has this address.
     pub namespace: Option<PathBuf>,
     /// The file with the broker's key and certificates, and the password of user `atoll`. `None` if
@@ -78,10 +82,10 @@ impl KafkaBroker {
     pub fn start_with(region: &str, options: BrokerOptions) -> Result<Self> {
         let broker = Self {
             region: region.to_owned(),
-            options,
             folder: tempfile::tempdir()?,
             // The next port is that of its controller.
-            port: find_free_ports(2)?,
+            port: options.port.map_or_else(|| find_free_ports(2), Ok)?,
+            options,
         };
         broker.restart()?;
         Ok(broker)
@@ -91,7 +95,16 @@ impl KafkaBroker {
     #[must_use]
     pub fn address(&self) -> String {
         let address = self.options.address.unwrap_or(Ipv4Addr::LOCALHOST);
-        format!("{address}:{}", self.port)
+        format!("{address}:{}", self.client_port())
+    }
+
+    fn client_port(&self) -> u16 {
+        self.options.advertised_port.unwrap_or(self.port)
+    }
+
+    /// The id of the broker's process.
+    pub fn process_id(&self) -> Result<u32> {
+        Ok(self.run(&["pid", &self.region])?.trim().parse()?)
     }
 
     /// The folder of the broker's files.
@@ -121,7 +134,8 @@ impl KafkaBroker {
 
     /// Starts the broker at the same address and with the same data as before.
     pub fn restart(&self) -> Result<()> {
-        self.run(&["start", &self.region, &self.port.to_string()])
+        let [port, client_port] = [self.port, self.client_port()].map(|port| port.to_string());
+        self.run(&["start", &self.region, &port, &client_port])
             .map(drop)
     }
 
@@ -155,8 +169,8 @@ impl KafkaBroker {
     }
 
     fn signal(&self, signal: &str) -> Result<()> {
-        let pid = self.run(&["pid", &self.region])?;
-        let status = Command::new("kill").args([signal, pid.trim()]).status()?;
+        let pid = self.process_id()?.to_string();
+        let status = Command::new("kill").args([signal, &pid]).status()?;
         ensure!(
             status.success(),
             "the broker of {} is not running",

@@ -13,6 +13,7 @@ pub mod process;
 pub mod broker;
 pub mod object_store_server;
 pub mod prometheus;
+pub mod topic;
 
 pub mod multi_region;
 pub mod single_node;

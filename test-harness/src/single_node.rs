@@ -38,6 +38,11 @@ impl SingleNode {
         Self { process, dir, port }
     }
 
+    /// The id of the node's process.
+    pub fn process_id(&self) -> u32 {
+        self.process.id()
+    }
+
     /// The gRPC port.
     pub fn grpc_port(&self) -> u16 {
         self.port

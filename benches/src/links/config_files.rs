@@ -36,10 +36,10 @@ pub fn node(
 
 /// The configuration of the cluster: two regions with one replica of each shard. With the Kafka
 /// transport, each region has one broker.
-pub fn build_cluster_config(transport: TransportArgument, brokers: &[SocketAddr]) -> ClusterConfig {
+pub fn build_cluster_config(transport: TransportArgument, brokers: &[String]) -> ClusterConfig {
     let region = |(index, name): (usize, &&str)| RegionSection {
         copies: 1,
-        kafka: brokers.get(index).map(build_kafka_config),
+        kafka: brokers.get(index).cloned().map(build_kafka_config),
         ..RegionSection::with_name(Name::new(name).expect("a valid name"))
     };
     ClusterConfig {
@@ -55,9 +55,9 @@ pub fn build_cluster_config(transport: TransportArgument, brokers: &[SocketAddr]
     }
 }
 
-fn build_kafka_config(broker: &SocketAddr) -> KafkaSection {
+fn build_kafka_config(broker: String) -> KafkaSection {
     KafkaSection {
-        brokers: vec![broker.to_string()],
+        brokers: vec![broker],
         partitions: PARTITIONS,
         replication: 1,
         retention: ConfigDuration(RETENTION),
@@ -93,10 +93,12 @@ mod tests {
 
     #[test]
     fn cluster_config_is_valid_with_either_transport() {
-        let broker = SocketAddr::from(([127, 0, 0, 1], 14_010));
         let direct = build_cluster_config(TransportArgument::Direct, &[]);
         assert_eq!(direct.check(), Ok(()));
-        let kafka = build_cluster_config(TransportArgument::Kafka, &[broker; 2]);
+        let kafka = build_cluster_config(
+            TransportArgument::Kafka,
+            &vec!["127.0.0.1:9092".to_owned(); 2],
+        );
         assert_eq!(kafka.check(), Ok(()));
         assert!(
             build_cluster_config(TransportArgument::Kafka, &[])

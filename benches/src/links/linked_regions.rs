@@ -9,7 +9,7 @@ use super::{
     network_delay::{self, SimulatedNetwork},
     rows,
 };
-use crate::server_process::ServerProcess;
+use crate::{machine::read_process_cpu, server_process::ServerProcess};
 use anyhow::Context as _;
 use client::gateway_client::GatewayClient;
 use node::{
@@ -25,7 +25,10 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
-use test_harness::ports;
+use test_harness::{
+    broker::{BrokerOptions, KafkaBroker},
+    ports,
+};
 use tokio::time::sleep;
 use transport::components::{SystemEntropy, TcpNetwork};
 
@@ -43,7 +46,7 @@ pub struct LinkedRegions {
     // This field is declared before the folder, because the processes must have ended before the
     // folder is deleted.
     nodes: Vec<ServerProcess>,
-    brokers: Vec<ServerProcess>,
+    brokers: Vec<KafkaBroker>,
     _folder: TempDir,
 }
 
@@ -61,13 +64,11 @@ impl LinkedRegions {
         let first_port = ports::find_free_ports(2 * (NODE_PORTS + BROKER_PORTS))?;
         let brokers = match transport {
             TransportArgument::Direct => Vec::new(),
-            TransportArgument::Kafka => {
-                start_brokers(first_port + 2 * NODE_PORTS, delay, folder.path()).await?
-            }
+            TransportArgument::Kafka => start_brokers(first_port + 2 * NODE_PORTS, delay).await?,
         };
         let listen = [first_port, first_port + NODE_PORTS].map(ListenSection::with_ports_from);
         let nodes = start_nodes(&listen, delay, atoll, folder.path()).await?;
-        let addresses: Vec<SocketAddr> = brokers.iter().map(ServerProcess::address).collect();
+        let addresses: Vec<String> = brokers.iter().map(KafkaBroker::address).collect();
         init_cluster(
             listen[0].peer,
             &config_files::build_cluster_config(transport, &addresses),
@@ -86,13 +87,17 @@ impl LinkedRegions {
 
     /// Returns the name of each process, and the CPU time that it has used.
     pub fn read_cpu_times(&mut self) -> anyhow::Result<Vec<(String, Duration)>> {
-        let nodes = self.nodes.iter_mut().map(|node| ("region", node));
-        let brokers = self.brokers.iter_mut();
-        let brokers = brokers.map(|broker| ("the broker of", broker));
-        let processes = nodes.chain(brokers).zip(REGIONS.iter().cycle());
-        processes
-            .map(|((name, process), region)| Ok((format!("{name} {region}"), process.read_cpu()?)))
-            .collect()
+        let mut times = Vec::new();
+        for (node, region) in self.nodes.iter_mut().zip(REGIONS) {
+            times.push((format!("region {region}"), node.read_cpu()?));
+        }
+        for (broker, region) in self.brokers.iter().zip(REGIONS) {
+            times.push((
+                format!("the broker of {region}"),
+                read_process_cpu(broker.process_id()?)?,
+            ));
+        }
+        Ok(times)
     }
 }
 
@@ -123,8 +128,7 @@ async fn start_nodes(
 async fn start_brokers(
     first_port: u16,
     delay: Option<&SimulatedNetwork>,
-    folder: &Path,
-) -> anyhow::Result<Vec<ServerProcess>> {
+) -> anyhow::Result<Vec<KafkaBroker>> {
     let mut brokers = Vec::new();
     let ports = (first_port..).step_by(usize::from(BROKER_PORTS));
     for (region, port) in REGIONS.into_iter().zip(ports) {
@@ -133,16 +137,12 @@ async fn start_brokers(
             Some(delay) => network_delay::kafka_proxy::start(broker_address, delay).await?,
             None => broker_address,
         };
-        let arguments = [
-            region.to_owned(),
-            port.to_string(),
-            client_address.to_string(),
-        ];
-        brokers.push(ServerProcess::start(
-            "serve-broker",
-            &folder.join("kafka"),
-            &arguments,
-        )?);
+        let options = BrokerOptions {
+            port: Some(port),
+            advertised_port: Some(client_address.port()),
+            ..BrokerOptions::default()
+        };
+        brokers.push(KafkaBroker::start_with(region, options)?);
     }
     Ok(brokers)
 }

@@ -1,6 +1,5 @@
-//! The parent processes of nodes and brokers. For each `atoll` process and each Kafka broker, this
-//! program also runs as a parent process. It starts the server, reports its CPU time, and stops it
-//! when the run ends for any reason.
+//! For each `atoll` process, this program also runs as a parent process. It starts the node, reports
+//! its CPU time, and stops it when the run ends for any reason.
 
 use crate::{machine::read_process_cpu, server_process::run_control_loop};
 use anyhow::{Context as _, ensure};
@@ -11,8 +10,6 @@ use std::{
     process::{Command, Stdio},
 };
 use test_harness::process::command_without_settings;
-
-const KAFKA_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dev/kafka.sh");
 
 /// Builds the `atoll` command in this program's build profile if it is not up to date. Returns its
 /// path.
@@ -78,45 +75,4 @@ fn run_until_stdin_closes(mut command: Command, address: SocketAddr) -> anyhow::
     node.kill().context("kill the node")?;
     node.wait().context("wait for the node to end")?;
     result
-}
-
-/// Runs a region's broker until standard input is closed. The broker listens on `port` and tells
-/// its clients to connect to `client_address`.
-pub fn run_broker(
-    data_dir: &Path,
-    region: &str,
-    port: u16,
-    client_address: SocketAddr,
-) -> anyhow::Result<()> {
-    let serve = || {
-        let ports = [port, client_address.port()].map(|port| port.to_string());
-        run_kafka_script(data_dir, "start", region, &ports)?;
-        let pid = run_kafka_script(data_dir, "pid", region, &[])?;
-        let pid = pid
-            .trim()
-            .parse()
-            .context("parse the broker's process id")?;
-        run_control_loop(client_address, || read_process_cpu(pid))
-    };
-    let result = serve();
-    // A broker that did not start in time may still be running.
-    run_kafka_script(data_dir, "wipe", region, &[])?;
-    result
-}
-
-fn run_kafka_script(
-    data_dir: &Path,
-    action: &str,
-    region: &str,
-    arguments: &[String],
-) -> anyhow::Result<String> {
-    let output = Command::new(KAFKA_SCRIPT)
-        .args([action, region])
-        .args(arguments)
-        .env("ATOLL_KAFKA_DATA", data_dir)
-        .stderr(Stdio::inherit())
-        .output()
-        .with_context(|| format!("start {KAFKA_SCRIPT}"))?;
-    ensure!(output.status.success(), "kafka.sh {action} {region} failed");
-    Ok(String::from_utf8(output.stdout)?)
 }

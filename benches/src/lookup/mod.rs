@@ -11,11 +11,11 @@ mod client;
 mod dataset;
 mod grpc_connection;
 mod http_load;
-mod redis;
 mod region;
 mod write_load;
 
 pub mod overload;
+pub mod redis;
 pub mod report;
 pub mod server;
 

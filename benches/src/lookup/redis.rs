@@ -93,8 +93,16 @@ impl RedisServer {
         self.child.id()
     }
 
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
     /// Stores a row for each key of `data`, and returns lookups with the keys of Atoll's requests.
-    pub async fn fill(&self, layout: RedisLayout, data: &Dataset) -> anyhow::Result<RedisLoad> {
+    pub(super) async fn fill(
+        &self,
+        layout: RedisLayout,
+        data: &Dataset,
+    ) -> anyhow::Result<RedisLoad> {
         let mut connection = RedisConnection::open(self.address).await?;
         for (key, feature_count) in list_rows(layout, &data.customer_ids, &data.urls) {
             connection

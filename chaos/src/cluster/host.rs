@@ -116,7 +116,7 @@ impl NodeHost {
         BrokerOptions {
             address: Some(self.address),
             namespace: self.namespace.clone(),
-            tls_and_password: None,
+            ..BrokerOptions::default()
         }
     }
 

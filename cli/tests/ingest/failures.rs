@@ -3,7 +3,6 @@
 //! With `ATOLL_TEST_RECORDS=5000000` the topic has at least this number of records. That needs
 //! `cargo test --release`.
 
-use super::topic::UserTopic;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
@@ -13,7 +12,9 @@ use std::{
     thread,
     time::Duration,
 };
-use test_harness::{broker::KafkaBroker, process::wait_for, single_region::SingleRegionCluster};
+use test_harness::{
+    broker::KafkaBroker, process::wait_for, single_region::SingleRegionCluster, topic::UserTopic,
+};
 
 const PARTITIONS: i32 = 12;
 /// As many as one lookup can read.

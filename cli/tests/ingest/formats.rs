@@ -1,6 +1,5 @@
 //! Records of real producers, from a real broker and a real schema registry to a lookup.
 
-use super::topic::UserTopic;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -16,6 +15,7 @@ use test_harness::{
     ports::free_ports,
     process::{ChildProcess, wait_for},
     single_node::SingleNode,
+    topic::UserTopic,
 };
 
 const SCRIPT: &str = concat!(
@@ -24,11 +24,11 @@ const SCRIPT: &str = concat!(
 );
 const API: &str = "/apis/ccompat/v6";
 /// What Confluent's serializers wrote, and the schemas that they registered.
-const RECORDING: &str = include_str!("../../../ingest/tests/records/confluent.jsonl");
-const FORMATS: [&str; 3] = ["avro", "protobuf", "json"];
-const ENTITY: &str =
+pub const RECORDING: &str = include_str!("../../../ingest/tests/records/confluent.jsonl");
+pub const FORMATS: [&str; 3] = ["avro", "protobuf", "json"];
+pub const ENTITY: &str =
     "project: lab\nentities: [{ name: thing, keys: [{ name: id, type: int64 }] }]\n";
-const CLICK_FEATURES: &str = r#"[
+pub const CLICK_FEATURES: &str = r#"[
     { name: orders, type: int32 }, { name: spend, type: float64 }, { name: views, type: int64 },
     { name: active, type: bool }, { name: name, type: string }, { name: picture, type: bytes },
     { name: tags, type: list<string> }, { name: embedding, type: "vector<float32, 2>" }]"#;
@@ -76,7 +76,7 @@ fn register(port: u16, format: &str) -> Vec<u8> {
     bytes
 }
 
-fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
+pub fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
     SingleNode::start_with(|mut command| {
         command
             .env(
@@ -89,6 +89,25 @@ fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
             );
         command
     })
+}
+
+/// The values that Confluent's serializers were given.
+pub fn click_values() -> Json {
+    json!({
+        "orders": -3, "spend": 12.5, "views": 9_007_199_254_740_993_i64, "active": true,
+        "name": "blue mug", "picture": "AP8=", "tags": ["red", ""], "embedding": [0.5, -1.0],
+    })
+}
+
+/// Waits until a lookup returns these values of features.
+pub fn wait_for_values(node: &SingleNode, view: &str, id: u64, expected: &Json) {
+    wait_for(&format!("row {id} of {view} to have {expected}"), || {
+        let row = node.row(view, id);
+        let mut values = expected.as_object().unwrap().iter();
+        values
+            .all(|(feature, value)| row[feature][0] == *value)
+            .then_some(())
+    });
 }
 
 fn status_text(node: &SingleNode) -> String {
@@ -124,18 +143,41 @@ fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry()
         status_text(&node).contains("schema registry").then_some(())
     });
     registry.signal(Signal::CONT);
-    let expected = json!({
-        "orders": -3, "spend": 12.5, "views": 9_007_199_254_740_993_i64, "active": true,
-        "name": "blue mug", "picture": "AP8=", "tags": ["red", ""], "embedding": [0.5, -1.0],
-    });
     for format in FORMATS {
-        let row = wait_for("the row of a record", || {
-            Some(node.row(format, 17_850)).filter(|row| row["orders"][0] == -3)
-        });
-        for (feature, value) in expected.as_object().unwrap() {
-            assert_eq!(row[feature][0], *value, "{format}: {row}");
-        }
+        wait_for_values(&node, format, 17_850, &click_values());
     }
+}
+
+#[test]
+fn plan_warns_of_an_unknown_topic_and_of_event_times_in_another_unit() {
+    let Some(broker) = KafkaBroker::start("plan") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let plan = |unit: &str| {
+        let definitions = format!(
+            "{ENTITY}sources: [{{ name: counts, topic: counts, brokers: lab }}]\n\
+             views: [{{ name: counts, entity: thing, features: [{{ name: total, type: int64 }}],\n    \
+             from: {{ source: counts, event_time: {{ field: at, unit: {unit} }} }} }}]"
+        );
+        let file = node.write_file("counts.yaml", &definitions);
+        node.atoll(&["plan", file.to_str().unwrap()])
+            .expect_success()
+    };
+    let output = plan("s");
+    assert!(output.contains("no records were checked"), "{output}");
+
+    let topic = UserTopic::create(&broker, "counts", 2);
+    topic.send((0..3).map(|id| (1, json!({ "id": id, "at": 1_795_000_000, "total": 7 }))));
+    let output = wait_for("a warning", || {
+        Some(plan("ms")).filter(|output| output.contains("3 of 3 recent records would be refused"))
+    });
+    assert!(
+        output.contains("partition 1, offset 0, field at") && output.contains("unit"),
+        "{output}"
+    );
+    let output = plan("s");
+    assert!(!output.contains("would be refused"), "{output}");
 }
 
 #[test]

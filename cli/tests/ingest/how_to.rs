@@ -1,9 +1,10 @@
 //! Follows the page about Kafka topics, so that it stays right.
 
-use super::topic::UserTopic;
 use serde_json::{Value as Json, json};
 use std::{fs, path::Path, process::Command};
-use test_harness::{broker::KafkaBroker, process::wait_for, single_node::SingleNode};
+use test_harness::{
+    broker::KafkaBroker, process::wait_for, single_node::SingleNode, topic::UserTopic,
+};
 
 const PAGE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -1,6 +1,5 @@
 //! One node reads a topic while it is killed, and while the topic changes.
 
-use super::topic::UserTopic;
 use serde_json::{Value as Json, json};
 use std::process::Command;
 use test_harness::{
@@ -9,6 +8,7 @@ use test_harness::{
     process::wait_for,
     prometheus::{Scrape, Situation, firing_alerts, has_promtool},
     single_node::SingleNode,
+    topic::UserTopic,
 };
 
 const PARTITIONS: i32 = 3;

@@ -1,12 +1,12 @@
 //! One of three regions reads a topic. It is lost, and another one takes over.
 
-use super::topic::UserTopic;
 use serde_json::{Value as Json, json};
 use std::ops::Range;
 use test_harness::{
     broker::KafkaBroker,
     multi_region::{CLUSTER, MultiRegionCluster, REGIONS, TestNodeOptions},
     process::wait_for,
+    topic::UserTopic,
 };
 
 const PARTITIONS: i32 = 3;

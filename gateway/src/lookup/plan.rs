@@ -200,9 +200,10 @@ struct ShardNumbering {
 
 impl ShardNumbering {
     fn new(sharding: &Sharding) -> Self {
+        let shard_count = sharding.shard_ids().count();
         Self {
-            shards: Vec::new(),
-            numbers: vec![0; sharding.shard_ids().count()],
+            shards: Vec::with_capacity(shard_count),
+            numbers: vec![0; shard_count],
         }
     }
 

@@ -65,13 +65,14 @@ impl RegistryHandler {
         &self,
         definitions: &[registry::DefinitionFile],
         omitted: OmittedObjects,
+        reads_records: impl Fn(&str) -> bool,
     ) -> (RegistryPlan, Vec<v1::SourceMapping>) {
         let catalog = self.catalog();
         let (mut plan, next) = catalog.registry().draft(definitions, omitted);
         if !plan.is_possible() {
             return (plan, Vec::new());
         }
-        let checked = check_mappings(&self.connector, &catalog, &next).await;
+        let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
         (plan, checked.mappings)
     }
@@ -129,7 +130,14 @@ impl RegistryBackend for RegistryHandler {
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
         let omitted = omitted_objects(request.prune);
-        let (plan, mappings) = self.plan_definitions(&definitions, omitted).await;
+        // Warnings quote records. Only a caller who could apply the source and read its rows sees them.
+        let reads_records = |project: &str| {
+            let is_allowed = |permission| caller.require_in_project(permission, project).is_ok();
+            is_allowed(Permission::Define) && is_allowed(Permission::Read)
+        };
+        let (plan, mappings) = self
+            .plan_definitions(&definitions, omitted, reads_records)
+            .await;
         let mut response = responses::plan_response(plan, &request.files);
         response.mappings = mappings;
         Ok(response)
@@ -143,7 +151,9 @@ impl RegistryBackend for RegistryHandler {
         let definitions = responses::parse_files(&request.files)?;
         require_in_projects(caller, Permission::Define, &definitions)?;
         let omitted = omitted_objects(request.prune);
-        let (plan, _) = self.plan_definitions(&definitions, omitted).await;
+        let (plan, _) = self
+            .plan_definitions(&definitions, omitted, |_| false)
+            .await;
         if !plan.is_possible() {
             return Err(responses::refusals_to_error(plan.refusals, &request.files));
         }

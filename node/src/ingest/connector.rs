@@ -10,7 +10,10 @@ use proto::{
 use raft::registry::Catalog;
 use std::sync::Arc;
 use tokio::sync::watch;
-use transport::source_topic::{SourceTopic, SourceTopicConfig, TopicProvider};
+use transport::{
+    components::Clock,
+    source_topic::{SourceTopic, SourceTopicConfig, TopicProvider},
+};
 
 /// Connects to sources. Cheap to clone.
 #[derive(Clone)]
@@ -20,6 +23,7 @@ pub struct SourceConnector {
     pub settings: Arc<NodeConfig>,
     pub topics: Arc<dyn TopicProvider>,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
+    pub clock: Arc<dyn Clock>,
 }
 
 impl SourceConnector {

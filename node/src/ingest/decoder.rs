@@ -127,9 +127,31 @@ impl SourceDecoder {
         Ok(batch)
     }
 
-    /// Explains what each view makes of a record. Fails with the first schema that a decoder needs
-    /// and that is not in `missing`.
-    pub fn explain(
+    /// Explains what each view makes of a record, and fetches its schemas for that. Fails if the
+    /// schema registry does not answer.
+    pub async fn explain(
+        &self,
+        record: &TopicRecord,
+        now: EventTime,
+    ) -> Result<Vec<(String, RecordExplanation)>, String> {
+        let mut missing = MissingSchemas::new();
+        loop {
+            let schema = match self.explain_with_known_schemas(record, now, &missing) {
+                Ok(explanations) => return Ok(explanations),
+                Err(schema) => schema,
+            };
+            match self.fetch_schema(schema).await {
+                Ok(()) => {}
+                Err(
+                    MissingSchemaError::Absent(refusal) | MissingSchemaError::NoRegistry(refusal),
+                ) => drop(missing.insert(schema, refusal)),
+                Err(MissingSchemaError::Unavailable(message)) => return Err(message),
+            }
+        }
+    }
+
+    /// Fails with the first schema that a decoder needs and that is not in `missing`.
+    fn explain_with_known_schemas(
         &self,
         record: &TopicRecord,
         now: EventTime,
@@ -139,13 +161,13 @@ impl SourceDecoder {
         let headers = borrow_headers(record);
         let source_record = to_source_record(record, &headers);
         let explain = |view: &ViewDecoder| {
-            let explanation = view.decoder.explain(&source_record, now);
-            match &explanation.outcome {
-                IngestOutcome::SchemaNeeded(schema) if !missing.contains_key(schema) => {
-                    Err(*schema)
-                }
-                _ => Ok((view.label.clone(), explanation)),
+            let mut explanation = view.decoder.explain(&source_record, now);
+            if let IngestOutcome::SchemaNeeded(schema) = explanation.outcome {
+                let refusal = missing.get(&schema).ok_or(schema)?;
+                explanation.result = serde_json::json!({ "refuse": refusal });
+                explanation.outcome = IngestOutcome::Refuse(refusal.clone());
             }
+            Ok((view.label.clone(), explanation))
         };
         views.iter().map(explain).collect()
     }

@@ -5,11 +5,22 @@ use super::{
     assignment::{FedView, SourceReadPlan, plan_source},
     connector::SourceConnector,
     decoder::new_record_decoder,
+    sample::read_sample,
 };
-use ingest::{FieldProblem, FieldReport, MappingReport, registry::RegisteredSchema};
-use proto::reason::{ErrorReason, RequestError};
+use ingest::{FieldProblem, FieldReport, IngestOutcome, MappingReport, registry::RegisteredSchema};
+use proto::{
+    reason::{ErrorReason, RequestError},
+    time::EventTime,
+};
 use raft::registry::{Catalog, Registry};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
 use wire::v1;
+
+/// The number of records of a topic that are decoded.
+const SAMPLE_RECORDS: usize = 20;
+/// How long the records of one topic may take.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The mappings that change, and why some cannot be used.
 #[derive(Debug, Default)]
@@ -18,12 +29,14 @@ pub struct CheckedMappings {
     pub refusals: Vec<RequestError>,
 }
 
-/// Checks each view that a source feeds and that is new or differs in `next`. A schema registry that
+/// Checks each view that a source feeds and that is new or differs in `next`. It also decodes the
+/// newest records, in the projects for which `reads_records` is true. A broker or schema registry that
 /// does not answer prevents nothing.
 pub async fn check_mappings(
     connector: &SourceConnector,
     present: &Catalog,
     next: &Registry,
+    reads_records: impl Fn(&str) -> bool,
 ) -> CheckedMappings {
     let next = Catalog::from_registry(next, present);
     let mut checked = CheckedMappings::default();
@@ -35,11 +48,71 @@ pub async fn check_mappings(
             continue;
         }
         let schema = find_newest_schema(connector, &plan).await;
+        let first_mapping = checked.mappings.len();
         for view in &plan.views {
             check_mapping(&plan, view, &schema, &mut checked);
         }
+        let mappings = &mut checked.mappings[first_mapping..];
+        // The brokers of another region may be unknown here.
+        if source.region == connector.region
+            && !mappings.is_empty()
+            && reads_records(plan.project.as_str())
+        {
+            let result = timeout(SAMPLE_TIMEOUT, find_refused_records(connector, &plan)).await;
+            let result = result.unwrap_or_else(|_| {
+                Err(format!(
+                    "topic {} did not answer in time; check the brokers of the source",
+                    source.settings.topic
+                ))
+            });
+            for mapping in mappings {
+                mapping.warnings.extend(match &result {
+                    Ok(warnings) => warnings.get(&mapping.view).cloned(),
+                    Err(error) => Some(format!("no records were checked: {error}")),
+                });
+            }
+        }
     }
     checked
+}
+
+/// Decodes the newest records of a topic. Returns a warning for each view that would refuse some.
+async fn find_refused_records(
+    connector: &SourceConnector,
+    plan: &SourceReadPlan,
+) -> Result<BTreeMap<String, String>, String> {
+    let topic = connector.open_topic(plan)?;
+    let decoder = connector
+        .open_decoder(plan)
+        .map_err(|error| error.message)?;
+    let records = read_sample(&*topic, None, SAMPLE_RECORDS).await;
+    let records = records.map_err(|error| error.0)?;
+    let now = EventTime::saturating(connector.clock.now().wall_micros);
+    let mut refusals_by_view: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (partition, record) in &records {
+        for (view, explanation) in decoder.explain(record, now).await? {
+            if let IngestOutcome::Refuse(error) = explanation.outcome {
+                let field = match error.field.as_str() {
+                    "" => String::new(),
+                    field => format!(", field {field}"),
+                };
+                refusals_by_view.entry(view).or_default().push(format!(
+                    "partition {partition}, offset {}{field}: {}",
+                    record.offset, error.message
+                ));
+            }
+        }
+    }
+    let to_warning = |(view, refusals): (String, Vec<String>)| {
+        let warning = format!(
+            "{} of {} recent records would be refused, for example {}",
+            refusals.len(),
+            records.len(),
+            refusals[0]
+        );
+        (view, warning)
+    };
+    Ok(refusals_by_view.into_iter().map(to_warning).collect())
 }
 
 /// The newest schema of a topic, or why it is not known.

@@ -5,8 +5,9 @@ use super::{
     assignment::plan_source,
     batch::RecordResult,
     connector::SourceConnector,
-    decoder::{MissingSchemaError, MissingSchemas, SourceDecoder},
+    decoder::SourceDecoder,
     progress::{SourceProgressTable, SourceReport},
+    sample::read_sample,
 };
 use crate::{
     metadata::{
@@ -38,19 +39,14 @@ use raft::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::timeout;
-use transport::source_topic::{SourceTopic, SourceTopicError, TopicRecord};
-use transport::{
-    components::Clock,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
-};
+use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+use transport::source_topic::TopicRecord;
 use wire::v1;
 
 /// How long a node may take to report its progress.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a command waits for a quorum.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long `peek` waits for the records of a partition.
-const PEEK_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_PEEK_RECORDS: usize = 10;
 const MAX_PEEK_RECORDS: usize = 100;
 
@@ -64,7 +60,6 @@ pub struct SourceOperator {
     pub connector: SourceConnector,
     pub table: SourceProgressTable,
     pub mesh: Arc<Mesh>,
-    pub clock: Arc<dyn Clock>,
 }
 
 impl SourceOperator {
@@ -190,7 +185,8 @@ impl SourceOperator {
         let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
         let topic = self.connector.open_topic(&plan).map_err(unavailable)?;
         let decoder = self.connector.open_decoder(&plan)?;
-        let records = self.read_next_records(source, &*topic, limit).await;
+        let state = self.regional.latest().sources.get(&source.id).cloned();
+        let records = read_sample(&*topic, Some(&state.unwrap_or_default()), limit).await;
         let records = records.map_err(|error| unavailable(error.0))?;
         let mut peeked = Vec::with_capacity(records.len());
         for (partition, record) in records {
@@ -199,67 +195,16 @@ impl SourceOperator {
         Ok(v1::PeekSourceResponse { records: peeked })
     }
 
-    /// Reads the next records of all partitions, those with the lowest partition first.
-    async fn read_next_records(
-        &self,
-        source: &Source,
-        topic: &dyn SourceTopic,
-        limit: usize,
-    ) -> Result<Vec<(SourcePartition, TopicRecord)>, SourceTopicError> {
-        let description = topic.describe().await?;
-        let placement = self.regional.latest();
-        let state = placement
-            .sources
-            .get(&source.id)
-            .cloned()
-            .unwrap_or_default();
-        let mut records = Vec::new();
-        for partition in (0..description.partitions).map(SourcePartition) {
-            let offsets = topic.offsets(partition).await?;
-            let checkpoint = state.checkpoints.get(&partition);
-            let checkpoint = checkpoint.filter(|it| it.topic == description.identity);
-            let next = checkpoint.map_or(offsets.start, |checkpoint| checkpoint.next_offset);
-            // If everything is written, the last records are the most useful ones.
-            let last = offsets.end.saturating_sub(limit as u64);
-            let first = next.min(last).clamp(offsets.start, offsets.end);
-            if first == offsets.end {
-                continue;
-            }
-            let mut stream = topic.read(partition, first).await?;
-            if let Ok(batch) = timeout(PEEK_TIMEOUT, stream.next()).await {
-                let batch = batch?.into_iter().map(|record| (partition, record));
-                records.extend(batch.take(limit - records.len()));
-            }
-            if records.len() >= limit {
-                break;
-            }
-        }
-        Ok(records)
-    }
-
     async fn explain(
         &self,
         decoder: &SourceDecoder,
         partition: SourcePartition,
         record: &TopicRecord,
     ) -> Result<v1::PeekedRecord, ApiError> {
-        let now = EventTime::saturating(self.clock.now().wall_micros);
-        let mut missing = MissingSchemas::new();
-        let explanations = loop {
-            let schema = match decoder.explain(record, now, &missing) {
-                Ok(explanations) => break explanations,
-                Err(schema) => schema,
-            };
-            match decoder.fetch_schema(schema).await {
-                Ok(()) => {}
-                Err(
-                    MissingSchemaError::Absent(refusal) | MissingSchemaError::NoRegistry(refusal),
-                ) => drop(missing.insert(schema, refusal)),
-                Err(MissingSchemaError::Unavailable(message)) => {
-                    return Err(ApiError::new(ErrorReason::NotReady, message));
-                }
-            }
-        };
+        let now = EventTime::saturating(self.connector.clock.now().wall_micros);
+        let explanations = decoder.explain(record, now).await;
+        let explanations =
+            explanations.map_err(|message| ApiError::new(ErrorReason::NotReady, message))?;
         let first = explanations.first();
         Ok(v1::PeekedRecord {
             partition: partition.0,
@@ -385,7 +330,7 @@ impl SourceOperator {
     /// How far this node has read its sources.
     #[must_use]
     pub fn local_reports(&self) -> BTreeMap<SourceId, SourceReport> {
-        let now = self.clock.now().wall_millis();
+        let now = self.connector.clock.now().wall_millis();
         let sources = self.table.sources().into_iter();
         sources
             .map(|(id, progress)| (id, progress.report(now)))

@@ -100,6 +100,7 @@ fn start_node(
             settings: Arc::new(toml::from_str(NODE_SETTINGS).unwrap()),
             topics: Arc::new(topics.clone()),
             catalogs: catalogs.clone(),
+            clock: Arc::clone(&environment.clock),
         },
         environment: Arc::new(environment),
         table: SourceProgressTable::default(),

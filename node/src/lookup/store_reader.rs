@@ -40,12 +40,14 @@ pub struct ReadWatermark {
 impl KeySelection {
     /// Selects the keys in some shards. `is_selected` receives a shard's index in the fetch.
     pub fn from_shards(fetch: &FetchRequest, is_selected: impl Fn(u16) -> bool) -> Self {
-        let is_selected: Vec<bool> = (0..).take(fetch.shards.len()).map(is_selected).collect();
         let select_keys = |group: &EntityRead| {
             let keys = group.shard_indexes.iter().zip(0..);
-            keys.filter(|(index, _)| is_selected[usize::from(**index)])
-                .map(|(_, key)| key)
-                .collect()
+            let mut selected = Vec::with_capacity(group.shard_indexes.len());
+            selected.extend(
+                keys.filter(|(index, _)| is_selected(**index))
+                    .map(|(_, key)| key),
+            );
+            selected
         };
         Self(fetch.groups.iter().map(select_keys).collect())
     }

@@ -390,10 +390,10 @@ impl ShardRuntime {
                 settings: Arc::new(settings.clone()),
                 topics: Arc::clone(&components.topics),
                 catalogs: global.catalogs(),
+                clock: Arc::clone(&components.clock),
             },
             table: SourceProgressTable::default(),
             mesh: Arc::clone(&self.mesh),
-            clock: Arc::clone(&components.clock),
         });
         let handler = Arc::clone(&operator);
         self.peers.register(PeerCall::Sources, handler);

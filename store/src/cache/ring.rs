@@ -1,6 +1,7 @@
 //! A ring buffer of records with a hash table of their positions.
 
 use super::RecordId;
+use prefetch_index::prefetch_index;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Records and positions are aligned to this many bytes, as records are in the log.
@@ -93,24 +94,27 @@ impl Ring {
         Some(&self.bytes[start..start + self.length_at(found.position)])
     }
 
-    /// Reads the row's bucket, so that the CPU caches it. The result has no meaning.
-    pub(super) fn touch_bucket(&self, id: RecordId) -> u64 {
-        let ways = &self.table[self.bucket(id)];
-        ways[0] ^ ways[WAYS - 1]
+    /// Asks the CPU to load the row's bucket and its read flags.
+    pub(super) fn prefetch_bucket(&self, hash: u64) {
+        let bucket = self.bucket(RecordId { hash, address: 0 });
+        // A bucket may lie in two cache lines.
+        prefetch_index(self.table[bucket].as_slice(), 0);
+        prefetch_index(self.table[bucket].as_slice(), WAYS - 1);
+        prefetch_index(&self.read_flags, bucket);
     }
 
-    /// Reads a byte of each cache line of the record that has the row's tag, so that the CPU caches
-    /// them. The result has no meaning.
-    pub(super) fn touch_record(&self, id: RecordId, length: usize) -> u8 {
+    /// Asks the CPU to load the record that has the row's tag. No branch depends on the bucket.
+    pub(super) fn prefetch_record(&self, hash: u64, length: usize) {
+        let id = RecordId { hash, address: 0 };
         let entries = self.table[self.bucket(id)].iter();
         let entry = entries.fold(0, |found, entry| {
             found | (entry * u64::from(*entry as u16 == id.tag()))
         });
-        let bytes = self.bytes[self.offset(entry >> TAG_BITS)..].iter();
-        let bytes = bytes.take((HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES));
-        bytes
-            .step_by(CACHE_LINE_BYTES)
-            .fold(0, |sum, byte| sum ^ byte)
+        let start = self.offset(entry >> TAG_BITS);
+        let length = (HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES);
+        for offset in (start..start + length).step_by(CACHE_LINE_BYTES) {
+            prefetch_index(&self.bytes, offset);
+        }
     }
 
     /// Whether any record of the row is cached.

@@ -7,6 +7,7 @@
 
 use crate::index_entry::{IndexEntry, RecordLocation};
 use hashbrown::{HashTable, hash_table::OccupiedEntry};
+use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 /// The number of entries in a full table: seven eighths of 8,192 buckets.
@@ -86,6 +87,16 @@ impl RowIndex {
     /// All entries with this hash; nearly always one or none.
     pub(crate) fn find(&self, hash: u64) -> SmallVec<[IndexEntry; 1]> {
         self.iter_hash(hash).copied().collect()
+    }
+
+    /// Asks the CPU to load the entry that most likely has this hash.
+    pub(crate) fn prefetch(&self, hash: u64) {
+        let mut candidates = self.tables[self.find_table(hash)].entries.iter_hash(hash);
+        if let Some(entry) = candidates.next() {
+            // An entry may lie in two cache lines. The next one begins where this one ends.
+            prefetch_index(std::slice::from_ref(entry), 0);
+            prefetch_index(std::slice::from_ref(entry), 1);
+        }
     }
 
     /// Like [`Self::find`], without copies.

@@ -34,6 +34,9 @@ use std::{io, sync::Arc};
 /// The number of cached rows that are loaded into the CPU's cache together.
 const PREFETCH_ROWS: usize = 64;
 
+/// The number of rows whose buckets in the row cache are loaded while the index is searched.
+const PREFETCH_BUCKETS: usize = 1_024;
+
 /// A request for one row.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRequest<'a> {
@@ -164,6 +167,9 @@ impl Store {
                 return None;
             }
             let view = self.views.read().find_number(chunk[0].0);
+            chunk
+                .iter()
+                .for_each(|(_, hash)| shard_rows.index.prefetch(*hash));
             for (_, hash) in chunk {
                 let to_record_id = |entry: IndexEntry| {
                     let segment = self.segments.segment_id(entry.location.slot());
@@ -290,16 +296,17 @@ impl Store {
     ) -> (Vec<(usize, RecordCandidates)>, ReadCounts) {
         // The segments must stay until the rows are read.
         let _pin = self.segments.pin();
+        let hashes = requests.iter().map(|request| request.hash);
+        self.cache.prefetch_buckets(hashes.take(PREFETCH_BUCKETS));
         let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
         for (index, row) in indexed_rows.iter().enumerate() {
-            if index % PREFETCH_ROWS == 0 && indexed_rows.len() > 1 {
+            if index % PREFETCH_ROWS == 0 {
                 let next_rows = indexed_rows[index..].iter().take(PREFETCH_ROWS);
-                let next_rows: SmallVec<[_; PREFETCH_ROWS]> = next_rows
-                    .map(|row| (requests[row.request_index].hash, row.location.length()))
-                    .collect();
-                self.cache.prefetch(&next_rows);
+                self.cache.prefetch_records(
+                    next_rows.map(|row| (requests[row.request_index].hash, row.location.length())),
+                );
             }
             let request = &requests[row.request_index];
             let tracked = segments.get(row.location.slot());
@@ -340,36 +347,55 @@ impl Store {
             .enumerate()
             .map(|(index, request)| (request.shard, index))
             .collect();
-        order.sort_unstable();
+        order.sort_unstable_by_key(|(shard, _)| *shard);
+        let mut shards = Vec::with_capacity(order.len().min(PREFETCH_ROWS));
+        let shard_table = self.shards.read();
+        for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
+            let shard = shard_table.get(usize::from(same_shard[0].0.0));
+            shards.extend(
+                shard
+                    .and_then(Clone::clone)
+                    .map(|shard| (shard, same_shard)),
+            );
+        }
+        drop(shard_table);
         let mut indexed_rows = Vec::with_capacity(requests.len());
         let mut rows_with_candidates = Vec::new();
-        for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
-            let (id, _) = same_shard[0];
-            let Some(shard) = self.shard(id) else {
-                continue;
-            };
-            let rows = shard.rows.read();
-            sink.add_shard(id, &rows.state);
-            for (_, request_index) in same_shard {
-                if !rows.is_usable() {
-                    sink.add_damaged(*request_index);
-                    continue;
+        // A lock waits for all earlier loads. So the shards of about `PREFETCH_ROWS` rows are locked
+        // together, in ascending order. No thread takes the lock of a shard while it writes another.
+        let shards_per_group = (PREFETCH_ROWS * shards.len() / order.len().max(1)).max(1);
+        for group in shards.chunks(shards_per_group) {
+            let guards: SmallVec<[_; PREFETCH_ROWS]> =
+                group.iter().map(|(shard, _)| shard.rows.read()).collect();
+            for ((_, same_shard), rows) in group.iter().zip(&guards) {
+                for (_, request_index) in same_shard.iter().take(PREFETCH_BUCKETS) {
+                    rows.index.prefetch(requests[*request_index].hash);
                 }
-                let request = &requests[*request_index];
-                let target = &targets[usize::from(request.view_index)];
-                let locations = find_locations(&rows.index, request.hash, target);
-                match locations[..] {
-                    [] => {}
-                    [location] => indexed_rows.push(IndexedRow {
-                        request_index: *request_index,
-                        location,
-                    }),
-                    _ => {
-                        let find = |location: RecordLocation| {
-                            (self.segments.get(location.slot()), location)
-                        };
-                        let candidates = locations.into_iter().map(find).collect();
-                        rows_with_candidates.push((*request_index, candidates));
+            }
+            for ((shard, _), rows) in group.iter().zip(&guards) {
+                sink.add_shard(shard.id, &rows.state);
+            }
+            for ((_, same_shard), rows) in group.iter().zip(&guards) {
+                for &(_, request_index) in *same_shard {
+                    if !rows.is_usable() {
+                        sink.add_damaged(request_index);
+                        continue;
+                    }
+                    let request = &requests[request_index];
+                    let target = &targets[usize::from(request.view_index)];
+                    let mut locations = find_locations(&rows.index, request.hash, target);
+                    match (locations.next(), locations.next()) {
+                        (None, _) => {}
+                        (Some(location), None) => indexed_rows.push(IndexedRow {
+                            request_index,
+                            location,
+                        }),
+                        (Some(first), Some(second)) => {
+                            let all = [first, second].into_iter().chain(locations);
+                            let candidates =
+                                all.map(|location| (self.segments.get(location.slot()), location));
+                            rows_with_candidates.push((request_index, candidates.collect()));
+                        }
                     }
                 }
             }
@@ -472,10 +498,10 @@ fn find_locations(
     index: &RowIndex,
     hash: u64,
     target: &ReadTarget,
-) -> SmallVec<[RecordLocation; 1]> {
-    let entries_of_view = index.find(hash).into_iter().filter(|entry| {
+) -> impl Iterator<Item = RecordLocation> {
+    let entries_of_view = index.iter_hash(hash).filter(|entry| {
         Some(entry.view_and_event_time.view()) == target.number
             && entry.view_and_event_time.event_time() >= target.expiry_watermark
     });
-    entries_of_view.map(|entry| entry.location).collect()
+    entries_of_view.map(|entry| entry.location).fuse()
 }

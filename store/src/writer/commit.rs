@@ -84,6 +84,8 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
         store.has_key_at(row.shard, location, row.hash, key)
     };
     for (entry, rows) in entries.iter().zip(&rows) {
+        rows.iter()
+            .for_each(|row| guard.index.prefetch(row.row.hash));
         for row in rows {
             guard.apply(row, &store.segments, &has_key);
         }

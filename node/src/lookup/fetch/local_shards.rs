@@ -71,10 +71,12 @@ impl NodeFetchRequest {
         token: &ConsistencyToken,
         token_wait: Duration,
     ) -> Self {
+        let mut is_selected = vec![false; fetch.shards.len()];
+        for index in &shard_indexes {
+            is_selected[usize::from(*index)] = true;
+        }
         Self {
-            selection: KeySelection::from_shards(fetch, |index| {
-                shard_indexes.binary_search(&index).is_ok()
-            }),
+            selection: KeySelection::from_shards(fetch, |index| is_selected[usize::from(index)]),
             token: filter_token(token, fetch, &shard_indexes),
             fetch: Arc::clone(fetch),
             shard_indexes,
@@ -263,12 +265,15 @@ impl LocalShardReader {
     ) -> NodeFetchResponse {
         let now = self.now_micros();
         let shard = |(index, coverage): (&u16, &TokenCoverage)| {
-            let shard = request.fetch.shards[usize::from(*index)];
+            let status = status_before_read
+                .statuses
+                .get(&request.fetch.shards[usize::from(*index)]);
             ShardReadStatus {
                 is_read: read.has_shard[usize::from(*index)],
                 coverage: *coverage,
-                staleness: status_before_read.staleness(shard, now),
-                staleness_by_origin: status_before_read.staleness_by_origin(shard, now),
+                staleness: status.and_then(|status| status.staleness(now)),
+                staleness_by_origin: status
+                    .map_or_else(Vec::new, |status| status.staleness_by_region(now).collect()),
             }
         };
         let shards = request
@@ -312,7 +317,7 @@ impl LocalShardReader {
 
     /// The token of a response whose rows reflect the streams up to these watermarks.
     fn applied_token(&self, watermarks: &[ReadWatermark]) -> ConsistencyToken {
-        let mut token = ConsistencyToken::default();
+        let mut token = ConsistencyToken::with_capacity(watermarks.len());
         // A log that is far ahead of the clock must not move the clocks of other nodes.
         let adoptable_millis =
             self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
@@ -347,27 +352,12 @@ struct ShardStatusBeforeRead {
 impl ShardStatusBeforeRead {
     /// Selects the keys of the requested shards that are readable.
     fn select_readable(&self, request: &NodeFetchRequest) -> KeySelection {
-        KeySelection::from_shards(&request.fetch, |index| {
-            let shard = request.fetch.shards[usize::from(index)];
+        let mut is_selected = vec![false; request.fetch.shards.len()];
+        for (index, shard) in request.shard_indexes.iter().zip(request.shards()) {
             let status = self.statuses.get(&shard);
-            request.shard_indexes.binary_search(&index).is_ok()
-                && status.is_some_and(|status| status.is_readable)
-        })
-    }
-
-    fn staleness(&self, shard: ShardId, now_micros: u64) -> Option<Duration> {
-        self.statuses.get(&shard)?.staleness(now_micros)
-    }
-
-    fn staleness_by_origin(
-        &self,
-        shard: ShardId,
-        now_micros: u64,
-    ) -> Vec<(RegionId, Option<Duration>)> {
-        let status = self.statuses.get(&shard);
-        status.map_or_else(Vec::new, |status| {
-            status.staleness_by_region(now_micros).collect()
-        })
+            is_selected[usize::from(*index)] = status.is_some_and(|status| status.is_readable);
+        }
+        KeySelection::from_shards(&request.fetch, |index| is_selected[usize::from(index)])
     }
 }
 

@@ -1,16 +1,17 @@
 //! A topic of the users, and the records that Atoll rejects.
 
+use crate::{broker::KafkaBroker, process::wait_for};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
     client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer as _},
-    message::Headers as _,
-    producer::{FutureProducer, FutureRecord},
+    message::{Header, Headers as _, OwnedHeaders},
+    producer::{DeliveryFuture, FutureProducer, FutureRecord},
 };
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, time::Duration};
-use test_harness::{broker::KafkaBroker, process::wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -46,7 +47,9 @@ impl UserTopic {
 
     fn create_in_broker(&self, partitions: i32) {
         wait_for("the topic to be created", || {
-            let topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1));
+            // Recorded records have old timestamps, and Kafka would delete them at once.
+            let topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1))
+                .set("retention.ms", "-1");
             self.with_admin(async |admin, options| {
                 let results = admin.create_topics(&[topic], options).await;
                 results.unwrap().remove(0).is_ok().then_some(())
@@ -86,14 +89,31 @@ impl UserTopic {
             let sent = producer.send_result(record.partition(partition).payload(&value));
             sent.map_err(|(error, _)| error).unwrap()
         };
-        let deliveries: Vec<_> = records.map(send).collect();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .unwrap();
-        for delivery in deliveries {
-            let result = runtime.block_on(delivery).unwrap();
-            result.map_err(|(error, _)| error).unwrap();
+        wait_for_deliveries(records.map(send).collect());
+    }
+
+    /// Sends a record of a file in `ingest/tests/records` to the first partition.
+    pub fn send_recorded(&self, line: &Json) {
+        let decode = |text: &Json| text.as_str().map(|text| STANDARD.decode(text).unwrap());
+        let mut headers = OwnedHeaders::new();
+        for (key, value) in line["headers"].as_object().unwrap() {
+            let value = decode(value);
+            headers = headers.insert(Header {
+                key,
+                value: value.as_deref(),
+            });
         }
+        let (key, value) = (decode(&line["key"]), decode(&line["value"]));
+        let record = FutureRecord {
+            topic: &self.name,
+            partition: Some(0),
+            payload: value.as_deref(),
+            key: key.as_deref(),
+            timestamp: line["timestamp_ms"].as_i64(),
+            headers: Some(headers),
+        };
+        let sent = self.producer.send_result(record);
+        wait_for_deliveries(vec![sent.map_err(|(error, _)| error).unwrap()]);
     }
 
     /// Sends one record to the first partition, compressed with `codec`.
@@ -149,5 +169,15 @@ impl UserTopic {
         offsets
             .map(|partition| partition.offset().to_raw())
             .collect()
+    }
+}
+
+fn wait_for_deliveries(deliveries: Vec<DeliveryFuture>) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    for delivery in deliveries {
+        let result = runtime.block_on(delivery).unwrap();
+        result.map_err(|(error, _)| error).unwrap();
     }
 }
