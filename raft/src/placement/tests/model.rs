@@ -563,6 +563,24 @@ impl RegionModel {
         }
     }
 
+    /// Draining nodes get no copies. If too few other nodes have intact disks to accept writes, an
+    /// operator has to cancel the drains. Returns whether that was necessary.
+    fn cancel_drains_that_block_writes(&mut self) -> bool {
+        let is_draining = |node: &&Node| self.committed.nodes[&NodeId(node.id)].draining;
+        let (draining, others): (Vec<_>, Vec<_>) = self.nodes.iter().partition(is_draining);
+        let intact_count = others.iter().filter(|node| node.damaged.is_empty()).count();
+        if intact_count >= self.min_in_sync {
+            return false;
+        }
+        let cancel = |node: &Node| PlacementCommand::Drain {
+            node: NodeId(node.id),
+            draining: false,
+            fewer_copies: false,
+        };
+        self.proposals.extend(draining.into_iter().map(cancel));
+        true
+    }
+
     pub(super) fn check_recovered(&self, before: &BTreeMap<ShardId, usize>) {
         for shard in (0..SHARDS).map(ShardId) {
             let config = &self.committed.shards[&shard];
@@ -603,6 +621,9 @@ fn acknowledged_writes_survive_random_faults_and_the_region_recovers() {
             (0..500).for_each(|_| model.tick(true));
             model.end_faults();
             (0..300).for_each(|_| model.tick(false));
+            if model.cancel_drains_that_block_writes() {
+                (0..300).for_each(|_| model.tick(false));
+            }
             let before = model
                 .acknowledged
                 .iter()
