@@ -45,9 +45,9 @@ pub(super) struct Node {
     /// their primary until it gets a copy.
     damaged: BTreeSet<ShardId>,
     known_placement: Arc<Placement>,
-    /// A joiner that must have each write before it is acknowledged, from before its proposal until
-    /// the outcome is known.
-    proposed_joiners: BTreeMap<ShardId, (Epoch, ReplicaId)>,
+    /// The joiners that must have each write before it is acknowledged, from their proposal until
+    /// the epoch ends.
+    proposed_joiners: BTreeMap<(ShardId, Epoch), BTreeSet<ReplicaId>>,
 }
 
 pub(super) struct RegionModel {
@@ -313,17 +313,10 @@ impl RegionModel {
             });
             return self.proposals.push(restart);
         }
-        let proposed_joiner = node
-            .proposed_joiners
-            .get(&shard)
-            .filter(|(epoch, _)| *epoch == config.epoch)
-            .map(|(_, joiner)| *joiner);
-        let required: BTreeSet<_> = config
-            .in_sync
-            .iter()
-            .copied()
-            .chain(proposed_joiner)
-            .collect();
+        let proposed_joiners = node.proposed_joiners.get(&(shard, config.epoch));
+        let mut required = proposed_joiners.cloned().unwrap_or_default();
+        required.extend(&config.in_sync);
+        let process_run = config.process_run;
         let silent: Vec<_> = required
             .iter()
             .filter(|member| !self.accepts_entries(index, **member, shard, &config))
@@ -355,7 +348,10 @@ impl RegionModel {
             .filter(|member| config.in_sync.contains(member));
         let leavers: BTreeSet<_> = leavers.copied().take(max_removed.max(1)).collect();
         match leavers.len() {
-            0 => {}
+            // A proposed joiner is silent. Only another epoch shows that its proposal has failed.
+            0 => self
+                .proposals
+                .push(change(ShardChange::Renew { process_run })),
             1 => self.proposals.push(change(ShardChange::Shrink {
                 leaver: leavers.into_iter().next().expect("there is one"),
             })),
@@ -435,9 +431,10 @@ impl RegionModel {
         if target.damaged.remove(&shard) {
             self.observed_events.insert("a damaged disk got a copy");
         }
-        self.nodes[index]
+        let proposed = self.nodes[index]
             .proposed_joiners
-            .insert(shard, (config.epoch, joiner));
+            .entry((shard, config.epoch));
+        proposed.or_default().insert(joiner);
         let expected = Some((config.incarnation, config.epoch));
         self.proposals.push(PlacementCommand::Change {
             shard,
