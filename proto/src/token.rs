@@ -27,6 +27,7 @@ use crate::{
     id::{ClusterId, Incarnation, RegionId, ResidencyId, Sequence, ShardId, StreamId},
     limits::TOKEN_BYTES,
 };
+use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 2;
 /// The version, the cluster and the largest timestamp.
@@ -37,7 +38,9 @@ type SeenStream = (StreamId, StreamPosition);
 
 /// A position in a replication stream. A later incarnation is always larger, whatever the sequence.
 /// The default is before the first entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct StreamPosition {
     /// The stream's incarnation.
     pub incarnation: Incarnation,

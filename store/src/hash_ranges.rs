@@ -3,6 +3,7 @@
 
 use crate::{index::index_order, store::Store};
 use proto::id::{Position, ShardId};
+use serde::{Deserialize, Serialize};
 
 /// The number of hash ranges in a shard.
 pub const HASH_RANGES: usize = 256;
@@ -14,7 +15,7 @@ pub const fn hash_range_of(hash: u64) -> u8 {
 }
 
 /// A set of a shard's hash ranges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HashRangeSet(pub [u64; HASH_RANGES / 64]);
 
 impl HashRangeSet {

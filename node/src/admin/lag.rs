@@ -4,10 +4,8 @@
 //! A staleness is unknown if a shard is not readable on any node, or if a live node that holds
 //! shards did not report. The state of a shard's streams comes from the report of its primary.
 
-mod codec;
 mod node_report;
 
-pub(super) use codec::{decode, encode};
 pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};
 
 use proto::id::{NodeId, RegionId, ResidencyId, ShardId};

@@ -2,9 +2,13 @@
 //! node's report. A report has the staleness of the node's shards and the state of their
 //! replication streams.
 
-use super::lag::{NodeLagReport, decode, encode, writing_regions};
+use super::lag::{NodeLagReport, writing_regions};
 use crate::{
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{decode, encode},
+        methods::PeerCall,
+    },
     region_link::stream_status::StreamStatusCache,
     shard::ShardStatusTable,
 };

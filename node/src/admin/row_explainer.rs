@@ -1,23 +1,23 @@
 //! Explains a row's values: compares the row's record on every replica in every region, with the
 //! versions that decide the merge.
 
-mod codec;
 mod report;
 
 use crate::{
     maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{bytes_field, decode, encode},
+        methods::PeerCall,
+    },
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use codec::{
-    ReplicaRowRequest, ReplicaRowResponse, decode_request, decode_response, encode_request,
-    encode_response,
-};
 use futures::future::join_all;
 use gateway::write::rows::RoutedRow;
-use proto::id::NodeId;
+use proto::id::{NodeId, ShardId, ViewId};
 use report::{ExplainContext, ExplainReport};
+use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowState, StagingBuffer, Store};
 use transport::peer::{PeerHandlerError, TrafficClass};
@@ -25,6 +25,30 @@ use wire::v1;
 
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The row that is requested.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ReplicaRowRequest {
+    shard: ShardId,
+    view: ViewId,
+    /// The hash of the row in the store's index.
+    hash: u64,
+    #[serde(with = "bytes_field")]
+    key: Bytes,
+}
+
+/// A replica's record of the row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum ReplicaRowResponse {
+    /// The row's record, as it is stored.
+    Row(#[serde(with = "bytes_field")] Bytes),
+    /// The replica does not have the row.
+    Absent,
+    /// The node has no readable replica of the shard.
+    NoReplica,
+    /// The row cannot be read, for this reason.
+    Unreadable(String),
+}
 
 /// Reads a row from all replicas, and answers other nodes that read it here. Clones share their
 /// state.
@@ -61,14 +85,13 @@ impl RowExplainer {
         if node == self.0.region.node_id() {
             return self.read_local_row(request.clone()).await;
         }
-        let (call, payload) = (PeerCall::Row as u8, encode_request(request));
+        let (call, payload) = (PeerCall::Row as u8, encode(request));
         let response =
             self.0
                 .mesh
                 .call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string());
-        let response =
-            response.and_then(|bytes| decode_response(&bytes).map_err(|error| error.to_string()));
+        let response = response.and_then(|bytes| decode(&bytes).map_err(|error| error.to_string()));
         response.unwrap_or_else(ReplicaRowResponse::Unreadable)
     }
 
@@ -114,8 +137,7 @@ fn read_from_store(store: &Store, request: &ReplicaRowRequest) -> ReplicaRowResp
 #[async_trait]
 impl PeerCallHandler for RowExplainer {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(encode_response(&self.read_local_row(request).await))
+        let request = decode(&payload)?;
+        Ok(encode(&self.read_local_row(request).await))
     }
 }

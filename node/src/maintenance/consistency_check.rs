@@ -11,10 +11,10 @@
 //! `atoll verify` checks all shards at once. The leader of the global Raft group also checks one
 //! shard after the other in the background.
 
-mod codec;
 mod comparison;
 mod handler;
 mod local_digests;
+mod messages;
 mod repair;
 mod row_digest;
 mod scrubber;
@@ -24,12 +24,12 @@ use crate::{
     metadata::{region_directory::RegionDirectory, region_view::RegionView},
     shard::ShardDriverEvent,
 };
-use codec::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest};
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
 };
 use futures::stream::{self, StreamExt};
 use local_digests::DigestCache;
+use messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest};
 use parking_lot::Mutex;
 use proto::{
     hlc::Hlc,

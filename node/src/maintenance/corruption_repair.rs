@@ -8,13 +8,15 @@
 //! no replica can provide stays on the list until the store
 //! gives it up. Then the shard's replica copies the complete shard from another one.
 
-mod codec;
 mod handler;
 
 pub use handler::RepairHandler;
 
-use crate::peer::methods::PeerCall;
-use codec::{RepairRequest, decode_response, encode_request};
+use crate::peer::{
+    encoding::{decode, encode},
+    methods::PeerCall,
+};
+use handler::{RepairRequest, RepairResponse};
 use proto::id::{NodeId, ShardId};
 use raft::group::BlockingExecutor;
 use std::{
@@ -153,12 +155,12 @@ impl CorruptionRepairer {
                 .collect(),
         };
         let call = PeerCall::RepairRows as u8;
-        let payload = encode_request(&request);
+        let payload = encode(&request);
         let response = self
             .mesh
             .call(peer, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
-        let copies = match response.await {
-            Ok(response) => decode_response(&response).unwrap_or_default(),
+        let copies: RepairResponse = match response.await {
+            Ok(response) => decode(&response).unwrap_or_default(),
             Err(error) => {
                 tracing::warn!(%shard, %peer, %error, "a node returned no copies of corrupt rows");
                 Vec::new()

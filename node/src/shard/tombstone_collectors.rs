@@ -12,13 +12,14 @@ use replication::{
     RemoteEntry, ReplicaEvent, ReplicaRole,
     link::{LatenessBounds, TombstoneCollector, TombstoneCollectorInput},
 };
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 /// The position up to which a shard's primary has all writes of all regions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletePosition {
     /// All writes with an HLC timestamp up to this one are committed.
     pub through: Hlc,

@@ -6,17 +6,16 @@
 //! primaries until enough regions have confirmed. The write itself is not affected: it is durable
 //! in this region before the wait begins.
 
-mod codec;
-
 use crate::{
     metadata::region_view::RegionView,
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{decode, encode},
+        methods::PeerCall,
+    },
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use codec::{
-    ConfirmationRequest, decode_request, decode_response, encode_request, encode_response,
-};
 use futures::future::join_all;
 use gateway::{environment::Deadline, write::writer::AckLevel};
 use parking_lot::RwLock;
@@ -35,6 +34,9 @@ use transport::{
     components::Clock,
     peer::{Mesh, PeerHandlerError, TrafficClass},
 };
+
+/// The entries whose confirmations are requested.
+type ConfirmationRequest = Vec<(OwnStreamKey, StreamPosition)>;
 
 /// How often primaries are polled. Heartbeats arrive every 250 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -85,12 +87,11 @@ pub struct ConfirmationHandler(pub Confirmations);
 #[async_trait]
 impl PeerCallHandler for ConfirmationHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        let request: ConfirmationRequest = decode(&payload)?;
         let regions_by_entry = request
             .iter()
             .map(|(stream, entry)| self.0.regions_holding(*stream, *entry));
-        Ok(encode_response(&regions_by_entry.collect::<Vec<_>>()))
+        Ok(encode(&regions_by_entry.collect::<Vec<_>>()))
     }
 }
 
@@ -214,11 +215,11 @@ impl ConfirmationWaiter {
                 .map(|(stream, entry)| self.confirmations.regions_holding(*stream, *entry));
             return Some(regions_by_entry.collect());
         }
-        let (call, payload) = (PeerCall::Confirmations as u8, encode_request(&request));
+        let (call, payload) = (PeerCall::Confirmations as u8, encode(&request));
         let response = self
             .mesh
             .call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
-        let regions_by_entry = decode_response(&response.await.ok()?).ok()?;
+        let regions_by_entry: Vec<_> = decode(&response.await.ok()?).ok()?;
         (regions_by_entry.len() == request.len()).then_some(regions_by_entry)
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::injected_bug::{BugInjection, InjectedBug};
 use proto::hlc::Hlc;
+use serde::{Deserialize, Serialize};
 
 /// The state of a replica whose rows are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,7 +20,7 @@ pub struct ScanWatermarks {
 }
 
 /// A row of one replica, as a digest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RowDigest {
     /// The digest of the row's cells and their versions; 0 if it has none.
     pub digest: u64,

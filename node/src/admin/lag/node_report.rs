@@ -9,14 +9,18 @@ use proto::{
     token::StreamPosition,
 };
 use replication::link::LinkState;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
+/// Reasons contain errors of libraries, whose length has no limit.
+const MAX_REASON_BYTES: usize = 2_000;
+
 /// The lag of one node's shards. Other nodes request it by `PeerCall::Lag`, and the node's metrics
 /// show it.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct NodeLagReport {
     /// The shards that the node can read.
     pub(crate) readable: BTreeSet<ShardId>,
@@ -34,7 +38,7 @@ pub(crate) struct NodeLagReport {
 }
 
 /// The state of a region link, in ascending order of severity.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ReportedLinkState {
     /// Entries are applied as they arrive.
     Live,
@@ -51,7 +55,7 @@ pub(crate) enum ReportedLinkState {
 }
 
 /// The entries of one stream that are not sent yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OutboxBacklog {
     /// The number of entries; `None` if a new incarnation began since the last sent entry.
     pub(crate) entries: Option<u64>,
@@ -132,7 +136,7 @@ impl NodeLagReport {
         self.outboxes.extend(outboxes);
         let problems = streams.outboxes.iter().filter_map(|report| {
             let problem = report.problem.as_ref()?;
-            Some((report.residency, problem.to_string()))
+            Some((report.residency, format_reason(problem)))
         });
         self.outbox_problems.extend(problems);
     }
@@ -174,9 +178,9 @@ impl ReportedLinkState {
     fn from_report(report: &LinkReport) -> Self {
         match &report.problem {
             Some(problem @ StreamProblem::Disconnected(_)) => {
-                return Self::Disconnected(problem.to_string());
+                return Self::Disconnected(format_reason(problem));
             }
-            Some(problem) => return Self::Blocked(problem.to_string()),
+            Some(problem) => return Self::Blocked(format_reason(problem)),
             None => {}
         }
         match report.state {
@@ -226,4 +230,10 @@ fn count_entries(after: StreamPosition, through: StreamPosition) -> Option<u64> 
     let is_first = through.incarnation == Incarnation(1) && after == StreamPosition::default();
     (after.incarnation == through.incarnation || is_first)
         .then(|| through.sequence.0.saturating_sub(after.sequence.0))
+}
+
+fn format_reason(problem: &StreamProblem) -> String {
+    let mut reason = problem.to_string();
+    reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
+    reason
 }

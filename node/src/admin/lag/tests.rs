@@ -333,33 +333,3 @@ fn worst_link_state_of_all_residencies_is_reported() {
     let report = node_report(&[], Some(&[two_residencies]));
     assert_eq!(report.links[&(ShardId(0), US)], ReportedLinkState::Gap);
 }
-
-#[test]
-fn report_survives_encoding_and_truncated_bytes_are_rejected() {
-    let state = LinkState::Blocked(BlockReason::NewerRecord);
-    let mut reports = [
-        streams(0, state, 3),
-        streams(1, LinkState::Snapshot, 0),
-        streams(2, LinkState::Live, 7),
-        streams(3, LinkState::Live, 7),
-    ];
-    reports[3].links[0].problem = Some(StreamProblem::Disconnected(None));
-    reports[3].outboxes[0].problem = Some(StreamProblem::LogUnavailable("no topic".into()));
-    let mut report = node_report(
-        &[(0, status(5, None)), (7, status(9, Some(2)))],
-        Some(&reports),
-    );
-    report.outboxes.insert(
-        (ShardId(9), ResidencyId(2)),
-        OutboxBacklog {
-            entries: None,
-            bytes: 1,
-        },
-    );
-    let bytes = encode(&report);
-    assert_eq!(decode(&bytes), Ok(report));
-    for length in 0..bytes.len() {
-        assert!(decode(&bytes[..length]).is_err(), "{length}");
-    }
-    assert!(decode(&[1, 0, 0]).is_err());
-}

@@ -1,6 +1,6 @@
 //! Converts the replicas' records of a row to a readable report. Pure.
 
-use super::codec::{ReplicaRowRequest, ReplicaRowResponse};
+use super::{ReplicaRowRequest, ReplicaRowResponse};
 use crate::maintenance::consistency_check::ReplicaNode;
 use client::value_json;
 use proto::{

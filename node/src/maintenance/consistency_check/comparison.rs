@@ -4,7 +4,7 @@
 
 use super::{
     ReplicaNode,
-    codec::{RowListing, RowSetDigest, ShardDigest},
+    messages::{RowListing, RowSetDigest, ShardDigest},
 };
 use proto::{hlc::Hlc, id::ResidencyId};
 use replication::{

@@ -2,14 +2,15 @@
 
 use super::{
     ConsistencyChecker, ReplicaNode,
-    codec::{
-        ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest, decode_request,
-        decode_response, encode_request, encode_response,
-    },
     local_digests::{DigestCache, LocalRows},
+    messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
 use crate::{
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{decode, encode},
+        methods::PeerCall,
+    },
     shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent},
 };
 use async_trait::async_trait;
@@ -50,15 +51,20 @@ impl ConsistencyChecker {
         }
         let (call, payload) = (
             PeerCall::Digest as u8,
-            encode_request(shard, consistency_request),
+            encode(&(shard, consistency_request)),
         );
         let response = self
             .mesh
             .call(node, TrafficClass::Bulk, call, payload, RESPONSE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string());
-        let response = response
-            .and_then(|response| decode_response(&response).map_err(|error| error.to_string()));
-        response.unwrap_or_else(ConsistencyResponse::Failed)
+        let response =
+            response.and_then(|response| decode(&response).map_err(|error| error.to_string()));
+        match response {
+            Ok(ConsistencyResponse::Digests(digest)) if !digest.is_complete() => {
+                ConsistencyResponse::Failed("the digests of some hash ranges are missing".into())
+            }
+            response => response.unwrap_or_else(ConsistencyResponse::Failed),
+        }
     }
 
     async fn handle(&self, shard: ShardId, request: ConsistencyRequest) -> ConsistencyResponse {
@@ -187,8 +193,7 @@ impl ConsistencyChecker {
 #[async_trait]
 impl PeerCallHandler for ConsistencyChecker {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(encode_response(&self.handle(request.0, request.1).await))
+        let (shard, request) = decode(&payload)?;
+        Ok(encode(&self.handle(shard, request).await))
     }
 }

@@ -2,7 +2,7 @@
 //! cached until one of its rows is written, so checking a shard without writes reads no rows.
 
 use super::{
-    codec::{RowListing, RowSetDigest, ShardDigest},
+    messages::{RowListing, RowSetDigest, ShardDigest},
     row_digest::digest_row,
 };
 use crate::shard::row_hash;

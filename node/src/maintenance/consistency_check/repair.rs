@@ -4,7 +4,7 @@
 
 use super::{
     ConsistencyChecker, DivergentRows,
-    codec::{ConsistencyRequest, ConsistencyResponse},
+    messages::{ConsistencyRequest, ConsistencyResponse},
 };
 use crate::shard::row_hash;
 use bytes::Bytes;

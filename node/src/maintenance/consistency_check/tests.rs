@@ -4,9 +4,9 @@
 
 use super::{
     ReplicaNode,
-    codec::RowListing,
     comparison::{ListingComparison, compare_rows},
     local_digests::{DigestCache, LocalRows},
+    messages::RowListing,
 };
 use crate::shard::{
     CompletePosition, RegionLinkEvent, RowRepairCommand, ShardDriverEvent,

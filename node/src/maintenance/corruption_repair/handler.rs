@@ -1,15 +1,33 @@
 //! Sends other nodes copies of the rows that are corrupt there.
 
-use super::codec::{RESPONSE_BYTES, RepairRequest, decode_request, encode_response};
-use crate::peer::dispatcher::PeerCallHandler;
+use super::ROWS_PER_REQUEST;
+use crate::peer::{
+    dispatcher::PeerCallHandler,
+    encoding::{decode, encode},
+};
 use async_trait::async_trait;
 use bytes::Bytes;
-use proto::id::NodeId;
+use proto::id::{NodeId, Position, ShardId};
 use raft::group::BlockingExecutor;
+use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
 use store::Store;
 use tokio::sync::Semaphore;
 use transport::peer::PeerHandlerError;
+
+/// The limit on the bytes of records in one response. The first record may exceed it. The caller
+/// requests omitted rows again.
+const RESPONSE_BYTES: usize = 4 << 20;
+
+/// Rows of a shard, by hash and position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RepairRequest {
+    pub(super) shard: ShardId,
+    pub(super) rows: Vec<(u64, Position)>,
+}
+
+/// Records, each with the index of its row in the request. They contain their own checksums.
+pub(super) type RepairResponse = Vec<(u16, Vec<u8>)>;
 
 /// Calls that are handled in parallel; others wait.
 const CONCURRENT_CALLS: usize = 2;
@@ -36,8 +54,12 @@ impl RepairHandler {
 #[async_trait]
 impl PeerCallHandler for RepairHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        let request: RepairRequest = decode(&payload)?;
+        if request.rows.len() > ROWS_PER_REQUEST {
+            return Err(PeerHandlerError(format!(
+                "a repair requests at most {ROWS_PER_REQUEST} rows"
+            )));
+        }
         let _permit = self
             .concurrency_limit
             .acquire()
@@ -49,13 +71,13 @@ impl PeerCallHandler for RepairHandler {
             .run(move || read_copies(&store, &request))
             .await;
         let copies = copies.map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(encode_response(&copies))
+        Ok(encode(&copies))
     }
 }
 
 /// Collects the requested copies. The store has only committed rows, so a copy is valid whatever
 /// role this replica has in the shard.
-fn read_copies(store: &Store, request: &RepairRequest) -> io::Result<Vec<(u16, Vec<u8>)>> {
+fn read_copies(store: &Store, request: &RepairRequest) -> io::Result<RepairResponse> {
     let (mut copies, mut bytes) = (Vec::new(), 0);
     for (index, (hash, position)) in (0..).zip(&request.rows) {
         for copy in store.find_record_copies(request.shard, *hash, *position)? {

@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use proto::id::{NodeId, ShardId};
+use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -11,7 +12,7 @@ use std::{
 };
 
 /// The progress of one snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SnapshotProgress {
     /// Rows that were sent.
     pub rows: u64,
