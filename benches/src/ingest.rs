@@ -37,6 +37,8 @@ const RECORDS_PER_SEND: u64 = 20_000;
 const STEADY_RECORDS_PER_SECOND: f64 = 5_000.0;
 /// The shortest time between two batches of the steady load.
 const STEADY_INTERVAL: Duration = Duration::from_millis(10);
+/// CPU time counts for this long after the last record, for work such as compaction.
+const BACKGROUND_WORK_TIME: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 const DEFINITIONS: &str = "
@@ -93,7 +95,9 @@ pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow
             node.atoll(&["ingest", "resume", TOPIC]).expect_success();
             wait_for_last_records(&node, key_count, round)
         })?;
-        java.add(&[sink.child.id(), redis.id()], || sink.read(key_count))?;
+        java.add(&[sink.child.id(), redis.id()], || {
+            sink.read(key_count, round)
+        })?;
         // The first round creates the keys, and lets Java compile its code.
         if round == 0 {
             (atoll, java) = Default::default();
@@ -210,6 +214,7 @@ impl ConsumerCost {
         let (cpu_before, started) = (read_cpu()?, Instant::now());
         work()?;
         self.elapsed += started.elapsed();
+        thread::sleep(BACKGROUND_WORK_TIME);
         self.cpu += read_cpu()?.saturating_sub(cpu_before);
         Ok(())
     }
@@ -261,16 +266,17 @@ impl RedisSink {
     }
 
     /// Lets the consumer read one record for each key.
-    fn read(&mut self, key_count: u64) -> anyhow::Result<()> {
+    fn read(&mut self, key_count: u64, round: u64) -> anyhow::Result<()> {
         writeln!(
             self.child.stdin.as_mut().expect("it is piped"),
             "{key_count}"
         )?;
-        let mut stored_keys = String::new();
-        self.output.read_line(&mut stored_keys)?;
+        let mut result = String::new();
+        self.output.read_line(&mut result)?;
+        let expected = format!("{key_count} keys, round {round}");
         ensure!(
-            stored_keys.trim().parse() == Ok(key_count),
-            "Redis has {stored_keys:?} keys instead of {key_count}"
+            result.trim() == expected,
+            "Redis has {result:?} instead of {expected}"
         );
         Ok(())
     }

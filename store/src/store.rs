@@ -68,6 +68,9 @@ pub(crate) struct LogProgress {
     /// The free space that the file system reported last.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) total_bytes: AtomicU64,
+    /// If other files have filled the disk: the space that the store needs before that counts as
+    /// over. Otherwise 0.
+    pub(crate) needed_bytes: AtomicU64,
 }
 
 impl fmt::Debug for Store {

@@ -469,3 +469,26 @@ fn spare_segments_are_created_before_the_writer_needs_them() {
         "the first segment needed no new disk space"
     );
 }
+
+#[test]
+fn disk_counts_as_filled_by_other_files_until_there_is_much_more_space() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 60, 60);
+    disk.create("other", 40 << 20).unwrap();
+    let is_filled_with = |free_bytes: u64| {
+        disk.set_capacity(1 << 40);
+        let used_bytes = (1 << 40) - disk.capacity().unwrap().free_bytes;
+        disk.set_capacity(used_bytes + free_bytes);
+        store.refresh_disk_space();
+        (
+            store.check_disk().is_err(),
+            store.is_disk_filled_by_other_files(),
+        )
+    };
+    // The reserve is about 2 MiB.
+    assert_eq!(is_filled_with(3 << 20), (false, false));
+    assert_eq!(is_filled_with(1 << 20), (true, true));
+    assert_eq!(is_filled_with(3 << 20), (false, true));
+    assert_eq!(is_filled_with(8 << 20), (false, false));
+}

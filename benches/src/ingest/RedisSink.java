@@ -28,7 +28,8 @@ public class RedisSink {
             IntStream partitions = IntStream.range(0, Integer.parseInt(arguments[2]));
             consumer.assign(partitions.mapToObj(number -> new TopicPartition(arguments[1], number)).toList());
             for (Scanner input = new Scanner(System.in); input.hasNextLong();) {
-                for (long remaining = input.nextLong(); remaining > 0;) {
+                long count = input.nextLong();
+                for (long remaining = count; remaining > 0;) {
                     ConsumerRecords<byte[], byte[]> records = consumer.poll(Duration.ofSeconds(1));
                     try (Pipeline pipeline = redis.pipelined()) {
                         for (var record : records) {
@@ -40,7 +41,7 @@ public class RedisSink {
                     }
                     remaining -= records.count();
                 }
-                System.out.println(redis.dbSize());
+                System.out.println(redis.dbSize() + " keys, round " + redis.hget("user:" + (count - 1), "round"));
             }
         }
     }

@@ -181,6 +181,24 @@ fn plan_warns_of_an_unknown_topic_and_of_event_times_in_another_unit() {
 }
 
 #[test]
+fn several_sources_are_applied_while_their_brokers_are_down() {
+    let node = SingleNode::start_with(|mut command| {
+        command.env("ATOLL_KAFKA__LAB__BROKERS", "[\"127.0.0.1:1\"]");
+        command
+    });
+    let list = |entry: &str| {
+        ["a", "b", "c", "d"]
+            .map(|name| entry.replace("NAME", name))
+            .join(", ")
+    };
+    node.apply(&format!(
+        "{ENTITY}sources: [{}]\nviews: [{}]",
+        list("{ name: NAME, topic: NAME, brokers: lab }"),
+        list("{ name: NAME, entity: thing, from: { source: NAME }, features: [{ name: n, type: int64 }] }"),
+    ));
+}
+
+#[test]
 fn source_continues_after_any_codec_a_large_invalid_record_and_a_widened_feature() {
     let Some(broker) = KafkaBroker::start("changes") else {
         return;

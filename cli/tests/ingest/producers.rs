@@ -1,8 +1,8 @@
 //! What Confluent's serializers, Debezium and Hopsworks' client wrote, from a real broker to a lookup.
 //! `ingest/tests/records/record.sh` runs these producers.
 //!
-//! Apicurio cannot resolve the GUIDs of schemas or use their recorded ids, so a stand-in serves the
-//! recorded schemas.
+//! The Apicurio schema registry cannot resolve the GUIDs of schemas or use their recorded ids, so a
+//! mock server serves the recorded schemas.
 
 use super::formats::{
     CLICK_FEATURES, ENTITY, FORMATS, RECORDING, click_values, start_node, wait_for_values,

@@ -145,7 +145,7 @@ impl WarningInputs<'_> {
                 "are"
             };
             output.push(format!(
-                "{} {verb} nearly full: writes to the shards there are refused with NEARLY_FULL; add nodes or disk space, or raise store.max_bytes",
+                "{} {verb} nearly full: writes to shards with an in-sync replica there are refused with NEARLY_FULL; delete other files on the disk, add nodes or disk space, or raise store.max_bytes",
                 self.node_names(self.nearly_full.iter().copied())
             ));
         }
@@ -358,7 +358,7 @@ mod tests {
             group(&[1, 2, 3], true),
             &[1, 2, 3, 4],
             &[
-                "eu-4 is nearly full: writes to the shards there are refused with NEARLY_FULL; add nodes or disk space, or raise store.max_bytes",
+                "eu-4 is nearly full: writes to shards with an in-sync replica there are refused with NEARLY_FULL; delete other files on the disk, add nodes or disk space, or raise store.max_bytes",
             ],
         );
     }

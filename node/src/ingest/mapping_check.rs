@@ -7,6 +7,7 @@ use super::{
     decoder::new_record_decoder,
     sample::read_sample,
 };
+use futures::{StreamExt as _, stream};
 use ingest::{FieldProblem, FieldReport, IngestOutcome, MappingReport, registry::RegisteredSchema};
 use proto::{
     reason::{ErrorReason, RequestError},
@@ -14,13 +15,15 @@ use proto::{
 };
 use raft::registry::{Catalog, Registry};
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use wire::v1;
 
 /// The number of records of a topic that are decoded.
 const SAMPLE_RECORDS: usize = 20;
-/// How long the records of one topic may take.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The timeout for the schemas and records of all sources. The whole command has 10 s.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(6);
+/// The number of sources that are checked at the same time.
+const CONCURRENT_SOURCES: usize = 8;
 
 /// The mappings that change, and why some cannot be used.
 #[derive(Debug, Default)]
@@ -39,39 +42,65 @@ pub async fn check_mappings(
     reads_records: impl Fn(&str) -> bool,
 ) -> CheckedMappings {
     let next = Catalog::from_registry(next, present);
-    let mut checked = CheckedMappings::default();
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let mut checks = Vec::new();
     for source in next.registry().sources.values() {
         let plan = plan_source(&next, source);
         let present_source = present.registry().sources.get(&source.id);
         let present_plan = present_source.map(|source| plan_source(present, source));
-        if present_plan.as_ref() == Some(&plan) {
-            continue;
+        if present_plan.as_ref() != Some(&plan) && !plan.views.is_empty() {
+            let reads_records = reads_records(plan.project.as_str());
+            checks.push(check_source(connector, plan, reads_records, deadline));
         }
-        let schema = find_newest_schema(connector, &plan).await;
-        let first_mapping = checked.mappings.len();
-        for view in &plan.views {
-            check_mapping(&plan, view, &schema, &mut checked);
+    }
+    let mut results = stream::iter(checks).buffered(CONCURRENT_SOURCES);
+    let mut checked = CheckedMappings::default();
+    while let Some(result) = results.next().await {
+        checked.mappings.extend(result.mappings);
+        checked.refusals.extend(result.refusals);
+    }
+    checked
+}
+
+async fn check_source(
+    connector: &SourceConnector,
+    plan: SourceReadPlan,
+    reads_records: bool,
+    deadline: Instant,
+) -> CheckedMappings {
+    let sample = async {
+        if plan.source.region != connector.region {
+            // Its brokers may be unknown here.
+            return Err(
+                "another region reads the source; send the command to that region".to_owned(),
+            );
         }
-        let mappings = &mut checked.mappings[first_mapping..];
-        // The brokers of another region may be unknown here.
-        if source.region == connector.region
-            && !mappings.is_empty()
-            && reads_records(plan.project.as_str())
-        {
-            let result = timeout(SAMPLE_TIMEOUT, find_refused_records(connector, &plan)).await;
-            let result = result.unwrap_or_else(|_| {
-                Err(format!(
-                    "topic {} did not answer in time; check the brokers of the source",
-                    source.settings.topic
-                ))
-            });
-            for mapping in mappings {
-                mapping.warnings.extend(match &result {
-                    Ok(warnings) => warnings.get(&mapping.view).cloned(),
-                    Err(error) => Some(format!("no records were checked: {error}")),
-                });
-            }
+        if !reads_records {
+            return Err("that needs a token with the roles registrar and reader".to_owned());
         }
+        find_refused_records(connector, &plan).await
+    };
+    let (schema, warnings) = tokio::join!(
+        timeout_at(deadline, find_newest_schema(connector, &plan)),
+        timeout_at(deadline, sample)
+    );
+    let schema =
+        schema.unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned()));
+    let warnings = warnings.unwrap_or_else(|_| {
+        let topic = &plan.source.settings.topic;
+        Err(format!(
+            "topic {topic} did not answer in time; check the brokers of the source"
+        ))
+    });
+    let mut checked = CheckedMappings::default();
+    for view in &plan.views {
+        check_mapping(&plan, view, &schema, &mut checked);
+    }
+    for mapping in &mut checked.mappings {
+        mapping.warnings.extend(match &warnings {
+            Ok(warnings) => warnings.get(&mapping.view).cloned(),
+            Err(reason) => Some(format!("no records were checked: {reason}")),
+        });
     }
     checked
 }
@@ -87,6 +116,12 @@ async fn find_refused_records(
         .map_err(|error| error.message)?;
     let records = read_sample(&*topic, None, SAMPLE_RECORDS).await;
     let records = records.map_err(|error| error.0)?;
+    if records.is_empty() {
+        return Err(format!(
+            "topic {} returned no records",
+            plan.source.settings.topic
+        ));
+    }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
     let mut refusals_by_view: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (partition, record) in &records {

@@ -10,7 +10,7 @@ use transport::source_topic::{SourceTopic, SourceTopicError, TopicRecord};
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads up to `limit` records, those of the lowest partition first. It begins at the checkpoints of
-/// `state`. Without a state, and if all records are written, it reads the newest ones.
+/// `state`. Without a state, or if all records are written, it reads the newest ones.
 pub async fn read_sample(
     topic: &dyn SourceTopic,
     state: Option<&SourceState>,

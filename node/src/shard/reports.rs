@@ -95,10 +95,10 @@ impl ShardDriver {
             shards: self.replicas.iter().map(report).collect(),
             disk_busy_for: Duration::from_micros(disk_busy_micros.unwrap_or_default()),
             disk_space: match self.writer.store().check_disk() {
-                Ok(()) => DiskSpace::Enough,
-                Err(_) if self.writer.store().is_disk_filled_by_other_files() => {
+                _ if self.writer.store().is_disk_filled_by_other_files() => {
                     DiskSpace::FilledByOtherFiles
                 }
+                Ok(()) => DiskSpace::Enough,
                 Err(_) => DiskSpace::NearlyFull,
             },
         }

@@ -37,7 +37,7 @@ pub(super) async fn start(
     let listen = settings.listen.gossip;
     let (store, table) = (Arc::clone(&runtime.store), runtime.table.clone());
     let clock = Arc::clone(&components.clock);
-    let was_nearly_full = AtomicBool::new(false);
+    let (was_nearly_full, had_other_files) = (AtomicBool::new(false), AtomicBool::new(false));
     let dependencies = gossip::GossipDependencies {
         me,
         cluster,
@@ -50,6 +50,12 @@ pub(super) async fn start(
             let usage = measure_usage(&store, &table, &*clock);
             let was_nearly_full = was_nearly_full.swap(usage.is_nearly_full, Ordering::Relaxed);
             log_disk_space(was_nearly_full, usage.is_nearly_full);
+            let has_other_files = store.is_disk_filled_by_other_files();
+            if !had_other_files.swap(has_other_files, Ordering::Relaxed) && has_other_files {
+                tracing::warn!(
+                    "other files have filled the disk: this node leaves the shards that can accept writes without it; delete those files or enlarge the disk"
+                );
+            }
             usage
         }),
     };

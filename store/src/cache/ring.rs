@@ -103,7 +103,8 @@ impl Ring {
         prefetch_index(&self.read_flags, bucket);
     }
 
-    /// Asks the CPU to load the record that has the row's tag. No branch depends on the bucket.
+    /// Asks the CPU to load the record that has the row's tag. The search has no branches, because a
+    /// wrongly predicted one would make the next rows wait for this bucket.
     pub(super) fn prefetch_record(&self, hash: u64, length: usize) {
         let id = RecordId { hash, address: 0 };
         let entries = self.table[self.bucket(id)].iter();

@@ -47,18 +47,28 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the file system is nearly full, and files that do not belong to the store take more
-    /// than half of it. The other replicas of the shards are then unlikely to be full too.
+    /// Whether other files have filled the disk: it became nearly full while they took more than half
+    /// of it. This lasts until they shrink or the disk grows. It does not end if the store drops rows,
+    /// because it would then get the same rows back.
     #[must_use]
     pub fn is_disk_filled_by_other_files(&self) -> bool {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
-        let free = self.progress.free_bytes.load(Ordering::Relaxed);
-        let available = free.saturating_add(spares);
+        let free = self
+            .progress
+            .free_bytes
+            .load(Ordering::Relaxed)
+            .saturating_add(spares);
         let total = self.progress.total_bytes.load(Ordering::Relaxed);
-        let (used, _) = self.used_and_live_bytes();
-        let other_bytes = total.saturating_sub(available).saturating_sub(used);
-        available < self.reserve_bytes(total.min(self.settings.max_bytes))
-            && other_bytes > total / 2
+        let reserve = self.reserve_bytes(total.min(self.settings.max_bytes));
+        let space_for_store = free.saturating_add(self.used_and_live_bytes().0);
+        let needed = match self.progress.needed_bytes.load(Ordering::Relaxed) {
+            _ if space_for_store >= total / 2 => 0,
+            needed if space_for_store < needed => needed,
+            _ if free < reserve => space_for_store + 2 * reserve,
+            _ => 0,
+        };
+        self.progress.needed_bytes.store(needed, Ordering::Relaxed);
+        needed > 0
     }
 
     /// The memory that the indexes use, in bytes.

@@ -361,8 +361,8 @@ impl Store {
         drop(shard_table);
         let mut indexed_rows = Vec::with_capacity(requests.len());
         let mut rows_with_candidates = Vec::new();
-        // A lock waits for all earlier loads. So the shards of about `PREFETCH_ROWS` rows are locked
-        // together, in ascending order. No thread takes the lock of a shard while it writes another.
+        // Taking a lock stalls the CPU until its pending memory reads finish. So the shards of about
+        // `PREFETCH_ROWS` rows are locked together, in ascending order. A writer locks only one shard.
         let shards_per_group = (PREFETCH_ROWS * shards.len() / order.len().max(1)).max(1);
         for group in shards.chunks(shards_per_group) {
             let guards: SmallVec<[_; PREFETCH_ROWS]> =

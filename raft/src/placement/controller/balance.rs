@@ -4,7 +4,7 @@
 //! with the most replicas leaves it. Each move reduces the difference between two nodes by two or
 //! more, so balancing ends. It never reduces the number of zones of a shard.
 
-use super::{ControllerEffect, PlacementController, decide::DecisionRound};
+use super::{ControllerEffect, DiskSpace, PlacementController, decide::DecisionRound};
 use crate::placement::{
     command::ShardChange,
     state::{ReplicaId, ShardConfig},
@@ -59,7 +59,11 @@ impl PlacementController {
     /// Whether every shard has all its replicas in sync on healthy nodes, without joiners and
     /// without replicas on draining nodes.
     fn is_fully_replicated(&self, round: &DecisionRound) -> bool {
-        let copies = usize::from(round.policy.copies).min(round.available_replicas.len());
+        let usable = round
+            .available_replicas
+            .iter()
+            .filter(|replica| self.disk_space(replica.node) != DiskSpace::FilledByOtherFiles);
+        let copies = usize::from(round.policy.copies).min(usable.count());
         let is_complete = |config: &Arc<ShardConfig>| {
             config.joining.is_empty()
                 && config.in_sync.len() >= copies

@@ -332,12 +332,17 @@ impl PlacementController {
                 && self.placement.is_current(**replica)
                 && !self.is_draining(replica.node)
         };
-        // A damaged joiner is being rebuilt. A damaged member is not, and it will be removed.
-        let undamaged_members = config
-            .in_sync
-            .iter()
-            .filter(|member| !self.is_damaged(**member, shard));
-        let replica_ids: Vec<_> = undamaged_members
+        let is_spare = |replica: &ReplicaId| {
+            !config.in_sync.contains(replica) && self.has_disk_space(replica.node)
+        };
+        let has_spare_node = round.available_replicas.iter().any(is_spare);
+        // A damaged joiner is being rebuilt. A damaged member is not, and it will be removed. So will
+        // one whose disk other files have filled, if another node can replace it.
+        let lasting_members = config.in_sync.iter().filter(|member| {
+            let is_filled = self.disk_space(member.node) == DiskSpace::FilledByOtherFiles;
+            !(self.is_damaged(**member, shard) || is_filled && has_spare_node)
+        });
+        let replica_ids: Vec<_> = lasting_members
             .chain(&config.joining)
             .filter(counts_as_replica)
             .copied()

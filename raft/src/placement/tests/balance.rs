@@ -159,6 +159,16 @@ fn node_whose_disk_other_files_fill_leaves_and_rejoins_when_it_has_space() {
 }
 
 #[test]
+fn spare_node_replaces_a_full_one_that_writes_need() {
+    let mut harness = ControllerHarness::new(3, policy(SHARDS, 2, 2));
+    harness.forget_logs_of(&[3]);
+    create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
+    harness.full_disks.insert(1, DiskSpace::FilledByOtherFiles);
+    run_until_balanced(&mut harness, &[1, 2, 3]);
+    assert_eq!(count_replicas(&harness, &[1, 2, 3]).0, [0, 12, 12]);
+}
+
+#[test]
 fn full_node_keeps_its_replicas_if_rows_filled_it_or_writes_need_it() {
     use DiskSpace::{Enough, FilledByOtherFiles, NearlyFull};
     for (min_in_sync, first, second) in [
