@@ -68,8 +68,8 @@ pub(crate) struct LogProgress {
     /// The free space that the file system reported last.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) total_bytes: AtomicU64,
-    /// If other files have filled the disk: the space that the store needs before that counts as
-    /// over. Otherwise 0.
+    /// While other files fill the disk: the space (used and free) at which the store has enough
+    /// again. Otherwise 0.
     pub(crate) needed_bytes: AtomicU64,
 }
 

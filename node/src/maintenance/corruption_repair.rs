@@ -17,7 +17,10 @@ use crate::peer::{
     methods::PeerCall,
 };
 use handler::{RepairRequest, RepairResponse};
-use proto::id::{NodeId, ShardId};
+use proto::{
+    id::{NodeId, ShardId},
+    limits::ROW_BYTES,
+};
 use raft::group::BlockingExecutor;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -166,7 +169,9 @@ impl CorruptionRepairer {
                 Vec::new()
             }
         };
-        let copies = copies.into_iter();
+        let copies = copies
+            .into_iter()
+            .filter(|(_, copy)| copy.len() <= ROW_BYTES);
         copies
             .filter_map(|(index, copy)| Some((*candidates.get(usize::from(index))?, copy)))
             .collect()
