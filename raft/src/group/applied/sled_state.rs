@@ -19,14 +19,18 @@ use crate::state_machine::{StateEntryChanges, StateEntryMap};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, Write as _},
     path::{Path, PathBuf},
+    thread,
+    time::Duration,
 };
 
 const MARKER: &[u8] = b"\0marker";
 /// sled's cache. It is small, because the state machine has all entries in memory anyway.
 const CACHE_BYTES: u64 = 4 << 20;
+const UNLOCK_INTERVAL: Duration = Duration::from_millis(5);
+const UNLOCK_ATTEMPTS: usize = 2000;
 
 /// The applied state in a directory of the real file system.
 pub struct SledState {
@@ -180,6 +184,7 @@ impl SledState {
 
 /// Writes the inventory of a closed directory, so that the next start can open it.
 pub(in crate::group) fn write_inventory(directory: &Path) -> io::Result<()> {
+    wait_until_unlocked(directory)?;
     let bytes = serde_json::to_vec(&take_inventory(directory)?).map_err(io::Error::other)?;
     let path = inventory_path(directory);
     let temporary = path.with_extension("new");
@@ -187,6 +192,20 @@ pub(in crate::group) fn write_inventory(directory: &Path) -> io::Result<()> {
     file.write_all(&bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, &path)
+}
+
+/// sled's threads can keep its files open and locked for a moment after the last `Db` is dropped.
+/// Until then the files can still change, and they cannot be opened again.
+fn wait_until_unlocked(directory: &Path) -> io::Result<()> {
+    let file = File::open(directory.join("db"))?;
+    for _ in 0..UNLOCK_ATTEMPTS {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => thread::sleep(UNLOCK_INTERVAL),
+            Err(TryLockError::Error(error)) => return Err(error),
+            Ok(()) => return file.unlock(),
+        }
+    }
+    Err(io::Error::other("sled still has its files locked"))
 }
 
 impl AppliedState for SledState {

@@ -190,6 +190,22 @@ async fn checksum_detects_changed_and_lost_state_entries() {
 }
 
 #[tokio::test]
+async fn inventory_includes_what_sled_writes_after_it_was_dropped() {
+    let stopped = StoppedNode::new().await;
+    let db = sled::open(stopped.sled_path()).unwrap();
+    // This thread stands for one of sled's own, which outlives the last handle of the caller.
+    let late_writer = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        db.insert("late", "write").unwrap();
+        db.remove("late").unwrap();
+        db.flush().unwrap();
+    });
+    write_inventory(&stopped.sled_path()).unwrap();
+    late_writer.join().unwrap();
+    assert_eq!(stopped.check("a late write").await, ENTRIES - 1);
+}
+
+#[tokio::test]
 async fn applied_state_of_another_log_is_discarded() {
     let stopped = StoppedNode::new().await;
     // The node has lost its log and joins again, but its old applied state still exists.
