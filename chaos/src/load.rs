@@ -10,7 +10,6 @@
 pub mod bulk_rows;
 mod load_context;
 mod mixed;
-mod persistent_writer;
 mod shard_writer;
 
 pub use load_context::LoadContext;
@@ -24,13 +23,16 @@ use crate::{
 use anyhow::{Context as _, Result, anyhow};
 use bulk_rows::BulkRows;
 use parking_lot::Mutex;
-use proto::id::{ClusterId, EntityId, ViewId};
+use proto::{
+    id::{ClusterId, EntityId, ViewId},
+    time::EventTime,
+};
 use sim::{
     history::{
         FORMAT, History, HistoryEvent, HistoryHeader, HistoryLimits, HistoryTime, Recorder,
         RequestedCells,
     },
-    workload::{WorkloadConfig, WorkloadGenerator, WorkloadSchema},
+    workload::{WorkloadConfig, WorkloadGenerator, WorkloadOperation, WorkloadSchema},
 };
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -135,7 +137,7 @@ impl ClientLoad {
                 self.spawn(|shared| mixed::run(shared, gateway, number));
             }
             for number in 0..config.persistent_writers_per_gateway {
-                self.spawn(|shared| persistent_writer::run(shared, gateway, number));
+                self.spawn(|shared| write_persistently(shared, gateway, number));
             }
             for number in 0..config.bulk_readers_per_gateway {
                 self.spawn(|shared| bulk_rows::run(shared, gateway, number));
@@ -233,4 +235,43 @@ fn build_header(seed: u64, cluster: ClusterId, clock: &RunClock) -> HistoryHeade
         clock_error: CLOCK_ERROR_MICROS,
         views: WORKLOAD_SCHEMA.view_rules(),
     }
+}
+
+/// Longer than any node is frozen.
+const CALL_TIMEOUT: Duration = Duration::from_secs(40);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Writes through one gateway until the load ends, and waits for it even while it is frozen. So a write
+/// is already queued when a frozen primary resumes. The primary must not acknowledge this write if
+/// another replica was promoted in the meantime.
+async fn write_persistently(context: Arc<LoadContext>, gateway: usize, number: u64) -> Result<()> {
+    let name = format!("patient {number}");
+    let mut client = context
+        .create_client(gateway, &name)?
+        .with_call_timeout(CALL_TIMEOUT);
+    let client_id =
+        context.workload_client_number(gateway, context.config.mixed_clients_per_gateway + number);
+    let workload_config = WorkloadConfig {
+        write_percent: 100,
+        max_rows_per_write: 1,
+        ..context.config.workload_config()
+    };
+    let mut generator = WorkloadGenerator::new(
+        WORKLOAD_SCHEMA,
+        workload_config,
+        context.config.seed,
+        client_id,
+    );
+    while !context.is_load_over() {
+        let wall_micros = context.clock.wall_micros();
+        if let WorkloadOperation::Write {
+            request_id_seed: id,
+            rows,
+        } = generator.next_operation(EventTime::saturating(wall_micros))
+        {
+            client.write(id, rows, wall_micros / 1_000).await?;
+        }
+        context.pause(PAUSE).await;
+    }
+    Ok(())
 }

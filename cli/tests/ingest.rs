@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod ingest {
+    mod dead_letters;
     mod failures;
     mod formats;
     mod how_to;

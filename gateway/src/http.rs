@@ -4,7 +4,6 @@
 //! It converts JSON bodies into the messages of the gRPC API and handles them in the same way.
 
 mod endpoints;
-mod examples;
 mod openapi;
 mod operation;
 

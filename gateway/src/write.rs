@@ -1,7 +1,6 @@
 //! A write: admit → parse → group → replicate → acknowledge. Only the replicate step waits.
 
 pub mod admit;
-pub mod cell_list;
 mod column;
 pub mod group;
 pub mod merge;

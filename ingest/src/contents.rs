@@ -188,7 +188,11 @@ pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
 }
 
 fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error> {
-    let value: FieldValue<'_> = serde_json::from_slice(bytes)?;
+    // One check of the whole text is faster than the parser's checks of each string.
+    let value: FieldValue<'_> = match std::str::from_utf8(bytes) {
+        Ok(text) => serde_json::from_str(text)?,
+        Err(_) => serde_json::from_slice(bytes)?,
+    };
     Ok(if connect::has_schema(&value) {
         DecodedContents {
             format: ContentsFormat::JsonWithSchema,

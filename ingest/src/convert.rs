@@ -33,7 +33,7 @@ pub fn convert(
     rules: ConversionRules,
 ) -> Result<TypedValue, InvalidValueError> {
     match ty {
-        _ if *value == FieldValue::Null => Ok(TypedValue::Null),
+        _ if matches!(value, FieldValue::Null) => Ok(TypedValue::Null),
         FeatureType::Scalar(scalar) => convert_scalar(value, scalar, rules),
         FeatureType::List(scalar) => {
             convert_items(value, ty, |item| convert_scalar(item, scalar, rules))

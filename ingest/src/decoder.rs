@@ -12,6 +12,7 @@ use crate::{
     registry::RegisteredSchema,
 };
 use proto::{
+    cell_list::CellListBuilder,
     reason::{ErrorReason, RequestError},
     source::{RecordFormat, TombstoneHandling},
     time::EventTime,
@@ -89,15 +90,21 @@ impl RecordDecoder {
         schemas.insert(reference, Arc::new(RecordSchema::from_registered(schema)));
     }
 
-    /// Decodes a record. `now` only serves to refuse event times that are in the wrong unit.
+    /// Decodes a record. `now` only serves to refuse event times that are in the wrong unit. The
+    /// cells of its row share the buffer of `cells` with those of other records.
     #[must_use]
-    pub fn decode(&self, record: &SourceRecord<'_>, now: EventTime) -> IngestOutcome {
+    pub fn decode(
+        &self,
+        record: &SourceRecord<'_>,
+        now: EventTime,
+        cells: &mut CellListBuilder,
+    ) -> IngestOutcome {
         let outcome = match record.value {
             None => self.apply_tombstone(record, now),
             Some(value) => self
                 .reader
                 .read_value(record, value)
-                .and_then(|contents| self.apply_contents(record, &contents, now)),
+                .and_then(|contents| self.apply_contents(record, &contents, now, cells)),
         };
         outcome.unwrap_or_else(|error| match error {
             RecordError::Refused(error) => IngestOutcome::Refuse(error),
@@ -135,6 +142,7 @@ impl RecordDecoder {
         record: &SourceRecord<'_>,
         contents: &DecodedContents<'_>,
         now: EventTime,
+        cells: &mut CellListBuilder,
     ) -> Result<IngestOutcome, RecordError> {
         let described = self.find_row(record, &contents.value)?;
         let key = if self.mapping.needs_record_key() {
@@ -154,13 +162,15 @@ impl RecordDecoder {
         // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
         let may_have_base64_decimals =
             described.event.is_some() && contents.format == ContentsFormat::Json;
-        let cells =
-            self.mapping
-                .read_cells(fields, may_have_base64_decimals, |feature, value| {
-                    described.event.is_some()
-                        && debezium::is_left_out(feature, value, described.before)
-                })?;
-        if cells.is_empty() {
+        let cells = self.mapping.read_cells(
+            fields,
+            may_have_base64_decimals,
+            cells,
+            |feature, value| {
+                described.event.is_some() && debezium::is_left_out(feature, value, described.before)
+            },
+        )?;
+        if cells.count() == 0 {
             return Err(SkipReason::NoValue.into());
         }
         let timestamp = record.timestamp_ms;

@@ -4,7 +4,10 @@ use crate::{
     IngestOutcome, RecordDecoder, RecordRow, SourceRecord, debezium, hopsworks, value_json,
     value_text::format_micros,
 };
-use proto::{key::EntityKey, name::EVENT_TIME, row::CellValue, time::EventTime, value::TypedValue};
+use proto::{
+    cell_list::CellListBuilder, key::EntityKey, name::EVENT_TIME, time::EventTime,
+    value::TypedValue,
+};
 use serde_json::{Map, Value as Json, json};
 
 /// A record, decoded and mapped.
@@ -24,7 +27,7 @@ impl RecordDecoder {
     /// Decodes a record, and shows how. The outcome is that of [`Self::decode`].
     #[must_use]
     pub fn explain(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
-        let outcome = self.decode(record, now);
+        let outcome = self.decode(record, now, &mut CellListBuilder::new(1, 1));
         let (format, value) = self.describe_value(record);
         RecordExplanation {
             format,
@@ -83,13 +86,10 @@ impl RecordDecoder {
 
     fn describe_row(&self, row: &RecordRow) -> Map<String, Json> {
         let mut fields = self.describe_key(&row.key, row.event_time);
-        for (id, cell) in &row.cells {
+        for (id, cell) in row.cells.iter() {
             let feature = &self.mapping.features[usize::from(id.0)];
-            let value = match cell {
-                CellValue::Null => Json::Null,
-                CellValue::Value(bytes) => TypedValue::decode(feature.ty, bytes)
-                    .map_or(Json::Null, |value| value_json::render(&value)),
-            };
+            let value = cell.and_then(|bytes| TypedValue::decode(feature.ty, bytes).ok());
+            let value = value.map_or(Json::Null, |value| value_json::render(&value));
             fields.insert(feature.name.clone(), value);
         }
         fields

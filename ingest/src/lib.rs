@@ -39,10 +39,9 @@ pub use field_shape::FieldProblem;
 pub use mapping_report::{FieldReport, MappingReport};
 
 use proto::{
-    id::FeatureId,
+    cell_list::CellList,
     key::EntityKey,
     reason::RequestError,
-    row::CellValue,
     source::{NullHandling, RecordFormat, TombstoneHandling},
     time::{EventTime, TimeUnit},
     types::{FeatureType, ScalarType},
@@ -133,7 +132,7 @@ pub struct RecordRow {
     pub event_time: Option<EventTime>,
     /// At least one value, in the order of the features' ids. Each is within the limit for a cell; the
     /// limit for a row depends on its schema and is not checked here.
-    pub cells: Vec<(FeatureId, CellValue)>,
+    pub cells: CellList,
 }
 
 /// Why a record changes nothing.

@@ -6,13 +6,12 @@ use crate::{
     field_value::FieldValue,
     value_text::format_micros,
 };
-use bytes::Bytes;
 use proto::{
+    cell_list::{CellList, CellListBuilder},
     id::FeatureId,
     key::EntityKey,
     limits::CELL_BYTES,
     reason::{ErrorReason, RequestError},
-    row::CellValue,
     source::NullHandling,
     suggestion::suggest_names,
     time::{EventTime, TimeUnit},
@@ -107,7 +106,7 @@ impl RecordPath {
     pub fn find_in<'v, 'a>(&self, value: &'v FieldValue<'a>) -> Option<&'v FieldValue<'a>> {
         let mut found = value;
         for name in &self.names {
-            if *found == FieldValue::Null {
+            if matches!(found, FieldValue::Null) {
                 return Some(found);
             }
             match found.field(name) {
@@ -244,29 +243,30 @@ impl CompiledMapping {
         &self,
         fields: RecordFields<'_, '_>,
         may_have_base64_decimals: bool,
+        cells: &mut CellListBuilder,
         is_placeholder: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
-    ) -> Result<Vec<(FeatureId, CellValue)>, RequestError> {
-        // All values are in one buffer, because most of them have only a few bytes.
-        let mut buffer = Vec::with_capacity(self.features.len() * 8);
-        let mut ends = Vec::with_capacity(self.features.len());
+    ) -> Result<CellList, RequestError> {
+        // A record that was refused may have left some cells.
+        cells.discard_row();
         let mut has_field = false;
         for feature in &self.features {
             let Some(value) = fields.find(&feature.path) else {
                 continue;
             };
             has_field = true;
-            let is_null = *value == FieldValue::Null;
+            let is_null = matches!(value, FieldValue::Null);
             if is_placeholder(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
                 continue;
             }
-            if !is_null {
-                let rules = ConversionRules {
-                    may_have_base64_decimals,
-                    ..feature.rules
-                };
-                append_cell(feature, value, rules, &mut buffer)?;
+            let rules = ConversionRules {
+                may_have_base64_decimals,
+                ..feature.rules
+            };
+            if is_null {
+                cells.push(feature.id, None);
+            } else {
+                cells.push_encoded(feature.id, |out| encode_cell(feature, value, rules, out))?;
             }
-            ends.push((feature.id, (!is_null).then_some(buffer.len())));
         }
         if !has_field {
             let names = self
@@ -280,17 +280,7 @@ impl CompiledMapping {
             );
             return Err(RequestError::new(ErrorReason::InvalidRequest, message));
         }
-        let buffer = Bytes::from(buffer);
-        let mut start = 0;
-        let cells = ends.into_iter().map(|(id, end)| match end {
-            None => (id, CellValue::Null),
-            Some(end) => {
-                let value = buffer.slice(start..end);
-                start = end;
-                (id, CellValue::Value(value))
-            }
-        });
-        Ok(cells.collect())
+        Ok(cells.finish_row())
     }
 
     /// Reads the event time. `envelope` is Debezium's envelope, for change events. The timestamp of
@@ -374,7 +364,7 @@ fn split_unit(field: &str, ty: FeatureType) -> (RecordPath, ConversionRules) {
     (RecordPath::new(path), rules)
 }
 
-fn append_cell(
+fn encode_cell(
     feature: &MappedFeature,
     value: &FieldValue<'_>,
     rules: ConversionRules,
@@ -385,12 +375,14 @@ fn append_cell(
         let message = format!("feature {name}: {error}");
         RequestError::for_field(ErrorReason::WrongType, path.text.as_str(), message)
     };
-    let start = buffer.len();
-    let typed = convert(value, *ty, rules).map_err(|error| wrong_type(error.0))?;
-    typed
-        .encode_into(*ty, buffer)
-        .map_err(|error| wrong_type(error.to_string()))?;
-    let size = buffer.len() - start;
+    if let (FeatureType::Scalar(ScalarType::String), FieldValue::Text(text)) = (ty, value) {
+        buffer.extend_from_slice(text.as_bytes());
+    } else {
+        let typed = convert(value, *ty, rules).map_err(|error| wrong_type(error.0))?;
+        let encoded = typed.encode_into(*ty, buffer);
+        encoded.map_err(|error| wrong_type(error.to_string()))?;
+    }
+    let size = buffer.len();
     if size > CELL_BYTES {
         let message =
             format!("feature {name} takes {size} bytes, and a value may take {CELL_BYTES}");

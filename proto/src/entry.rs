@@ -218,6 +218,12 @@ impl EntryBuilder {
         self.bytes.len() + length <= ENTRY_BYTES && usize::from(self.records) < ROWS_PER_ENTRY
     }
 
+    /// Allocates the space for records of this size. Recent entries stay in memory, with any space
+    /// that they do not use.
+    pub fn reserve(&mut self, record_bytes: usize) {
+        self.bytes.reserve_exact(record_bytes);
+    }
+
     /// Adds a sealed record.
     pub fn push(&mut self, record: &[u8]) {
         debug_assert!(

@@ -21,6 +21,7 @@ pub mod version;
 pub mod key;
 pub mod shard;
 
+pub mod cell_list;
 pub mod merge;
 pub mod row;
 pub mod schema;

@@ -41,14 +41,14 @@ impl WriteReceipt {
     #[must_use]
     pub fn from_entry(entry: &LogEntry) -> Option<Self> {
         let header = entry.header();
-        entry.outcome().map(|outcome| Self {
+        entry.request_outcome().map(|(outcome, fingerprint)| Self {
             position: header.position,
             residency: header.residency,
             incarnation: header.incarnation,
             sequence: header.sequence,
             hlc: header.hlc,
             outcome,
-            fingerprint: entry.request_fingerprint(),
+            fingerprint,
         })
     }
 }

@@ -74,25 +74,16 @@ impl LogEntry {
         }
     }
 
-    /// The outcome of the write request that this entry carries out, if it carries out one.
+    /// The outcome of the write request that this entry carries out, if it carries out one, and the
+    /// fingerprint of its rows, if the entry contains one.
     #[must_use]
-    pub fn outcome(&self) -> Option<WriteOutcome> {
+    pub fn request_outcome(&self) -> Option<(WriteOutcome, Option<RequestFingerprint>)> {
         if self.header.kind != EntryKind::Rows {
             return None;
         }
         let view = EntryView::parse(&self.bytes).ok()?;
-        WriteOutcome::decode(&mut ByteReader::new(view.extras(), "write outcome")).ok()
-    }
-
-    /// The fingerprint of the rows of that write request, if the entry contains one.
-    #[must_use]
-    pub fn request_fingerprint(&self) -> Option<RequestFingerprint> {
-        if self.header.kind != EntryKind::Rows {
-            return None;
-        }
-        let view = EntryView::parse(&self.bytes).ok()?;
-        let mut reader = ByteReader::new(view.extras(), "request fingerprint");
-        WriteOutcome::decode(&mut reader).ok()?;
-        RequestFingerprint::decode(&mut reader).ok()
+        let mut reader = ByteReader::new(view.extras(), "write outcome");
+        let outcome = WriteOutcome::decode(&mut reader).ok()?;
+        Some((outcome, RequestFingerprint::decode(&mut reader).ok()))
     }
 }

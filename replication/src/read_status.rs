@@ -10,7 +10,7 @@ use crate::{
     configuration::{FencingToken, ReplicaSetConfig},
     context::MonotonicMicros,
     deduplication::RequestKey,
-    entry::{LogEntry, LogPosition},
+    entry::LogPosition,
     limits::RECOVERY_TIMEOUT,
     replica::{ReplicaProtocol, ReplicaRole},
     replica_core::PendingSnapshot,
@@ -66,7 +66,7 @@ impl ReplicaProtocol {
         self.core
             .log
             .find_uncommitted_request(key)
-            .and_then(LogEntry::outcome)
+            .and_then(|entry| Some(entry.request_outcome()?.0))
     }
 
     /// The end of the log. The placement controller promotes the member with the largest one.

@@ -23,7 +23,7 @@ mod deletes {
 
 use deletes::{
     consistency_check::compare,
-    region::Region,
+    region::DeletionModelRegion,
     simulation::{DeleteSimulation, DeleteSimulationBug, EventCounts},
 };
 use proto::{
@@ -127,10 +127,10 @@ fn consistency_check_without_watermarks_reports_deleted_rows_as_lost() {
     let region = |closed: u64, collected| {
         let known_region_ids = vec![RegionId(1), RegionId(2)];
         let closed = Hlc::from_millis(closed);
-        let mut region = Region {
+        let mut region = DeletionModelRegion {
             closed: known_region_ids.iter().map(|id| (*id, closed)).collect(),
             known_region_ids,
-            ..Region::default()
+            ..DeletionModelRegion::default()
         };
         region.disk.watermarks.collected = Hlc::from_millis(collected);
         region.apply(0, &row);

@@ -5,7 +5,6 @@
 //! file. There are two differences: reading continues after corrupt data, and the type of a file is
 //! determined by its first bytes, whatever its name is.
 
-mod attachment;
 mod hint;
 
 use crate::{
@@ -15,6 +14,7 @@ use crate::{
         FILE_HEADER_BYTES, LogOpenError, SegmentFileReader, SegmentFragment, SegmentHeader,
         SegmentKind, WriteGroup, WriteGroupHeader,
     },
+    snapshot::{ATTACHMENT_EXTENSION, strip_header},
     state::{ShardState, StateRecord, decode_truncate},
 };
 use proto::{
@@ -162,8 +162,8 @@ pub fn inspect(
     }
     if hint::is_hint_file(path, &first_bytes) {
         hint::inspect(file, visit)
-    } else if attachment::is_attachment(path, &first_bytes) {
-        attachment::inspect(file, visit)
+    } else if is_attachment(path, &first_bytes) {
+        inspect_attachment(file, visit)
     } else if first_bytes.starts_with(TEXT_FILE_PREFIX) {
         inspect_text_file(file, visit)
     } else {
@@ -401,4 +401,27 @@ impl<'a> FileElement<'a> {
             error: Some(reason.to_string()),
         }
     }
+}
+
+fn is_attachment(path: &str, first_bytes: &[u8]) -> bool {
+    strip_header(first_bytes).is_some() || path.ends_with(&format!(".{ATTACHMENT_EXTENSION}"))
+}
+
+fn inspect_attachment(file: &Arc<dyn DiskFile>, visit: ElementVisitor<'_>) -> io::Result<()> {
+    let size = file.size_bytes()?;
+    let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
+    file.read_at(0, &mut bytes)?;
+    visit(match strip_header(&bytes) {
+        Some(content) => FileElement::valid(
+            0,
+            size,
+            FileElementKind::SnapshotAttachment(content, crc32c::crc32c(&bytes)),
+        ),
+        None => FileElement::invalid(
+            0,
+            size,
+            "the file has no valid header of a snapshot attachment",
+        ),
+    });
+    Ok(())
 }

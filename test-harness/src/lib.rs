@@ -9,6 +9,7 @@
 pub mod http;
 pub mod ports;
 pub mod process;
+pub mod small_file_system;
 
 pub mod broker;
 pub mod object_store_server;

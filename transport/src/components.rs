@@ -5,7 +5,6 @@
 
 mod clock;
 mod datagrams;
-mod entropy;
 mod links;
 mod listener_errors;
 mod network;
@@ -16,7 +15,6 @@ mod storage;
 
 pub use clock::{Clock, ClockReading, SystemClock};
 pub use datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket, UdpNetwork};
-pub use entropy::{Entropy, SystemEntropy};
 pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
 pub use network::{Connection, Listener, Network, TcpNetwork, accept_next};
 pub use open_files::raise_open_file_limit;
@@ -69,5 +67,27 @@ impl Components {
             max_open_files: raise_open_file_limit(),
             injected_bug: BugInjection::NONE,
         }
+    }
+}
+
+/// The source of random ids.
+pub trait Entropy: Send + Sync {
+    /// Returns 128 random bits.
+    fn bits(&self) -> u128;
+
+    /// Returns 64 random bits.
+    fn id(&self) -> u64 {
+        self.bits() as u64
+    }
+}
+
+/// The kernel's random number generator.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SystemEntropy;
+
+impl Entropy for SystemEntropy {
+    fn bits(&self) -> u128 {
+        let bits = crate::security::random_bits();
+        u128::from_le_bytes(*bits.first_chunk().expect("there are 256 bits"))
     }
 }

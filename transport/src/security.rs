@@ -3,9 +3,6 @@
 //!
 //! A cluster without security has none of these. `gateway::access` decides which clients may call.
 
-mod certificate_names;
-mod secrets;
-
 mod certificate_authority;
 mod node_identity;
 
@@ -15,7 +12,6 @@ mod previous_certificate;
 
 mod link_tls;
 mod peer_tls;
-mod prefixed_connection;
 mod tls_error;
 
 mod gossip_socket;
@@ -36,8 +32,44 @@ pub use node_identity::{
 };
 pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;
-pub use secrets::{FIRST_TOKEN, random_bits};
 pub use tls_listener::{ServerTlsError, ServerTlsIdentity, SharedTlsAcceptor, TlsListener};
 
 #[cfg(test)]
 pub(crate) use node_identity::generate_key_pair;
+
+use proto::id::{ClusterId, NodeId};
+use ring::rand::{SecureRandom, SystemRandom};
+
+/// The secret with a cluster's first token. The node that initialized the cluster has it until an
+/// administrator removes it.
+pub const FIRST_TOKEN: &str = "first-admin-token";
+
+/// Returns 256 bits from the kernel's cryptographic random number generator.
+#[must_use]
+pub fn random_bits() -> [u8; 32] {
+    let mut bits = [0; 32];
+    SystemRandom::new()
+        .fill(&mut bits)
+        .expect("a machine without randomness cannot run a node");
+    bits
+}
+
+/// The end of the names in the certificates of nodes. They identify a node by cluster and id, not by
+/// address: addresses change, and other nodes report them.
+const SUFFIX: &str = ".atoll";
+
+/// The name that every node of a cluster has.
+fn cluster_name(cluster: ClusterId) -> String {
+    format!("nodes.{cluster}{SUFFIX}")
+}
+
+/// The name that only one node has.
+fn node_name(cluster: ClusterId, node: NodeId) -> String {
+    format!("{node}.{cluster}{SUFFIX}")
+}
+
+/// Whether a name is reserved for the nodes of a cluster.
+fn is_atoll_name(name: &str) -> bool {
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    name.ends_with(SUFFIX) || name == "atoll"
+}

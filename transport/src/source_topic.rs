@@ -1,5 +1,6 @@
 //! The interface to the topic of a source.
 
+mod dead_letters;
 mod kafka;
 mod memory;
 mod native;
@@ -12,6 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{id::SourcePartition, reason::RequestError};
 use raft::placement::source::TopicIdentity;
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 /// The maximum number of records that a reader handles at once.
@@ -35,6 +37,8 @@ pub struct SourceTopicConfig {
     pub group: String,
     /// The topic for records that cannot be used.
     pub dead_letter_topic: String,
+    /// Identifies the cluster, the region and the source. Others may use the same topics.
+    pub owner: String,
 }
 
 /// The topic of a source, and the topic for its records that cannot be used.
@@ -60,8 +64,16 @@ pub trait SourceTopic: Send + Sync {
         offset: u64,
     ) -> Result<Box<dyn PartitionStream>, SourceTopicError>;
 
-    /// Writes records that cannot be used to the topic for them. Returns when they are durable.
-    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError>;
+    /// Writes records of one partition that cannot be used to the topic for them. Returns when they
+    /// are durable. They must be in the order of their offsets, and all earlier ones must already
+    /// be sent.
+    ///
+    /// A record is written once in each `pass`, also if several readers send it.
+    async fn send_dead_letters(
+        &self,
+        pass: TopicPass,
+        letters: Vec<DeadLetter>,
+    ) -> Result<(), SourceTopicError>;
 
     /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>);
@@ -74,6 +86,14 @@ pub trait PartitionStream: Send {
     /// limits of a batch. Returns none, once, when the end of the partition is reached. Offsets do not
     /// show that: the last ones may belong to the markers of transactions.
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError>;
+}
+
+/// One reading of a topic. A new one begins with each replay, and if the topic is created again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicPass {
+    pub topic_id: String,
+    /// The number of the replay; 0 for the first reading.
+    pub replay: u32,
 }
 
 /// A topic as it exists now.
@@ -120,6 +140,7 @@ impl DeadLetter {
     fn without_contents(&self) -> Self {
         let record = TopicRecord {
             offset: self.record.offset,
+            timestamp_millis: self.record.timestamp_millis,
             headers: vec![("atoll-truncated".to_owned(), Some("true".into()))],
             ..TopicRecord::default()
         };

@@ -9,7 +9,6 @@ use rustix::{
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -18,6 +17,7 @@ use std::{
     time::Duration,
 };
 use tempfile::TempDir;
+use test_harness::small_file_system::SmallFileSystem;
 
 /// The requirements of the scenario, for error messages.
 pub const REQUIREMENTS: &str = "full-disk mounts small file systems in its own namespace: run as root, and install \
@@ -45,8 +45,8 @@ pub fn check_requirements() -> Result<()> {
 /// open, they disappear with the namespace.
 #[derive(Debug)]
 pub struct SmallFileSystems {
-    mount_points: Vec<PathBuf>,
-    folder: TempDir,
+    disks: Vec<SmallFileSystem>,
+    _folder: TempDir,
 }
 
 impl SmallFileSystems {
@@ -57,34 +57,25 @@ impl SmallFileSystems {
             "this process does not run in its own namespace; call `enter` first"
         );
         let folder = tempfile::Builder::new().prefix("atoll-chaos-").tempdir()?;
-        let mut disks = Self {
-            mount_points: Vec::new(),
-            folder,
+        let mount = |index| {
+            let path = folder.path().join(format!("disk-{index}"));
+            SmallFileSystem::mount(path, BASE_BYTES + row_count * ROW_BYTES)
         };
-        let size = format!("size={}", BASE_BYTES + row_count * ROW_BYTES);
-        for index in 0..node_count {
-            let mount_point = disks.folder.path().join(format!("disk-{index}"));
-            fs::create_dir(&mount_point)?;
-            let target = mount_point.display().to_string();
-            namespace::run_program(
-                "mount",
-                &["-t", "tmpfs", "-o", &size, "none", &target],
-                REQUIREMENTS,
-            )?;
-            disks.mount_points.push(mount_point);
-        }
-        Ok(disks)
+        Ok(Self {
+            disks: (0..node_count).map(mount).collect::<Result<_>>()?,
+            _folder: folder,
+        })
     }
 
     /// Returns the same host, but its node stores its data on the file system with this index.
     #[must_use]
     pub fn add_to(&self, host: NodeHost, index: usize) -> NodeHost {
-        host.with_small_disk(self.mount_points[index].clone())
+        host.with_small_disk(self.disks[index].path().to_owned())
     }
 
     /// Fills a file system completely. Later it also fills the space that the node frees.
     pub fn fill(&self, index: usize) -> Result<DiskFiller> {
-        DiskFiller::start(&self.mount_points[index])
+        DiskFiller::start(self.disks[index].path())
     }
 }
 
@@ -163,13 +154,4 @@ fn free_bytes(mount_point: &Path) -> Result<u64> {
     let stat = statvfs(mount_point)
         .with_context(|| format!("get the free space of {}", mount_point.display()))?;
     Ok(stat.f_bavail * stat.f_frsize)
-}
-
-impl Drop for SmallFileSystems {
-    fn drop(&mut self) {
-        for mount_point in &self.mount_points {
-            // A file system that is still in use disappears with the namespace.
-            let _ = Command::new("umount").arg(mount_point).status();
-        }
-    }
 }

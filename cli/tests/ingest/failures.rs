@@ -22,6 +22,8 @@ const KEYS: i64 = 9_996;
 const FAULTS: usize = 9;
 /// Every hundredth record has no join key.
 const REFUSED_EVERY: i64 = 100;
+/// The key of the last record of each partition, which has the wrong type.
+const LAST: &str = "last";
 /// Longer than the region needs to replace a frozen primary.
 const FREEZE: Duration = Duration::from_secs(8);
 /// The records are sent in this number of batches, which last about as long as the faults.
@@ -126,22 +128,26 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
             columns.iter().all(is_right).then_some(())
         });
     }
-    // A record may become a dead letter again after a change of the reader, but none may be missing.
-    let refused: BTreeSet<String> = (0..count)
+    // Each partition ends with a record that cannot be used. Its letter follows all others of the
+    // partition.
+    topic.send((0..PARTITIONS).map(|partition| (partition, json!({ "id": LAST }))));
+    let mut missing: BTreeSet<String> = (0..count)
         .filter(|number| is_refused(*number))
         .map(|number| record(number).1.to_string())
         .collect();
-    let mut missing = refused.clone();
+    eprintln!("{count} records, {} of them refused", missing.len());
+    let mut open_partitions = PARTITIONS;
     let mut dead_letters = topic.read_dead_letters("counts");
-    let mut read_count = 0;
-    while !missing.is_empty() {
+    while open_partitions > 0 {
         let value = dead_letters.next().unwrap().value;
-        assert!(refused.contains(&value), "{value} can be used");
-        missing.remove(&value);
-        read_count += 1;
+        if value.contains(LAST) {
+            open_partitions -= 1;
+        } else {
+            assert!(
+                missing.remove(&value),
+                "{value} is valid, or was sent twice"
+            );
+        }
     }
-    eprintln!(
-        "{count} records, {} of them refused, {read_count} dead letters",
-        refused.len()
-    );
+    assert_eq!(missing, BTreeSet::new());
 }

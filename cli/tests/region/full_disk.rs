@@ -10,7 +10,7 @@ use std::{
     fs::{self, File},
     io::Write as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Stdio,
 };
 use tempfile::TempDir;
 use test_harness::{
@@ -18,6 +18,7 @@ use test_harness::{
     ports::free_ports,
     process::{ChildProcess, atoll, wait_for},
     single_region::SingleRegionCluster,
+    small_file_system::SmallFileSystem,
 };
 
 const CLUSTER: &str = "[cluster]\nname = \"lab\"\nshards = 4\n[[region]]\nname = \"eu\"\ncopies = 1\nmin_in_sync = 1\n";
@@ -224,41 +225,13 @@ fn writes_are_refused_near_max_bytes_and_accepted_after_it_is_raised() {
     node.check_reads_and_definitions(row_count + ROWS_PER_WRITE);
 }
 
-/// A small file system in memory. It is unmounted when it is dropped.
-struct SmallFileSystem(PathBuf);
-
-impl SmallFileSystem {
-    fn mount(folder: PathBuf) -> Self {
-        fs::create_dir(&folder).unwrap();
-        let size = format!("size={FILE_SYSTEM_BYTES}");
-        let output = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "none"])
-            .arg(&folder)
-            .output();
-        assert!(
-            output
-                .as_ref()
-                .is_ok_and(|mounted| mounted.status.success()),
-            "cannot mount a file system; run this test as root, or skip it with {WITHOUT_MOUNT}=1: {output:?}"
-        );
-        Self(folder)
+/// Writes a file that takes all free space.
+fn fill(file_system: &SmallFileSystem) -> File {
+    let mut file = File::create(file_system.path().join("ballast")).unwrap();
+    for chunk_bytes in [1 << 20, 1 << 12] {
+        while file.write_all(&vec![0; chunk_bytes]).is_ok() {}
     }
-
-    /// Writes a file that takes all free space.
-    fn fill(&self) -> File {
-        let mut file = File::create(self.0.join("ballast")).unwrap();
-        for chunk_bytes in [1 << 20, 1 << 12] {
-            while file.write_all(&vec![0; chunk_bytes]).is_ok() {}
-        }
-        file
-    }
-}
-
-impl Drop for SmallFileSystem {
-    fn drop(&mut self) {
-        // The processes that used its files have ended.
-        let _ = Command::new("umount").arg(&self.0).status();
-    }
+    file
 }
 
 #[test]
@@ -268,8 +241,9 @@ fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let file_system = SmallFileSystem::mount(folder.path().join("small"));
-    let mut node = FullDiskNode::start(Some(&file_system.0), 100 << 30);
+    let file_system = SmallFileSystem::mount(folder.path().join("small"), FILE_SYSTEM_BYTES)
+        .unwrap_or_else(|error| panic!("{error:#}, or skip this test with {WITHOUT_MOUNT}=1"));
+    let mut node = FullDiskNode::start(Some(file_system.path()), 100 << 30);
     for batch in 0..4 {
         assert!(
             node.write_batch(batch * ROWS_PER_WRITE),
@@ -277,7 +251,7 @@ fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
         );
     }
     let row_count = 4 * ROWS_PER_WRITE;
-    let other_file = file_system.fill();
+    let other_file = fill(&file_system);
     wait_for("writes to be refused", || {
         (!node.write_batch(0)).then_some(())
     });

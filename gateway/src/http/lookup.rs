@@ -255,8 +255,33 @@ fn new_key_column(
             .map(|_| Ok(Cow::Owned(Json::String(String::new()))));
         return new_typed_key_column(name, placeholders, ScalarType::String, location);
     };
+    if ty == ScalarType::String
+        && let Some(column) = join_plain_strings(name, values)
+    {
+        return Ok(column);
+    }
     let values = values.iter().map(|value| parse_key_json(value));
     new_typed_key_column(name, values, ty, location)
+}
+
+/// Copies keys into one buffer. Returns `None` unless all are strings without escapes.
+fn join_plain_strings(name: &str, values: &[&RawValue]) -> Option<packed::KeyColumn> {
+    let mut joined = Vec::with_capacity(values.iter().map(|value| value.get().len()).sum());
+    let mut ends = Vec::with_capacity(values.len());
+    for value in values {
+        let text = value.get().strip_prefix('"')?.strip_suffix('"')?;
+        if text.contains('\\') {
+            return None;
+        }
+        joined.extend_from_slice(text.as_bytes());
+        ends.push(u32::try_from(joined.len()).ok()?);
+    }
+    Some(packed::KeyColumn {
+        name: name.to_owned(),
+        joined: joined.into(),
+        ends,
+        ..Default::default()
+    })
 }
 
 /// Parses the JSON of a join key. An array or object is never valid, and could need much memory.

@@ -11,7 +11,7 @@ use serde_json::{
     Value as Json,
     value::{RawValue, to_raw_value},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 use wire::packed;
 
 /// The response body.
@@ -163,7 +163,7 @@ fn format_event_times(times: &packed::Times) -> Vec<Option<String>> {
         .collect()
 }
 
-fn type_name(column: &packed::Column) -> String {
+fn type_name(column: &packed::Column) -> Cow<'static, str> {
     let name = match column.r#type() {
         packed::Type::Bool => "bool",
         packed::Type::Int32 => "int32",
@@ -178,9 +178,9 @@ fn type_name(column: &packed::Column) -> String {
         packed::Type::Unspecified => "unspecified",
     };
     match (column.list, column.dimension) {
-        (true, _) => format!("list<{name}>"),
-        (false, 0) => name.to_owned(),
-        (false, dimension) => format!("vector<{name}, {dimension}>"),
+        (true, _) => format!("list<{name}>").into(),
+        (false, 0) => name.into(),
+        (false, dimension) => format!("vector<{name}, {dimension}>").into(),
     }
 }
 
@@ -215,7 +215,7 @@ struct FeatureBody<'a> {
     /// "view:feature".
     name: &'a str,
     #[serde(rename = "type")]
-    ty: String,
+    ty: Cow<'static, str>,
     /// Whether there is a single value for all rows, because the feature belongs to the shared
     /// entity.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

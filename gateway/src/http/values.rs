@@ -108,6 +108,20 @@ impl<'a> ColumnValues<'a> {
 
 impl Serialize for ColumnValues<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Most columns have one finite number in each row. Their type is examined once.
+        if self.statuses.is_none() && !self.column.list && self.column.dimension == 0 {
+            let words = self.fixed_bytes.as_chunks::<8>().0.iter().copied();
+            let floats = words.clone().map(f64::from_le_bytes);
+            match self.column.r#type() {
+                packed::Type::Float64 if floats.clone().all(f64::is_finite) => {
+                    return serializer.collect_seq(floats);
+                }
+                packed::Type::Int64 if self.style != JsonStyle::Int64AsText => {
+                    return serializer.collect_seq(words.map(i64::from_le_bytes));
+                }
+                _ => {}
+            }
+        }
         let mut values = serializer.serialize_seq(Some(self.row_count))?;
         for row in 0..self.row_count {
             if !self.has_value(row) {

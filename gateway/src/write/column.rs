@@ -3,10 +3,10 @@
 //!
 //! A malformed column rejects the request; an invalid cell rejects only its row.
 
-use super::cell_list::CellListBuilder;
 use crate::catalog::GatewayView;
 use bytes::Bytes;
 use proto::{
+    cell_list::CellListBuilder,
     id::FeatureId,
     limits::CELL_BYTES,
     reason::{ErrorReason, RequestError},

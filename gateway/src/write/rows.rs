@@ -2,7 +2,6 @@
 //! rejected alone, with its reason.
 
 use super::{
-    cell_list::CellListBuilder,
     column::{self, FeatureValues},
     writer::{RowChange, WriteRow},
 };
@@ -13,6 +12,7 @@ use crate::{
     suggestion,
 };
 use proto::{
+    cell_list::CellListBuilder,
     id::{ResidencyId, ShardId},
     limits::ROW_BYTES,
     reason::{ErrorReason, RequestError},
@@ -406,6 +406,7 @@ pub fn measure_row(
     let columns = schema.columns();
     let variable: usize = cells
         .iter()
+        .take_while(|_| schema.has_variable_columns())
         .filter(|(feature, _)| columns[usize::from(feature.0)].is_variable())
         .map(|(_, value)| value.map_or(0, <[u8]>::len).max(32))
         .sum();

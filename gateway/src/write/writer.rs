@@ -3,11 +3,11 @@
 //! The gateway determines which rows belong to which shard. The implementation of the trait below
 //! finds the primary, retries and forwards.
 
-use super::cell_list::CellList;
 use crate::{environment::Deadline, trace::TraceContext};
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
+    cell_list::CellList,
     id::{
         Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
         ShardId, ViewId,
@@ -118,6 +118,18 @@ pub enum RowChange {
     /// Deletes the row regardless of event times, and also discards writes to it that have not
     /// arrived yet.
     Erase,
+}
+
+impl RowChange {
+    /// The size of the encoded values.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Self::Set(cells) => cells.as_bytes().len(),
+            Self::Restore(record) => record.len(),
+            Self::Delete | Self::Erase => 0,
+        }
+    }
 }
 
 /// The outcome of a batch.

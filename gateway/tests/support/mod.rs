@@ -42,20 +42,20 @@ pub const SECOND: u64 = 1_000_000;
 pub struct GatewayHarness {
     pub gateway: Arc<Gateway>,
     pub rows: Arc<InMemoryReplicas>,
-    pub clock: Arc<TestClock>,
+    pub clock: Arc<ManualGatewayClock>,
     pub catalog: Arc<TestCatalog>,
     pub readiness: watch::Sender<Readiness>,
 }
 
-pub struct TestClock(AtomicU64);
+pub struct ManualGatewayClock(AtomicU64);
 
-impl TestClock {
+impl ManualGatewayClock {
     pub fn set(&self, wall_micros: u64) {
         self.0.store(wall_micros, Ordering::Relaxed);
     }
 }
 
-impl GatewayClock for TestClock {
+impl GatewayClock for ManualGatewayClock {
     fn monotonic_micros(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -339,7 +339,7 @@ impl GatewayHarness {
     }
 
     pub fn with_settings(catalog: GatewayCatalog, settings: GatewayConfig) -> Self {
-        let clock = Arc::new(TestClock(AtomicU64::new(START_MICROS)));
+        let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
         let catalog = Arc::new(TestCatalog(Mutex::new(Some(Arc::new(catalog)))));
         let rows = Arc::new(InMemoryReplicas::new(
             Arc::clone(&catalog),

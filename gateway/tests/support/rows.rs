@@ -1,7 +1,7 @@
 //! In-memory replicas behind the gateway's reader and writer traits. They merge and encode rows
 //! like real ones.
 
-use super::{TestCatalog, TestClock};
+use super::{ManualGatewayClock, TestCatalog};
 use gateway::{
     catalog::CatalogProvider,
     environment::{GatewayClock, MonotonicInstant},
@@ -64,13 +64,13 @@ const READ_PERMITS: usize = 1 << 20;
 
 pub struct InMemoryReplicas {
     catalog: Arc<TestCatalog>,
-    clock: Arc<TestClock>,
+    clock: Arc<ManualGatewayClock>,
     state: Mutex<RowStoreState>,
     read_permits: Semaphore,
 }
 
 impl InMemoryReplicas {
-    pub fn new(catalog: Arc<TestCatalog>, clock: Arc<TestClock>) -> Self {
+    pub fn new(catalog: Arc<TestCatalog>, clock: Arc<ManualGatewayClock>) -> Self {
         let rows = Self {
             catalog,
             clock,

@@ -10,6 +10,7 @@ use gateway::write::{
     rows::RoutedRow,
     writer::{RowChange, WritePart, WritePartOutcome},
 };
+use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     id::ViewId,
     reason::{ErrorReason, RequestError},
@@ -17,7 +18,7 @@ use proto::{
 use raft::registry::definition::OrderBy;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     time::Duration,
 };
 
@@ -111,7 +112,8 @@ impl PendingWrite {
     }
 
     fn for_rows<'a>(changes: impl Iterator<Item = &'a RecordChange>) -> Self {
-        let (mut origins, mut rows) = (Vec::new(), Vec::new());
+        let (count, _) = changes.size_hint();
+        let (mut origins, mut rows) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for (change, number) in changes.zip(0..) {
             let mut row = change.row.clone();
             row.row.row = number;
@@ -258,10 +260,14 @@ fn hide_rows<'a>(
     with_hidden_rows: &mut HashSet<u64>,
 ) -> Vec<&'a RecordChange> {
     let mut visible: Vec<Option<&RecordChange>> = Vec::with_capacity(changes.len());
-    let mut last_by_hash: HashMap<u64, usize> = HashMap::with_capacity(changes.len());
+    let mut last_by_hash: HashTable<(u64, usize)> = HashTable::with_capacity(changes.len());
     for change in changes {
         let hash = change.hash();
-        let last = last_by_hash.get(&hash).copied();
+        let entry = last_by_hash.entry(hash, |(other, _)| *other == hash, |(hash, _)| *hash);
+        let last = match &entry {
+            Entry::Occupied(entry) => Some(entry.get().1),
+            Entry::Vacant(_) => None,
+        };
         let coverage = last
             .and_then(|last| visible[last])
             .map_or(Coverage::Neither, |earlier| compare(earlier, change));
@@ -276,7 +282,7 @@ fn hide_rows<'a>(
                 continue;
             }
         }
-        last_by_hash.insert(hash, visible.len());
+        entry.insert((hash, visible.len()));
         visible.push(Some(change));
     }
     visible.into_iter().flatten().collect()

@@ -33,6 +33,8 @@ impl SourceConnector {
         let region = catalog.registry().regions.get(&self.region);
         let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
         let (name, options) = (&plan.source.name, &plan.source.settings);
+        let cluster = catalog.cluster_settings();
+        let cluster = cluster.map_or_else(String::new, |cluster| cluster.id.to_string());
         let config = SourceTopicConfig {
             name: options.topic.clone(),
             brokers: self
@@ -40,6 +42,7 @@ impl SourceConnector {
                 .source_brokers(options.brokers.as_deref(), region_kafka),
             group: format!("atoll.{name}"),
             dead_letter_topic: format!("atoll.dead.{name}"),
+            owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
         self.topics.open(config).map_err(|error| error.0)
     }

@@ -16,6 +16,7 @@ use ingest::{
 };
 use parking_lot::RwLock;
 use proto::{
+    cell_list::CellListBuilder,
     id::{SchemaVersion, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
@@ -25,6 +26,9 @@ use proto::{
 use raft::registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
 use std::{collections::BTreeMap, sync::Arc};
 use transport::source_topic::TopicRecord;
+
+/// The number of cells of each record for which space is reserved.
+const USUAL_CELLS: usize = 8;
 
 /// Schemas that records name and that cannot be had, with the refusal of their records.
 pub type MissingSchemas = BTreeMap<SchemaReference, RequestError>;
@@ -85,7 +89,12 @@ impl SourceDecoder {
         missing: &MissingSchemas,
     ) -> Result<DecodedBatch, SchemaReference> {
         let views = Arc::clone(&self.views.read());
-        let mut batch = DecodedBatch::default();
+        let mut batch = DecodedBatch {
+            changes: Vec::with_capacity(records.len() * views.len()),
+            refusals: RefusalMap::new(),
+            results: Vec::with_capacity(records.len()),
+        };
+        let mut cells = CellListBuilder::new(records.len(), USUAL_CELLS);
         for (index, record) in records.iter().enumerate() {
             let headers = borrow_headers(record);
             let source_record = to_source_record(record, &headers);
@@ -95,7 +104,7 @@ impl SourceDecoder {
                     view: view.view,
                     error,
                 };
-                let outcome = match view.decoder.decode(&source_record, now) {
+                let outcome = match view.decoder.decode(&source_record, now, &mut cells) {
                     IngestOutcome::SchemaNeeded(schema) => match missing.get(&schema) {
                         Some(refusal) => IngestOutcome::Refuse(refusal.clone()),
                         None => return Err(schema),
@@ -283,7 +292,7 @@ fn route_outcome(
             key,
             event_time,
             cells,
-        }) => (key, event_time, RowChange::Set(cells.into_iter().collect())),
+        }) => (key, event_time, RowChange::Set(cells)),
         IngestOutcome::Delete { key, event_time } => (key, event_time, RowChange::Delete),
         IngestOutcome::Skip(_) | IngestOutcome::SchemaNeeded(_) => return Ok(None),
         IngestOutcome::Refuse(error) => return Err(error),
@@ -306,7 +315,17 @@ fn route_row(
     change: RowChange,
 ) -> Result<RoutedRow, RequestError> {
     let cluster = catalog.cluster_settings();
-    let shard = cluster.and_then(|cluster| shard_of(view, &key, &cluster.sharding));
+    let (project, entity) = (view.view.project, &view.entity);
+    let shard_by = entity.shard_by.iter().map(|index| usize::from(*index));
+    let is_sharded_by_whole_key = shard_by.eq(0..entity.keys.len());
+    let shard = cluster.and_then(|cluster| match is_sharded_by_whole_key {
+        true => Some(
+            cluster
+                .sharding
+                .shard_of(project, &key, entity.distribution),
+        ),
+        false => shard_of(view, &key, &cluster.sharding),
+    });
     let shard = shard.ok_or_else(|| {
         let message = "the key does not match the types of the view's join keys";
         RequestError::new(ErrorReason::WrongType, message)
@@ -320,7 +339,7 @@ fn route_row(
             row: 0,
             view: view.view.id,
             schema: schema.version(),
-            hash: key.hash(view.view.project, view.view.entity),
+            hash: key.hash(project, view.view.entity),
             key,
             event_time,
             change,

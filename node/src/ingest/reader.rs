@@ -33,7 +33,7 @@ use tokio::{
 };
 use transport::components::{Clock, Entropy};
 use transport::source_topic::{
-    DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicRecord,
+    DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicPass, TopicRecord,
 };
 
 /// The maximum size, in KiB, of the records that a node writes at the same time.
@@ -407,7 +407,11 @@ impl PartitionReader {
         });
         let letters: Vec<DeadLetter> = letters.collect();
         while let Some(first) = letters.first() {
-            match self.topic.send_dead_letters(letters.clone()).await {
+            let pass = TopicPass {
+                topic_id: self.assignment.topic.id.clone(),
+                replay: self.assignment.replay,
+            };
+            match self.topic.send_dead_letters(pass, letters.clone()).await {
                 Ok(()) => return,
                 Err(error) => {
                     self.report_and_back_off(first.record.offset, &error.0)

@@ -16,7 +16,6 @@ mod handler;
 mod local_digests;
 mod messages;
 mod repair;
-mod row_digest;
 mod scrubber;
 
 use crate::{

@@ -4,8 +4,6 @@
 //! nodes, and voters without a leader, poll a peer for it. So adding or removing nodes changes no
 //! Raft membership, and no lookup waits for consensus.
 
-mod majority;
-
 use super::state_feed::{MetadataStateRequest, MetadataStateResponse};
 use crate::{
     peer::{dispatcher::MeshRaftNetwork, methods::PeerCall},
@@ -30,7 +28,10 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use transport::peer::{Mesh, TrafficClass};
+use transport::{
+    components::wait_for_next_period,
+    peer::{Mesh, TrafficClass},
+};
 
 /// How long a peer may wait for a newer state before it answers that there is none.
 const POLL_WAIT: Duration = Duration::from_secs(2);
@@ -443,5 +444,39 @@ impl<S: StateMachine> MetadataGroup<S> {
                 None
             }
         }
+    }
+}
+
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl<S: StateMachine> MetadataGroup<S> {
+    /// Records the term of a leader that has lost its majority. Followers that reach such a leader
+    /// cannot notice it. Only the leader itself knows, so this calls it.
+    async fn monitor_majority(self) {
+        let Some(member) = &self.0.member else {
+            return;
+        };
+        let has_other_leader =
+            |status: &RaftGroupStatus| status.leader.is_some_and(|leader| leader != self.0.me);
+        loop {
+            wait_for_next_period(MAJORITY_CHECK_INTERVAL).await;
+            member.wait_for_status(STATUS_WAIT, has_other_leader).await;
+            let term = self.find_term_without_majority().await;
+            *self.0.term_without_majority.lock() = term;
+        }
+    }
+
+    async fn find_term_without_majority(&self) -> Option<u64> {
+        let status = self.0.member.as_ref()?.status();
+        let leader = status.leader.filter(|leader| *leader != self.0.me)?;
+        let query = StateQuery {
+            // Only the leader is of interest; the state arrives through Raft.
+            known: Revision(u64::MAX),
+            wait: Duration::ZERO,
+            timeout: MAJORITY_CHECK_INTERVAL,
+        };
+        // If the leader does not answer, an election replaces it.
+        let (group_info, _) = self.query_peer(leader, query).await?;
+        (group_info.leader.is_none() && group_info.term == status.term).then_some(status.term)
     }
 }

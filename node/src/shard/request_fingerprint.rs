@@ -46,8 +46,8 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use gateway::write::cell_list::CellList;
     use proto::{
+        cell_list::CellList,
         id::{FeatureId, ResidencyId, SchemaVersion, ShardId, ViewId},
         key::{EntityKey, KeyHash},
         request::RequestPartNumber,

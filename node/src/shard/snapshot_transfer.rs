@@ -8,18 +8,24 @@
 //! `docs/explanation/replication-within-a-region.md` describes the steps.
 
 mod piece;
-mod progress;
 mod receiver;
 mod sender;
 
-pub use progress::{SnapshotProgress, SnapshotProgressMap};
-
 use super::{ShardDriverEvent, SnapshotRequest};
 use crate::peer::{dispatcher::PeerDispatcher, methods::PeerCall};
+use parking_lot::Mutex;
+use proto::id::{NodeId, ShardId};
 use raft::group::BlockingExecutor;
 use receiver::SnapshotReceiver;
 use sender::SnapshotSender;
-use std::sync::Arc;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 use tokio::sync::mpsc;
 use transport::peer::Mesh;
 
@@ -39,4 +45,48 @@ pub fn start(
     let receiver = SnapshotReceiver::new(shard_events.clone(), executor);
     peers.register(PeerCall::Snapshot, Arc::new(receiver));
     SnapshotSender::new(mesh, shard_events, executor, progress).run(requests)
+}
+
+/// The progress of one snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SnapshotProgress {
+    /// Rows that were sent.
+    pub rows: u64,
+    /// Rows in the shard when the snapshot began.
+    pub total_rows: u64,
+    /// Bytes that were sent.
+    pub bytes: u64,
+}
+
+/// The progress of all snapshots that this node sends. Clones share it.
+#[derive(Clone, Default)]
+pub struct SnapshotProgressMap {
+    running: Arc<Mutex<BTreeMap<(ShardId, NodeId), SnapshotProgress>>>,
+    /// Bytes of all snapshots since the process started.
+    sent_bytes: Arc<AtomicU64>,
+}
+
+impl SnapshotProgressMap {
+    /// The snapshots that are being sent, by shard and receiver.
+    #[must_use]
+    pub fn read(&self) -> BTreeMap<(ShardId, NodeId), SnapshotProgress> {
+        self.running.lock().clone()
+    }
+
+    /// Bytes of all snapshots since the process started.
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    fn update(&self, shard: ShardId, to: NodeId, progress: SnapshotProgress) {
+        let previous = self.running.lock().insert((shard, to), progress);
+        let previous_bytes = previous.map_or(0, |previous| previous.bytes);
+        let added = progress.bytes.saturating_sub(previous_bytes);
+        self.sent_bytes.fetch_add(added, Ordering::Relaxed);
+    }
+
+    fn remove(&self, shard: ShardId, to: NodeId) {
+        self.running.lock().remove(&(shard, to));
+    }
 }

@@ -15,7 +15,6 @@ mod incarnation_recovery;
 mod incoming_stream;
 mod outgoing_stream;
 mod own_stream_table;
-mod paused_partitions;
 mod region_copy;
 mod remote_log;
 mod row_repair;

@@ -10,7 +10,7 @@ use super::{
     event::PartWriteRequest,
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
 };
-use gateway::write::writer::{WriteBatch, WritePart, WriteRow};
+use gateway::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
 use proto::{
     hlc::Hlc,
     id::{RegionId, Revision},
@@ -29,7 +29,10 @@ use transport::components::Clock;
 /// The largest number of rows that are prepared on the thread of the caller, which also serves
 /// lookups. It takes about a millisecond.
 const MAX_INLINE_ROWS: usize = 32;
-/// How many parts with more rows, or with rows that are only on disk, are prepared at a time. The
+/// The same for rows that set all features and have at most `SMALL_ROW_BYTES`.
+const MAX_INLINE_SMALL_ROWS: usize = 128;
+const SMALL_ROW_BYTES: usize = 128;
+/// How many larger parts, or parts with rows that are only on disk, are prepared at a time. The
 /// limit leaves processor time to lookups.
 const CONCURRENT_LARGE_PARTS: usize = 4;
 
@@ -105,7 +108,7 @@ impl WritePreparer {
             batch: Arc::clone(batch),
             part_index,
         };
-        if batch.parts[part_index].rows.len() <= MAX_INLINE_ROWS {
+        if task.is_short() {
             match task.run(DiskAccess::Forbidden) {
                 Ok(prepared) => return Some(prepared),
                 Err(PrepareError::ColdRow) => {}
@@ -121,6 +124,21 @@ impl WritePreparer {
 }
 
 impl PrepareTask {
+    /// Whether the caller's thread may run the task.
+    fn is_short(&self) -> bool {
+        let is_small = |row: &WriteRow| {
+            let (RowChange::Set(cells), Some(view)) = (&row.change, self.catalog.view(row.view))
+            else {
+                return false;
+            };
+            usize::from(cells.count()) == view.newest_schema().columns().len()
+                && cells.as_bytes().len() <= SMALL_ROW_BYTES
+        };
+        let rows = &self.batch.parts[self.part_index].rows;
+        rows.len() <= MAX_INLINE_ROWS
+            || rows.len() <= MAX_INLINE_SMALL_ROWS && rows.iter().all(is_small)
+    }
+
     fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
         let part = &self.batch.parts[self.part_index];
         // A row that changes after this has another location when the log thread looks.

@@ -3,8 +3,6 @@
 //!
 //! Only this module knows YAML. It validates each file on its own, but not against the registry.
 
-mod tree;
-
 use super::{
     definition::{DefinitionFile, ViewDefinition},
     validate::{self, FieldPath, PathSegment},
@@ -13,8 +11,9 @@ use proto::{
     reason::{ErrorReason, RequestError},
     suggestion,
 };
+use serde::{Deserialize, Deserializer, de};
 use serde_saphyr::{Error, Location, NonFiniteFloatPolicy, Options, Spanned};
-use tree::YamlNode;
+use std::{collections::BTreeMap, fmt};
 
 /// The limit for the text of one definition file; a larger one has to be split. An export with
 /// 200,000 features fits.
@@ -292,4 +291,71 @@ fn parse_tree(text: &str, document: usize) -> Option<Spanned<YamlNode>> {
 
 fn position_of(location: &Location) -> (u64, u64) {
     (location.line().max(1), location.column().max(1))
+}
+
+/// One YAML node with its children. A file is parsed into it only to locate an error.
+enum YamlNode {
+    Map(BTreeMap<String, Spanned<YamlNode>>),
+    List(Vec<Spanned<YamlNode>>),
+    Leaf,
+}
+
+impl<'de> Deserialize<'de> for YamlNode {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TreeVisitor)
+    }
+}
+
+struct TreeVisitor;
+
+impl<'de> de::Visitor<'de> for TreeVisitor {
+    type Value = YamlNode;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any YAML")
+    }
+
+    fn visit_unit<E>(self) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_none<E>(self) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<YamlNode, E> {
+        Ok(YamlNode::Leaf)
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<YamlNode, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element()? {
+            list.push(item);
+        }
+        Ok(YamlNode::List(list))
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<YamlNode, A::Error> {
+        let mut map = BTreeMap::new();
+        while let Some((name, value)) = fields.next_entry()? {
+            map.insert(name, value);
+        }
+        Ok(YamlNode::Map(map))
+    }
 }

@@ -6,16 +6,14 @@
 //! delivered once the transport confirms it. After a failed delivery it is unknown which entries in
 //! flight arrived, so a new session sends all of them again.
 
-mod closed_timestamp_queue;
 mod window;
 
 use crate::{
     context::MonotonicMicros,
     entry::LogEntry,
     injected_bug::{BugInjection, InjectedBug},
-    limits::{MAX_LINK_IN_FLIGHT_BYTES, MAX_MESSAGE_BYTES},
+    limits::{MAX_LINK_IN_FLIGHT_BYTES, MAX_MESSAGE_BYTES, MAX_WAITING_CLOSED_TIMESTAMPS},
 };
-use closed_timestamp_queue::ClosedTimestampQueue;
 use proto::{
     entry::EntryKind,
     hlc::Hlc,
@@ -333,5 +331,38 @@ fn follows(last: StreamPosition, entry: &LogEntry) -> bool {
         position.sequence == last.sequence.next()
     } else {
         position.incarnation > last.incarnation && position.sequence == Sequence(1)
+    }
+}
+
+type QueuedClosedTimestamp = (StreamPosition, Hlc, MonotonicMicros);
+
+#[derive(Debug, Default)]
+struct ClosedTimestampQueue(Vec<QueuedClosedTimestamp>);
+
+impl ClosedTimestampQueue {
+    /// Adds a closed timestamp. They must arrive in the order of their rounds.
+    fn add(&mut self, position: StreamPosition, hlc: Hlc, sent_at: MonotonicMicros) {
+        // The oldest ones stay, so that a stream which always lags still sends some.
+        if self.0.len() == MAX_WAITING_CLOSED_TIMESTAMPS {
+            self.0.pop();
+        }
+        self.0.push((position, hlc, sent_at));
+    }
+
+    fn newest_through(&self, position: StreamPosition) -> Option<QueuedClosedTimestamp> {
+        self.0
+            .iter()
+            .rev()
+            .find(|queued| queued.0 <= position)
+            .copied()
+    }
+
+    /// Removes the timestamps before the newest one whose entries are delivered. The newest one
+    /// covers them.
+    fn remove_covered(&mut self, position: StreamPosition) {
+        let newest = self.0.iter().rposition(|queued| queued.0 <= position);
+        if let Some(newest) = newest {
+            self.0.drain(..newest);
+        }
     }
 }

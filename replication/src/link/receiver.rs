@@ -19,10 +19,9 @@
 
 mod gap;
 mod state;
-mod watermark;
 
+pub use state::AppliedWatermark;
 pub use state::{BlockReason, LinkState};
-pub use watermark::AppliedWatermark;
 
 use super::{
     freshness::{ReceivedClosedTimestamp, StreamFreshness},

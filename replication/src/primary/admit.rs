@@ -71,10 +71,10 @@ impl Primary {
         let Some(original) = core.log.find_uncommitted_request(&key) else {
             return false;
         };
-        if write
-            .fingerprint
-            .conflicts_with(original.request_fingerprint())
-        {
+        let fingerprint = original
+            .request_outcome()
+            .and_then(|(_, fingerprint)| fingerprint);
+        if write.fingerprint.conflicts_with(fingerprint) {
             let outcome = request_id_reused(write);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return true;
@@ -223,6 +223,7 @@ impl Primary {
             )
         };
         let mut builder = EntryBuilder::with_extras(header, extras);
+        builder.reserve(write.rows.iter().map(PreparedRow::bytes).sum());
         for (index, row) in write.rows.into_iter().enumerate() {
             push_row(
                 &mut builder,

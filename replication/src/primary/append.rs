@@ -173,6 +173,7 @@ fn remote_entry(core: &ReplicaCore, remote: RemoteEntry) -> LogEntry {
     } else {
         EntryBuilder::with_extras(header, &extras)
     };
+    builder.reserve(rows.iter().map(|row| row.bytes.len()).sum());
     for mut row in rows {
         record::seal(&mut row.bytes, header.position);
         builder.push(&row.bytes);

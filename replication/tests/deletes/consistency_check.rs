@@ -1,6 +1,6 @@
 //! Compares regions while streams are active, and merges lost rows back.
 
-use super::region::{KEYS, Region};
+use super::region::{DeletionModelRegion, KEYS};
 use proto::{hlc::Hlc, id::RegionId, row::Row};
 use replication::{
     injected_bug::BugInjection,
@@ -16,7 +16,7 @@ pub struct RowRepair {
     through: Hlc,
 }
 
-fn scan_watermarks(region: &Region) -> ScanWatermarks {
+fn scan_watermarks(region: &DeletionModelRegion) -> ScanWatermarks {
     let closed = |region_id: &RegionId| region.closed.get(region_id).copied().unwrap_or_default();
     ScanWatermarks {
         complete: region
@@ -31,7 +31,7 @@ fn scan_watermarks(region: &Region) -> ScanWatermarks {
 
 /// Digests of a row in both regions. They only say whether the cells are equal, because the cells
 /// are compared here.
-fn digests(regions: [&Region; 2], key: u8) -> [RowDigest; 2] {
+fn digests(regions: [&DeletionModelRegion; 2], key: u8) -> [RowDigest; 2] {
     let rows = regions.map(|region| region.disk.rows.get(&key));
     let is_same = rows[0].map(|row| &row.cells) == rows[1].map(|row| &row.cells);
     let digest = |(index, row): (u64, Option<&Row>)| RowDigest {
@@ -46,7 +46,10 @@ fn digests(regions: [&Region; 2], key: u8) -> [RowDigest; 2] {
 }
 
 /// Returns the repairs of all rows for which two regions have a lasting difference.
-pub fn compare(regions: [(RegionId, &Region); 2], bug: BugInjection) -> Vec<RowRepair> {
+pub fn compare(
+    regions: [(RegionId, &DeletionModelRegion); 2],
+    bug: BugInjection,
+) -> Vec<RowRepair> {
     // A region that is removing rows after a copy cannot be compared.
     if regions
         .iter()
@@ -85,7 +88,7 @@ pub fn compare(regions: [(RegionId, &Region); 2], bug: BugInjection) -> Vec<RowR
 impl RowRepair {
     /// Merges the rows, unless the region has collected tombstones that the rows may lack. Returns
     /// whether it merged them.
-    pub fn merge(self, region: &mut Region) -> bool {
+    pub fn merge(self, region: &mut DeletionModelRegion) -> bool {
         let can_merge = region.sweeping_copy_from.is_none()
             && can_repair(self.through, region.disk.watermarks.collected);
         if can_merge {

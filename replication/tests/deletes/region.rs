@@ -26,7 +26,7 @@ static SCHEMA: LazyLock<RowSchema> = LazyLock::new(|| {
 
 /// The durable state of a region.
 #[derive(Clone, Default)]
-pub struct Disk {
+pub struct DurableRows {
     pub rows: BTreeMap<u8, Row>,
     /// The result of the same merges without tombstone collection.
     pub uncollected: BTreeMap<u8, Row>,
@@ -45,10 +45,10 @@ pub struct CopyInProgress {
 }
 
 #[derive(Default)]
-pub struct Region {
-    pub disk: Disk,
+pub struct DeletionModelRegion {
+    pub disk: DurableRows,
     /// An older state of the disk, and the length of the region's own stream at that time.
-    pub saved: Option<(Disk, usize)>,
+    pub saved: Option<(DurableRows, usize)>,
     pub closed: BTreeMap<RegionId, Hlc>,
     pub clock: Hlc,
     pub tombstone_collector: TombstoneCollector,
@@ -60,7 +60,7 @@ pub struct Region {
     pub known_region_ids: Vec<RegionId>,
 }
 
-impl Region {
+impl DeletionModelRegion {
     pub fn applied_count(&self, origin: RegionId) -> usize {
         self.disk.applied.get(&origin).copied().unwrap_or_default()
     }

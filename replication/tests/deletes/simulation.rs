@@ -2,7 +2,7 @@
 
 use super::{
     consistency_check::{RowRepair, compare},
-    region::{CopyInProgress, KEYS, Region},
+    region::{CopyInProgress, DeletionModelRegion, KEYS},
 };
 use crate::rng::Rng;
 use proto::{
@@ -78,7 +78,7 @@ pub struct DeleteSimulation {
     /// Whether this run has more failures. Then few tombstones are collected.
     has_more_failures: bool,
     streams: BTreeMap<RegionId, Stream>,
-    regions: BTreeMap<RegionId, Region>,
+    regions: BTreeMap<RegionId, DeletionModelRegion>,
     pending_repairs: Vec<RowRepair>,
     pub counts: EventCounts,
 }
@@ -102,10 +102,10 @@ impl DeleteSimulation {
     }
 
     fn add_region(&mut self, id: RegionId, known_region_ids: Vec<RegionId>) {
-        let region = Region {
+        let region = DeletionModelRegion {
             known_region_ids,
             tombstone_collector: self.new_tombstone_collector(),
-            ..Region::default()
+            ..DeletionModelRegion::default()
         };
         self.regions.insert(id, region);
         self.streams.insert(id, Stream::default());
@@ -124,7 +124,7 @@ impl DeleteSimulation {
         *self.rng.pick(&regions).expect("there are regions")
     }
 
-    fn region(&mut self, id: RegionId) -> &mut Region {
+    fn region(&mut self, id: RegionId) -> &mut DeletionModelRegion {
         self.regions
             .get_mut(&id)
             .expect("regions are never removed")
@@ -227,7 +227,7 @@ impl DeleteSimulation {
                 self.compare_and_repair([pair[0], pair[1]]);
             }
         }
-        let visible_cells = |region: &Region| -> BTreeMap<u8, _> {
+        let visible_cells = |region: &DeletionModelRegion| -> BTreeMap<u8, _> {
             let rows = region.disk.rows.iter();
             let rows_with_cells = rows.filter(|(_, row)| row.has_cells());
             rows_with_cells
@@ -583,9 +583,10 @@ impl DeleteSimulation {
         }
         match self.bug {
             DeleteSimulationBug::LostRows => self.repair_all(),
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => {
-                self.regions.values().try_for_each(Region::check)
-            }
+            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => self
+                .regions
+                .values()
+                .try_for_each(DeletionModelRegion::check),
         }
     }
 

@@ -188,7 +188,10 @@ impl LinkSimulation {
 }
 
 /// The position of the last own entry in the log.
-fn last_own_position(own_region: &super::region::Region, head: StreamPosition) -> StreamPosition {
+fn last_own_position(
+    own_region: &super::region::LinkModelRegion,
+    head: StreamPosition,
+) -> StreamPosition {
     let entries =
         own_region
             .log

@@ -20,7 +20,7 @@ struct AcknowledgedEntry {
 }
 
 #[derive(Default)]
-pub struct Oracle {
+pub struct LinkOracle {
     /// The row of each committed entry.
     entries: BTreeMap<EntryId, WrittenRow>,
     /// The position at which each incarnation continues the previous one.
@@ -36,7 +36,7 @@ pub struct Oracle {
     pub claims: u64,
 }
 
-impl Oracle {
+impl LinkOracle {
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.values().map(|all| all.len() as u64).sum()
     }

@@ -110,7 +110,7 @@ fn advance(watermarks: &mut Watermarks, origin: RegionId, watermark: AppliedWate
     }
 }
 
-pub struct Region {
+pub struct LinkModelRegion {
     pub id: RegionId,
     pub log: Vec<RegionLogEntry>,
     pub committed: usize,
@@ -134,7 +134,7 @@ pub struct Region {
     pub last_process_run: u64,
 }
 
-impl Region {
+impl LinkModelRegion {
     pub fn new(id: RegionId, wall_offset_millis: i64) -> Self {
         Self {
             id,

@@ -6,7 +6,7 @@ use proto::id::RegionId;
 use replication::link::{LinkState, RegionLink};
 use std::collections::BTreeMap;
 
-pub struct Outcome {
+pub struct LinkRunOutcome {
     pub violation: Option<String>,
     pub states: BTreeMap<&'static str, u64>,
     pub trace: u64,
@@ -14,10 +14,10 @@ pub struct Outcome {
     pub staleness_claims: u64,
 }
 
-pub fn run(seed: u64, bug: LinkSimulationBug, focus: RunFocus) -> Outcome {
+pub fn run(seed: u64, bug: LinkSimulationBug, focus: RunFocus) -> LinkRunOutcome {
     let mut simulation = LinkSimulation::new(seed, bug, focus);
     let violation = simulate(&mut simulation).err();
-    Outcome {
+    LinkRunOutcome {
         violation,
         acknowledged: simulation.oracle.acknowledged(),
         staleness_claims: simulation.oracle.claims,

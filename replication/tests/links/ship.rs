@@ -4,7 +4,7 @@
 use super::{
     rows::{RESIDENCY, Rows, SHARD, contains, encode_for_link, stream_position},
     simulation::{
-        CloseRound, LinkSimulation, LinkSimulationAction, LinkSimulationBug, PrimaryAction,
+        LinkSimulation, LinkSimulationAction, LinkSimulationBug, ModelCloseRound, PrimaryAction,
     },
 };
 use bytes::Bytes;
@@ -34,7 +34,7 @@ impl LinkSimulation {
         let sent_at = primary.monotonic(now);
         let hlc = own_region.next_timestamp(now);
         let (position, length) = (own_region.appended.last_position(), own_region.log.len());
-        let round = CloseRound {
+        let round = ModelCloseRound {
             position,
             hlc,
             sent_at,
@@ -60,7 +60,7 @@ impl LinkSimulation {
         region: usize,
         process_run: u64,
         epoch: u32,
-        round: CloseRound,
+        round: ModelCloseRound,
     ) {
         if self.regions[region].epoch != epoch {
             return;
@@ -89,7 +89,7 @@ impl LinkSimulation {
         &mut self,
         region: usize,
         process_run: u64,
-        round: CloseRound,
+        round: ModelCloseRound,
     ) -> Result<(), String> {
         let can_close_timestamps = self.regions[region]
             .find_primary(process_run)
@@ -97,7 +97,7 @@ impl LinkSimulation {
         if !can_close_timestamps {
             return Ok(());
         }
-        let CloseRound {
+        let ModelCloseRound {
             position,
             hlc,
             sent_at,

@@ -1,9 +1,9 @@
 //! The simulation of the regions: time, scheduled actions, and the rates of faults.
 
 use super::{
-    oracle::Oracle,
+    oracle::LinkOracle,
     primary::Primary,
-    region::{Region, Watermarks},
+    region::{LinkModelRegion, Watermarks},
     rows::{RESIDENCY, Rows},
 };
 use crate::rng::Rng;
@@ -59,7 +59,7 @@ pub enum LinkSimulationAction {
         region: usize,
         process_run: u64,
         epoch: u32,
-        round: CloseRound,
+        round: ModelCloseRound,
     },
     DeliverToTopic {
         region: usize,
@@ -84,7 +84,7 @@ pub enum PrimaryAction {
     OpenSession,
     ReportCapacity,
     CloseTimestamp {
-        round: CloseRound,
+        round: ModelCloseRound,
     },
     ReadTopic {
         origin: usize,
@@ -117,7 +117,7 @@ pub enum PrimaryAction {
 }
 
 #[derive(Clone, Copy)]
-pub struct CloseRound {
+pub struct ModelCloseRound {
     pub position: StreamPosition,
     pub hlc: Hlc,
     pub sent_at: MonotonicMicros,
@@ -174,8 +174,8 @@ pub struct LinkSimulation {
     pub fault_rates: LinkFaultRates,
     pub faults_ended: bool,
     pub focus: RunFocus,
-    pub regions: Vec<Region>,
-    pub oracle: Oracle,
+    pub regions: Vec<LinkModelRegion>,
+    pub oracle: LinkOracle,
     pub bug: LinkSimulationBug,
     pub states: BTreeMap<&'static str, u64>,
     pub trace: u64,
@@ -198,7 +198,7 @@ impl LinkSimulation {
         }
         let regions = (1..=count).map(|id| {
             let offset = rng.between(0, 400) as i64 - 200;
-            Region::new(RegionId(id), offset)
+            LinkModelRegion::new(RegionId(id), offset)
         });
         let regions: Vec<_> = regions.collect();
         let mut simulation = Self {
@@ -208,7 +208,7 @@ impl LinkSimulation {
             faults_ended: false,
             focus,
             regions,
-            oracle: Oracle::default(),
+            oracle: LinkOracle::default(),
             bug,
             states: BTreeMap::new(),
             trace: 0,

@@ -17,7 +17,7 @@ enum Record {
     Install(Box<ShardCheckpoint>),
 }
 
-pub struct Disk {
+pub struct ModelDisk {
     pub store: StoreId,
     records: Vec<Record>,
     synced: usize,
@@ -27,7 +27,7 @@ pub struct Disk {
     log: BTreeMap<Position, LogEntry>,
 }
 
-impl Disk {
+impl ModelDisk {
     pub const fn new(store: StoreId) -> Self {
         Self {
             store,

@@ -320,7 +320,7 @@ impl ReplicaSimulation {
         } else {
             StoreId(old_member.store.0 + 1)
         };
-        self.nodes[node].disk = crate::disk::Disk::new(store);
+        self.nodes[node].disk = crate::disk::ModelDisk::new(store);
         let member_ids: Vec<_> = self.nodes.iter().map(Node::member).collect();
         self.placement_group.update_joining(&member_ids);
     }

@@ -1,6 +1,6 @@
 //! One simulated node: its disk, its clocks and its replica.
 
-use crate::{disk::Disk, rng::Rng};
+use crate::{disk::ModelDisk, rng::Rng};
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId},
@@ -31,7 +31,7 @@ pub enum MemberIdentity {
 
 pub struct Node {
     pub id: NodeId,
-    pub disk: Disk,
+    pub disk: ModelDisk,
     pub process_run: ProcessRunId,
     pub identity: MemberIdentity,
     pub replica: Option<ReplicaProtocol>,
@@ -63,7 +63,7 @@ impl Node {
     pub fn new(number: u64, identity: MemberIdentity, rng: &mut Rng) -> Self {
         Self {
             id: NodeId(number),
-            disk: Disk::new(StoreId(number * 100)),
+            disk: ModelDisk::new(StoreId(number * 100)),
             process_run: ProcessRunId(number * 1_000),
             identity,
             replica: None,

@@ -5,10 +5,7 @@
 //! and every voter of the registry fetches a copy. Its certificate is public and is in the
 //! registry.
 
-use super::{
-    certificate_names,
-    node_identity::{CertificateRequest, encode_hex, public_key_bytes},
-};
+use super::node_identity::{CertificateRequest, encode_hex, public_key_bytes};
 use proto::id::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -90,13 +87,12 @@ impl CertificateAuthority {
     ) -> Result<SignedCertificate, CredentialsError> {
         let public_key = PublicKey::read(&request.public_key)?;
         let identity_names = [
-            certificate_names::cluster_name(cluster),
-            certificate_names::node_name(cluster, request.node),
+            super::cluster_name(cluster),
+            super::node_name(cluster, request.node),
         ];
         // A node must not get a name that identifies another node.
         let requested_names = request.names.iter().take(MAX_NAMES);
-        let requested_names =
-            requested_names.filter(|name| !certificate_names::is_atoll_name(name));
+        let requested_names = requested_names.filter(|name| !super::is_atoll_name(name));
         let names: Vec<String> = identity_names
             .into_iter()
             .chain(requested_names.cloned())

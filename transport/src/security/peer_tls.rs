@@ -5,9 +5,7 @@
 
 use super::{
     certificate_authority::{CredentialsError, credentials_error},
-    certificate_names,
     node_identity::NodeIdentity,
-    prefixed_connection::PrefixedConnection,
     tls_error::{OwnCertificate, explain_tls_error},
 };
 use crate::components::{Clock, Connection};
@@ -25,8 +23,17 @@ use rustls::{
     time_provider::TimeProvider,
     version::TLS13,
 };
-use std::{fmt, io, sync::Arc, time::Duration};
-use tokio::{io::AsyncReadExt, time::timeout};
+use std::{
+    fmt, io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
+    time::timeout,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The timeout of a handshake.
@@ -88,7 +95,7 @@ impl PeerProof {
             Self::NotRequired => true,
             Self::Missing => false,
             Self::Certificate(cluster, certificate) => {
-                let name = ServerName::try_from(certificate_names::node_name(*cluster, node));
+                let name = ServerName::try_from(super::node_name(*cluster, node));
                 let end_entity = webpki::EndEntityCert::try_from(certificate);
                 match (name, end_entity) {
                     (Ok(name), Ok(end_entity)) => {
@@ -243,7 +250,7 @@ impl PeerSecurity {
             PeerSecurityState::Member(outbound, acceptor, _) => LinkTlsIdentity::Certificate {
                 server: Arc::clone(acceptor.config()),
                 client: Arc::clone(outbound.connector.config()),
-                name: certificate_names::cluster_name(outbound.cluster),
+                name: super::cluster_name(outbound.cluster),
             },
         }
     }
@@ -310,7 +317,7 @@ impl PeerSecurity {
 impl OutboundTls {
     fn new(cluster: ClusterId, mut config: ClientConfig) -> Result<Self, CredentialsError> {
         config.resumption = Resumption::disabled();
-        let name = ServerName::try_from(certificate_names::cluster_name(cluster));
+        let name = ServerName::try_from(super::cluster_name(cluster));
         Ok(Self {
             cluster,
             connector: TlsConnector::from(Arc::new(config)),
@@ -357,4 +364,52 @@ fn client_config_builder(
         .with_protocol_versions(&[&TLS13])
         .map_err(credentials_error("set TLS up"))?;
     Ok(builder.with_root_certificates(roots(authority)?))
+}
+
+pub(super) struct PrefixedConnection {
+    first_byte: Option<u8>,
+    rest: Box<dyn Connection>,
+}
+
+impl PrefixedConnection {
+    pub(super) fn new(first_byte: u8, rest: Box<dyn Connection>) -> Self {
+        Self {
+            first_byte: Some(first_byte),
+            rest,
+        }
+    }
+}
+
+impl AsyncRead for PrefixedConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if buffer.remaining() > 0
+            && let Some(first_byte) = self.first_byte.take()
+        {
+            buffer.put_slice(&[first_byte]);
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut self.rest).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for PrefixedConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.rest).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.rest).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.rest).poll_shutdown(context)
+    }
 }

@@ -1,7 +1,7 @@
 //! Checks whether an earlier certificate of a node, which may have expired, proves the node's
 //! identity.
 
-use super::{certificate_names, peer_tls::parse_certificate};
+use super::peer_tls::parse_certificate;
 use proto::id::{ClusterId, NodeId};
 use rustls::pki_types::{ServerName, UnixTime};
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl PreviousCertificate<'_> {
             let signed =
                 end_entity.verify_for_usage(algorithms, &anchors, &[], time, usage, None, None);
             signed.ok()?;
-            let name = ServerName::try_from(certificate_names::node_name(cluster, node)).ok()?;
+            let name = ServerName::try_from(super::node_name(cluster, node)).ok()?;
             end_entity.verify_is_valid_for_subject_name(&name).ok()?;
             end_entity
                 .subject_public_key_info()

@@ -6,30 +6,28 @@
 
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
-    SourceTopicConfig, SourceTopicError, TopicDescription, TopicProvider, TopicRecord,
+    SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
+    dead_letters::{DeadLetterWriter, partition_number},
     native::{describe_topic, read_headers},
 };
 use crate::region_log::kafka::{BrokerConfig, LastError};
 use async_trait::async_trait;
-use bytes::Bytes;
-use futures::{FutureExt as _, future::try_join_all};
+use bytes::BytesMut;
+use futures::FutureExt as _;
 use proto::id::SourcePartition;
 use rdkafka::{
     Message, Offset, TopicPartitionList,
-    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
-    client::DefaultClientContext,
     consumer::{CommitMode, Consumer, StreamConsumer, stream_consumer::StreamPartitionQueue},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
-    message::{BorrowedMessage, Header, OwnedHeaders},
-    producer::{FutureProducer, FutureRecord},
+    message::BorrowedMessage,
 };
 use std::{collections::BTreeMap, ops::Range, sync::Arc, thread, time::Duration};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, oneshot};
 
 /// The timeout of requests to a broker.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A record that was compressed in its topic may be much larger than the brokers' default limit.
-const MAX_DEAD_LETTER_BYTES: &str = "16000000";
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size of a buffer for the keys and values of several records.
+const SHARED_BUFFER_BYTES: usize = 16 << 10;
 
 /// Opens topics in Kafka.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,15 +40,17 @@ impl TopicProvider for KafkaTopics {
             brokers,
             group,
             dead_letter_topic,
+            owner,
         } = config;
         let brokers = brokers.map_err(SourceTopicError)?;
         let consumer = open_consumer(&brokers, &group).map_err(to_topic_error)?;
         Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
             name,
             dead_letter_topic,
+            owner,
             brokers,
             consumer: Some(Arc::new(consumer)),
-            producer: OnceCell::new(),
+            dead_letters: OnceCell::new(),
         }))))
     }
 }
@@ -61,11 +61,12 @@ struct KafkaTopic(Arc<TopicClients>);
 struct TopicClients {
     name: String,
     dead_letter_topic: String,
+    owner: String,
     brokers: BrokerConfig,
     /// `None` only while the clients are dropped.
     consumer: Option<Arc<StreamConsumer<LastError>>>,
-    /// Writes dead letters. Opened for the first one.
-    producer: OnceCell<FutureProducer>,
+    /// Opened for the first dead letter.
+    dead_letters: OnceCell<DeadLetterWriter>,
 }
 
 fn open_consumer(brokers: &BrokerConfig, group: &str) -> KafkaResult<StreamConsumer<LastError>> {
@@ -96,13 +97,13 @@ impl TopicClients {
         offset: Offset,
     ) -> KafkaResult<TopicPartitionList> {
         let mut list = TopicPartitionList::new();
-        let number = i32::try_from(partition.0).unwrap_or(i32::MAX);
+        let number = partition_number(partition);
         list.add_partition_offset(&self.name, number, offset)?;
         Ok(list)
     }
 
     fn watermarks(&self, partition: SourcePartition) -> KafkaResult<Range<u64>> {
-        let number = i32::try_from(partition.0).unwrap_or(i32::MAX);
+        let number = partition_number(partition);
         let consumer = self.consumer();
         let (low, high) = consumer.fetch_watermarks(&self.name, number, REQUEST_TIMEOUT)?;
         Ok(to_offset(low)..to_offset(high))
@@ -125,28 +126,6 @@ impl TopicClients {
         })
     }
 
-    /// Opens the producer for dead letters, and creates their topic if it does not exist.
-    async fn producer(&self) -> KafkaResult<&FutureProducer> {
-        let open = || async {
-            let mut config = self.brokers.config();
-            let admin: AdminClient<DefaultClientContext> = config.create()?;
-            // -1 means the default of the brokers.
-            let topic = NewTopic::new(&self.dead_letter_topic, 1, TopicReplication::Fixed(-1))
-                .set("max.message.bytes", MAX_DEAD_LETTER_BYTES);
-            let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
-            // If the topic can neither be found nor created, the first dead letter fails.
-            admin.create_topics(&[topic], &options).await?;
-            config
-                .set("enable.idempotence", "true")
-                .set("acks", "all")
-                .set("message.timeout.ms", "30000")
-                .set("compression.type", "lz4")
-                .set("message.max.bytes", MAX_DEAD_LETTER_BYTES)
-                .create()
-        };
-        self.producer.get_or_try_init(open).await
-    }
-
     /// Describes an error with the last message of the library, which says more than the code.
     fn describe_error(&self, error: KafkaError) -> SourceTopicError {
         let message = self.consumer().context().message();
@@ -161,10 +140,10 @@ impl TopicClients {
 /// and nothing waits for that thread.
 impl Drop for TopicClients {
     fn drop(&mut self) {
-        let consumer = self.consumer.take();
+        let clients = (self.consumer.take(), self.dead_letters.take());
         let end = thread::Builder::new().name("source-end".to_owned());
-        // If no thread can be started, the consumer is closed here.
-        drop(end.spawn(move || drop(consumer)));
+        // If no thread can be started, the clients are closed here.
+        drop(end.spawn(move || drop(clients)));
     }
 }
 
@@ -211,7 +190,7 @@ impl SourceTopic for KafkaTopic {
         offset: u64,
     ) -> Result<Box<dyn PartitionStream>, SourceTopicError> {
         let (clients, consumer) = (&self.0, self.0.consumer());
-        let number = i32::try_from(partition.0).unwrap_or(i32::MAX);
+        let number = partition_number(partition);
         // The queue is separated first. Otherwise the first records would go to the common queue.
         let queue = consumer.split_partition_queue(&clients.name, number);
         let queue = queue.ok_or_else(|| {
@@ -231,25 +210,33 @@ impl SourceTopic for KafkaTopic {
         }))
     }
 
-    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
-        let clients = &self.0;
-        let producer = clients.producer().await.map_err(to_topic_error)?;
-        let deliveries = letters.iter().map(|letter| async move {
-            let topic = &clients.dead_letter_topic;
-            match send_letter(producer, topic, letter).await {
-                // It would block its partition for ever. Its headers say where the original is.
-                Err(KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge)) => {
-                    send_letter(producer, topic, &letter.without_contents()).await
-                }
-                result => result,
-            }
-        });
-        let delivered = try_join_all(deliveries).await;
-        delivered.map(drop).map_err(|error| {
+    async fn send_dead_letters(
+        &self,
+        pass: TopicPass,
+        letters: Vec<DeadLetter>,
+    ) -> Result<(), SourceTopicError> {
+        let (clients, name) = (&self.0, &self.0.dead_letter_topic);
+        let open = || DeadLetterWriter::open(&clients.brokers, &clients.name, name, &clients.owner);
+        let opened = clients.dead_letters.get_or_try_init(open).await;
+        opened.map_err(to_topic_error)?;
+        // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
+        let (clients, (reply, result)) = (Arc::clone(clients), oneshot::channel());
+        let send = move || {
+            let writer = clients.dead_letters.get().expect("it was just opened");
+            // The reader may have stopped.
+            let _ = reply.send(writer.send(&pass, letters));
+        };
+        let sender = thread::Builder::new().name("dead-letters".to_owned());
+        sender
+            .spawn(send)
+            .map_err(|error| SourceTopicError(error.to_string()))?;
+        let result = result.await.unwrap_or(Err(KafkaError::Canceled));
+        result.map_err(|error| {
             SourceTopicError(format!(
-                "records that cannot be used must go to topic {}, and that fails: {error}; create the topic, or allow \
-                 the user of these brokers to write to it",
-                clients.dead_letter_topic
+                "records that cannot be used must go to topic {name} in a transaction, and that fails: {error}; create \
+                 the topic, and permit Atoll to use the topic, the consumer groups and the transactional ids that begin \
+                 with {name}; with fewer than 3 brokers, lower their transaction.state.log.replication.factor and \
+                 transaction.state.log.min.isr"
             ))
         })
     }
@@ -257,7 +244,7 @@ impl SourceTopic for KafkaTopic {
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>) {
         let mut list = TopicPartitionList::new();
         for (partition, offset) in offsets {
-            let number = i32::try_from(partition.0).unwrap_or(i32::MAX);
+            let number = partition_number(*partition);
             let offset = Offset::Offset(i64::try_from(*offset).unwrap_or(i64::MAX));
             if list
                 .add_partition_offset(&self.0.name, number, offset)
@@ -270,30 +257,6 @@ impl SourceTopic for KafkaTopic {
             tracing::debug!(topic = self.0.name, %error, "the offsets for monitoring tools were not committed");
         }
     }
-}
-
-async fn send_letter(
-    producer: &FutureProducer,
-    topic: &str,
-    letter: &DeadLetter,
-) -> KafkaResult<()> {
-    let mut headers = OwnedHeaders::new();
-    for (name, value) in &letter.record.headers {
-        let value = value.as_deref();
-        headers = headers.insert(Header { key: name, value });
-    }
-    for (name, value) in &letter.headers() {
-        headers = headers.insert(Header {
-            key: name,
-            value: Some(value),
-        });
-    }
-    let mut record = FutureRecord::<[u8], [u8]>::to(topic).headers(headers);
-    record.key = letter.record.key.as_deref();
-    record.payload = letter.record.value.as_deref();
-    let delivery = producer.send_result(record).map_err(|(error, _)| error)?;
-    let result = delivery.await.map_err(|_| KafkaError::Canceled)?;
-    result.map(drop).map_err(|(error, _)| error)
 }
 
 /// The records of one partition. The fields are dropped in this order, so the clients close the
@@ -311,7 +274,7 @@ struct KafkaRecords {
 impl PartitionStream for KafkaRecords {
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut records = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut buffer) = (0, BytesMut::new());
         while self.failure.is_none() && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES
         {
             let message = match records.is_empty() {
@@ -323,7 +286,7 @@ impl PartitionStream for KafkaRecords {
             };
             match message {
                 Ok(message) => {
-                    let record = to_record(&message);
+                    let record = to_record(&message, &mut buffer);
                     // The queue may still have records that were fetched for an earlier reader.
                     if record.offset >= self.next_offset {
                         self.next_offset = record.offset + 1;
@@ -351,8 +314,16 @@ impl Drop for KafkaRecords {
     }
 }
 
-fn to_record(message: &BorrowedMessage<'_>) -> TopicRecord {
-    let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
+/// Copies a record. Its key and value go to `buffer`, which many records share.
+fn to_record(message: &BorrowedMessage<'_>, buffer: &mut BytesMut) -> TopicRecord {
+    let mut copy = |bytes: Option<&[u8]>| {
+        let bytes = bytes?;
+        if buffer.capacity() < bytes.len() {
+            *buffer = BytesMut::with_capacity(bytes.len().max(SHARED_BUFFER_BYTES));
+        }
+        buffer.extend_from_slice(bytes);
+        Some(buffer.split().freeze())
+    };
     TopicRecord {
         offset: to_offset(message.offset()),
         timestamp_millis: message.timestamp().to_millis(),

@@ -2,7 +2,7 @@
 
 use super::{
     DeadLetter, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, SourceTopicConfig,
-    SourceTopicError, TopicDescription, TopicProvider, TopicRecord,
+    SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
 };
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -194,7 +194,12 @@ impl SourceTopic for OpenMemoryTopic {
         }))
     }
 
-    async fn send_dead_letters(&self, letters: Vec<DeadLetter>) -> Result<(), SourceTopicError> {
+    /// These topics end with their process, so no second reader repeats a letter.
+    async fn send_dead_letters(
+        &self,
+        _: TopicPass,
+        letters: Vec<DeadLetter>,
+    ) -> Result<(), SourceTopicError> {
         self.topics
             .with_topic(&self.name, |topic| topic.dead_letters.extend(letters))
     }

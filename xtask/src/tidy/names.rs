@@ -4,12 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::scan::scan;
-use super::source::is_test_file;
 use crate::finding::Finding;
 use crate::tree::RepositoryTree;
-
-/// Public type names that may exist in several crates, because they are the same concept.
-const SAME_CONCEPT: &[&str] = &[];
 
 /// Type names that say nothing without their module.
 const VAGUE_TYPES: &[&str] = &[
@@ -58,7 +54,7 @@ fn check_types(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
     let mut places: BTreeMap<String, Vec<(&str, usize)>> = BTreeMap::new();
     for (path, text) in tree.texts_ending(".rs") {
         // `source` reports files that cannot be scanned.
-        let Some(scanned) = scan(text).ok().filter(|_| !is_test_file(path)) else {
+        let Ok(scanned) = scan(text) else {
             continue;
         };
         for (name, line) in scanned.public_types {
@@ -70,12 +66,10 @@ fn check_types(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
             continue;
         };
         for (path, line) in &places[1..] {
-            if !SAME_CONCEPT.contains(&name.as_str()) {
-                let message = format!(
-                    "`{name}` is also a public type in {first}: give it a name of its own, or use that type"
-                );
-                findings.push(Finding::for_line(*path, *line, message));
-            }
+            let message = format!(
+                "`{name}` is also a public type in {first}: give it a name of its own, or use that type"
+            );
+            findings.push(Finding::for_line(*path, *line, message));
         }
         if VAGUE_TYPES.contains(&name.as_str()) {
             for (path, line) in places {
@@ -137,7 +131,6 @@ mod tests {
                 "b/src/lib.rs",
                 "pub struct Cell;\n\npub enum Row {}\nstruct Local;\n",
             ),
-            ("b/src/tests.rs", "pub struct Row;\n"),
             (
                 "c/src/lib.rs",
                 "#[cfg(test)]\nmod tests {\n    pub struct Row;\n}\n",

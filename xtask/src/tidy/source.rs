@@ -35,7 +35,7 @@ pub fn check(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
 }
 
 /// Whether all of the file is test code, according to its path.
-pub fn is_test_file(path: &str) -> bool {
+fn is_test_file(path: &str) -> bool {
     let mut parts = path.rsplit('/');
     let name = parts.next().unwrap_or_default();
     name == "tests.rs" || name.ends_with("_tests.rs") || parts.any(|folder| folder == "tests")

@@ -1,23 +1,21 @@
 //! Computes the digests of this node's rows for consistency checks. The digest of a hash range is
 //! cached until one of its rows is written, so checking a shard without writes reads no rows.
 
-use super::{
-    messages::{RowListing, RowSetDigest, ShardDigest},
-    row_digest::digest_row,
-};
+use super::messages::{RowListing, RowSetDigest, ShardDigest};
 use crate::shard::row_hash;
 use bytes::{Bytes, BytesMut};
 use proto::{
     id::{Position, ResidencyId, Revision, ShardId, ViewId},
-    record::RecordView,
+    record::{RecordKind, RecordView, encode},
 };
-use raft::registry::Catalog;
+use raft::registry::{Catalog, catalog::CatalogView};
 use replication::link::RowDigest;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 use store::{HASH_RANGES, HashRangeSet, HashRangeWrites, Store, ViewScan, hash_range_of};
+use xxhash_rust::xxh3::Xxh3;
 
 /// The approximate size of the rows that are in memory at once.
 const PAGE_BYTES: usize = 1 << 20;
@@ -211,4 +209,40 @@ impl LocalRows {
         }
         Ok(())
     }
+}
+
+/// Hashes the cells and versions in the view's newest schema, not the stored bytes. A row that lies
+/// entirely below the expiry watermark of its view has the digest 0.
+fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, String> {
+    let version = record.schema_version();
+    let schema = view.schema(version).ok_or_else(|| {
+        let label = view.view.label();
+        format!("this node does not have schema {version} of view {label} yet; try again")
+    })?;
+    let newest = view.newest_schema();
+    let row = record.to_row(schema).map_err(|error| error.to_string())?;
+    let mut row = row.widened(schema, newest);
+    let newest_write_time = row.newest_write_time();
+    row.drop_expired(view.view.expiry_watermark);
+    // Each replica collects tombstones in its own time, so collectable ones are left out.
+    if view.view.longest_lateness().is_some() {
+        row.deletion = None;
+    }
+    let digest = match row.is_empty() {
+        true => 0,
+        false => {
+            // The log position and the checksum differ between replicas, so they are left out.
+            let encoded = encode(&row, RecordKind::Image, record.key(), newest);
+            let encoded = encoded.map_err(|error| error.to_string())?;
+            let mut hasher = Xxh3::new();
+            hasher.update(&view.view.id.0.to_le_bytes());
+            hasher.update(&encoded.bytes);
+            // 0 means that there is no row.
+            hasher.digest().max(1)
+        }
+    };
+    Ok(RowDigest {
+        digest,
+        newest: newest_write_time,
+    })
 }

@@ -7,12 +7,10 @@ use crate::peer::message_header::{
 use bytes::Bytes;
 use gateway::{
     trace::TraceContext,
-    write::{
-        cell_list::CellList,
-        writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
-    },
+    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
 };
 use proto::{
+    cell_list::CellList,
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{

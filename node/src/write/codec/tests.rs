@@ -10,13 +10,11 @@ use bytes::Bytes;
 use gateway::{
     environment::Deadline,
     trace::TraceContext,
-    write::{
-        cell_list::CellList,
-        writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
-    },
+    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
 };
 use proptest::{collection::vec, option, prelude::*};
 use proto::{
+    cell_list::CellList,
     hlc::Hlc,
     id::{
         Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,

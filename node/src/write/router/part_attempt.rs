@@ -5,7 +5,7 @@ use crate::{
     shard::{PartWriteRequest, PartWriteResponse, ShardDriverEvent, WritePreparer},
     write::attempts::MAX_BACKOFF,
 };
-use gateway::write::writer::{RowChange, WriteBatch};
+use gateway::write::writer::WriteBatch;
 use proto::{
     hlc::Hlc,
     id::ShardId,
@@ -111,14 +111,6 @@ pub fn deadline_response() -> PartWriteResponse {
 /// The approximate memory that the rows of a batch use.
 pub fn size_bytes(batch: &WriteBatch) -> usize {
     let rows = batch.parts.iter().flat_map(|part| &part.rows);
-    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + value_bytes(&row.change))
+    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes())
         .sum()
-}
-
-fn value_bytes(change: &RowChange) -> usize {
-    match change {
-        RowChange::Set(cells) => cells.as_bytes().len(),
-        RowChange::Restore(record) => record.len(),
-        RowChange::Delete | RowChange::Erase => 0,
-    }
 }

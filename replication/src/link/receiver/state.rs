@@ -1,10 +1,12 @@
-//! The states of a region link, as the protocol uses them and as operators see them.
+//! The states of a region link, as the protocol uses them and as operators see them, and the applied
+//! watermark of its stream.
 
-use super::gap::OpenGap;
-use crate::context::MonotonicMicros;
+use super::{ReadStart, gap::OpenGap};
+use crate::{context::MonotonicMicros, limits::GAP_READ_MARGIN};
 use proto::{
     hlc::Hlc,
     id::{RegionId, SchemaVersion, ViewId},
+    token::StreamPosition,
 };
 
 /// Why the next entry cannot be applied yet. The link waits before it and reports the reason.
@@ -94,4 +96,37 @@ pub enum LinkState {
     /// The missing entries are no longer in the transport, and the link waits for a copy of another
     /// region's rows.
     Snapshot,
+}
+
+/// How far a stream is applied in this region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct AppliedWatermark {
+    /// The last applied entry.
+    pub stream_position: StreamPosition,
+    /// The largest HLC timestamp of the applied entries.
+    pub hlc: Hlc,
+    /// The position in the transport from which to continue.
+    pub transport_position: u64,
+}
+
+impl AppliedWatermark {
+    /// Where a link with this watermark starts to read.
+    pub(super) fn read_start(&self) -> ReadStart {
+        if *self == Self::default() {
+            ReadStart::Beginning
+        } else {
+            ReadStart::Position(self.transport_position)
+        }
+    }
+
+    /// A start that precedes all later entries, independent of transport positions. An entry enters
+    /// the transport only after it got its HLC timestamp, and the clocks of a region differ by a
+    /// limited time.
+    pub(super) fn read_start_by_time(&self) -> ReadStart {
+        if self.hlc == Hlc::ZERO {
+            return ReadStart::Beginning;
+        }
+        let slack = GAP_READ_MARGIN.as_millis() as u64;
+        ReadStart::Time(self.hlc.millis().saturating_sub(slack))
+    }
 }

@@ -4,8 +4,8 @@
 //! The buffer contains for each cell, in the order of the features' ids: the feature 2 | the length 4
 //! | the value. A null has the length `u32::MAX`.
 
+use crate::{id::FeatureId, row::CellValue};
 use bytes::{Bytes, BytesMut};
-use proto::{id::FeatureId, row::CellValue};
 
 const NULL: u32 = u32::MAX;
 const HEAD_BYTES: usize = 6;
@@ -39,6 +39,7 @@ impl CellList {
     }
 
     /// The cells with their stored bytes, or `None` for a null.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (FeatureId, Option<&[u8]>)> + Clone {
         let mut rest = &*self.bytes;
         std::iter::from_fn(move || {
@@ -83,6 +84,8 @@ impl FromIterator<(FeatureId, CellValue)> for CellList {
 pub struct CellListBuilder {
     count: u16,
     bytes: BytesMut,
+    /// The value that is being encoded.
+    value: Vec<u8>,
 }
 
 impl CellListBuilder {
@@ -93,6 +96,7 @@ impl CellListBuilder {
         Self {
             count: 0,
             bytes: BytesMut::with_capacity(expected_bytes.min(MAX_INITIAL_BYTES)),
+            value: Vec::new(),
         }
     }
 
@@ -103,15 +107,39 @@ impl CellListBuilder {
         let length = value.map_or(NULL, |value| {
             u32::try_from(value.len()).expect("the size of a cell is limited")
         });
-        let ([e, f], [a, b, c, d]) = (feature.0.to_le_bytes(), length.to_le_bytes());
-        self.bytes.extend_from_slice(&[e, f, a, b, c, d]);
+        let mut cell = [0; HEAD_BYTES + 8];
+        cell[..2].copy_from_slice(&feature.0.to_le_bytes());
+        cell[2..HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
         match value.unwrap_or_default() {
-            // With a constant length, the copy is one instruction instead of a call.
-            value if value.len() == 8 => self.bytes.extend_from_slice(&value[..8]),
-            value if value.len() == 4 => self.bytes.extend_from_slice(&value[..4]),
-            value => self.bytes.extend_from_slice(value),
+            // With a constant length, the copy is a few instructions instead of a call.
+            value if value.len() == 8 => {
+                cell[HEAD_BYTES..].copy_from_slice(value);
+                self.bytes.extend_from_slice(&cell);
+            }
+            value if value.len() == 4 => {
+                cell[HEAD_BYTES..HEAD_BYTES + 4].copy_from_slice(value);
+                self.bytes.extend_from_slice(&cell[..HEAD_BYTES + 4]);
+            }
+            value => {
+                self.bytes.extend_from_slice(&cell[..HEAD_BYTES]);
+                self.bytes.extend_from_slice(value);
+            }
         }
         self.count += 1;
+    }
+
+    /// Like [`Self::push`], for the value that `encode` writes to an empty buffer.
+    pub fn push_encoded<E>(
+        &mut self,
+        feature: FeatureId,
+        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut value = std::mem::take(&mut self.value);
+        value.clear();
+        encode(&mut value)?;
+        self.push(feature, Some(&value));
+        self.value = value;
+        Ok(())
     }
 
     /// Returns the cells of the current row and begins the next one.

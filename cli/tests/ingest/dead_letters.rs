@@ -1,0 +1,74 @@
+//! Each record that cannot be used becomes one dead letter.
+
+use super::formats::ENTITY;
+use serde_json::json;
+use std::{iter, process::Command};
+use test_harness::{broker::KafkaBroker, single_node::SingleNode, topic::UserTopic};
+
+const DEFINITIONS: &str = "
+sources: [{ name: counts, topic: counts, brokers: lab }]
+views: [{ name: counts, entity: thing, from: { source: counts }, features: [{ name: n, type: int64 }] }]
+";
+
+/// Digits that zstd compresses to less than the default limit of a topic, and lz4 does not.
+fn random_digits() -> String {
+    let numbers = iter::successors(Some(1_u64), |number| {
+        Some(
+            number
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1),
+        )
+    });
+    let digits = numbers.map(|number| char::from(b'0' + ((number >> 33) % 10) as u8));
+    digits.take(1_900_000).collect()
+}
+
+#[test]
+fn letter_is_sent_once_across_kills_and_again_for_a_replay_or_a_new_topic() {
+    let Some(broker) = KafkaBroker::start("dead-letters") else {
+        return;
+    };
+    let with_brokers = |mut command: Command| {
+        let brokers = json!([broker.address()]).to_string();
+        command.env("ATOLL_KAFKA__LAB__BROKERS", brokers);
+        command
+    };
+    let dead_topic = UserTopic::create(&broker, "atoll.dead.counts", 1);
+    let mut letters = dead_topic.read_dead_letters("counts");
+    let mut expect_letter = |offset: u64, is_truncated: bool| {
+        let headers = letters.next().unwrap().headers;
+        assert_eq!(headers["atoll-offset"], offset.to_string());
+        assert_eq!(headers.contains_key("atoll-truncated"), is_truncated);
+    };
+    let invalid = || [(0, json!({ "id": "text" }))];
+    let topic = UserTopic::create(&broker, "counts", 1);
+    let mut node = SingleNode::start_with(with_brokers);
+    node.apply(&format!("{ENTITY}{DEFINITIONS}"));
+
+    // Checkpoints are seconds apart, so after most kills the node reads the record again.
+    for offset in 0..3 {
+        topic.send(invalid());
+        expect_letter(offset, false);
+        node.kill();
+        node.restart_with(with_brokers);
+    }
+    let large = json!({ "id": random_digits() }).to_string();
+    topic.send_bytes("zstd", large.as_bytes());
+    topic.send(invalid());
+    expect_letter(3, true);
+    expect_letter(4, false);
+
+    let replay = [
+        "ingest",
+        "replay",
+        "counts",
+        "--from",
+        "2020-01-01T00:00:00Z",
+    ];
+    node.atoll(&replay).expect_success();
+    (0..5).for_each(|offset| expect_letter(offset, offset == 3));
+
+    topic.delete();
+    UserTopic::create(&broker, "counts", 1).send(invalid());
+    expect_letter(0, false);
+}
