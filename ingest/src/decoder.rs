@@ -29,6 +29,9 @@ use std::{
 /// decoder forgets them and asks again. The limit is above what one batch of records can name.
 const MAX_SCHEMAS: usize = 20_000;
 
+/// How much of its start and of its end a long message keeps.
+const MESSAGE_END_BYTES: usize = 500;
+
 /// Decodes the records of one source for one view.
 ///
 /// It is pure, except that it remembers whether the topic has change events of Debezium. Clones are
@@ -107,7 +110,7 @@ impl RecordDecoder {
                 .and_then(|contents| self.apply_contents(record, &contents, now, cells)),
         };
         outcome.unwrap_or_else(|error| match error {
-            RecordError::Refused(error) => IngestOutcome::Refuse(error),
+            RecordError::Refused(error) => IngestOutcome::Refuse(shorten_message(error)),
             RecordError::SchemaNeeded(reference) => IngestOutcome::SchemaNeeded(reference),
             RecordError::Skipped(reason) => IngestOutcome::Skip(reason),
         })
@@ -239,4 +242,16 @@ impl RecordDecoder {
             event_time => Ok(event_time),
         }
     }
+}
+
+/// Leaves out the middle of a long message. A message may quote a value of megabytes, and it goes to
+/// the headers of a dead letter, to the log and to the region's metadata.
+fn shorten_message(mut error: RequestError) -> RequestError {
+    let message = &mut error.message;
+    if message.len() > 2 * MESSAGE_END_BYTES {
+        let start = message.floor_char_boundary(MESSAGE_END_BYTES);
+        let end = message.ceil_char_boundary(message.len() - MESSAGE_END_BYTES);
+        message.replace_range(start..end, "…");
+    }
+    error
 }
