@@ -29,14 +29,14 @@ pub struct Request {
     pub is_done: bool,
 }
 
-pub struct Client {
+pub struct ModelClient {
     pub requests: Vec<Request>,
     /// The index of the request for each reply id.
     replies: Vec<usize>,
     row: UnsealedRecord,
 }
 
-impl Client {
+impl ModelClient {
     pub fn new() -> Self {
         Self {
             requests: Vec::new(),

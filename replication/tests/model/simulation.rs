@@ -2,7 +2,7 @@
 //! rates of faults.
 
 use crate::{
-    client::Client,
+    client::ModelClient,
     node::{MemberIdentity, Node},
     oracle::Oracle,
     placement_group::PlacementGroup,
@@ -137,7 +137,7 @@ pub struct ReplicaSimulation {
     pub nodes: Vec<Node>,
     pub placement_group: PlacementGroup,
     pub oracle: Oracle,
-    pub client: Client,
+    pub client: ModelClient,
     pub proposals: Vec<ConfigProposal>,
     pub partitioned: [[bool; 3]; 3],
     pub states: BTreeMap<&'static str, u64>,
@@ -176,7 +176,7 @@ impl ReplicaSimulation {
             placement_group: PlacementGroup::new(&members, process_run, 1),
             nodes,
             oracle: Oracle::default(),
-            client: Client::new(),
+            client: ModelClient::new(),
             proposals: Vec::new(),
             partitioned: [[false; 3]; 3],
             states: BTreeMap::new(),
