@@ -107,23 +107,13 @@ impl CellListBuilder {
         let length = value.map_or(NULL, |value| {
             u32::try_from(value.len()).expect("the size of a cell is limited")
         });
-        let mut cell = [0; HEAD_BYTES + 8];
-        cell[..2].copy_from_slice(&feature.0.to_le_bytes());
-        cell[2..HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
+        let ([e, f], [a, b, c, d]) = (feature.0.to_le_bytes(), length.to_le_bytes());
+        self.bytes.extend_from_slice(&[e, f, a, b, c, d]);
         match value.unwrap_or_default() {
-            // With a constant length, the copy is a few instructions instead of a call.
-            value if value.len() == 8 => {
-                cell[HEAD_BYTES..].copy_from_slice(value);
-                self.bytes.extend_from_slice(&cell);
-            }
-            value if value.len() == 4 => {
-                cell[HEAD_BYTES..HEAD_BYTES + 4].copy_from_slice(value);
-                self.bytes.extend_from_slice(&cell[..HEAD_BYTES + 4]);
-            }
-            value => {
-                self.bytes.extend_from_slice(&cell[..HEAD_BYTES]);
-                self.bytes.extend_from_slice(value);
-            }
+            // With a constant length, the copy is one instruction instead of a call.
+            value if value.len() == 8 => self.bytes.extend_from_slice(&value[..8]),
+            value if value.len() == 4 => self.bytes.extend_from_slice(&value[..4]),
+            value => self.bytes.extend_from_slice(value),
         }
         self.count += 1;
     }

@@ -115,25 +115,16 @@ pub fn encode_cells<'a>(
     let states_start = HEADER_BYTES + key.len();
     let fixed_start = states_start + state_bytes;
     let variable_start = fixed_start + schema.fixed_bytes();
-    // An upper bound, since `value_bytes` includes the values of fixed width.
-    let variable_bytes = value_bytes * usize::from(schema.has_variable_columns());
     let mut out = UnsealedRecord {
-        bytes: Vec::with_capacity(align16(variable_start + variable_bytes)),
+        bytes: Vec::with_capacity(align16(variable_start + value_bytes)),
         unknown_time_offsets: SmallVec::new(),
     };
     write_header(&mut out, &layout, key.len(), states_start, 0, schema);
     let bytes = &mut out.bytes;
     bytes.extend_from_slice(key);
     bytes.resize(variable_start, 0);
-    let mut offset = fixed_start;
-    if state_bytes == 0 && !schema.has_variable_columns() {
-        for value in cells.filter_map(|(_, value)| value) {
-            copy_value(value, &mut bytes[offset..offset + value.len()]);
-            offset += value.len();
-        }
-        return finish_record(out);
-    }
     let mut cells = cells.peekable();
+    let mut offset = fixed_start;
     for (index, column) in columns.iter().enumerate() {
         let cell = cells.next_if(|(feature, _)| usize::from(feature.0) == index);
         let value = cell.and_then(|(_, value)| value);
@@ -151,12 +142,6 @@ pub fn encode_cells<'a>(
         }
         offset = end;
     }
-    finish_record(out)
-}
-
-/// Pads a record and sets its length.
-fn finish_record(mut out: UnsealedRecord) -> Result<UnsealedRecord, EncodeError> {
-    let bytes = &mut out.bytes;
     let length = align16(bytes.len());
     if length > ROW_BYTES {
         return Err(EncodeError::TooLarge(length));
