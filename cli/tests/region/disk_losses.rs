@@ -216,14 +216,15 @@ fn accepting_loss_requires_a_majority_of_voters() {
         let is_not_on_node_0 = |replicas: String| !replicas.contains("eu-0");
         replicas.any(is_not_on_node_0).then_some(())
     });
+    wait_for("three voters that gossip reports as alive", || {
+        let status = cluster.run_command(0, &["status"]);
+        let nodes = status["nodes"].as_array()?.iter();
+        let voters = nodes.filter(|node| node["state"] == "serving" && node["is_voter"] == true);
+        (voters.count() == 3).then_some(())
+    });
+    // The command follows at once, while gossip still reports both nodes as alive.
     cluster.kill(1);
     cluster.kill(2);
-    wait_for("both nodes to be reported as unreachable", || {
-        let status = cluster.run_command(0, &["status"]);
-        let nodes = status["nodes"].as_array()?;
-        let unreachable = nodes.iter().filter(|node| node["state"] != "serving");
-        (unreachable.count() == 2).then_some(())
-    });
     let arguments = [
         "recover",
         "--region",

@@ -10,6 +10,7 @@ use crate::metadata::registry_client::idempotency_key;
 use gateway::grpc::to_status;
 use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
 use raft::{
+    group::ProposeError,
     idempotency::IdempotencyKey,
     placement::{
         Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardConfig,
@@ -24,6 +25,8 @@ use wire::v1;
 
 /// How long to wait until a quorum accepts the change of one shard.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a voter may take to show that it is there.
+const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A shard without a usable in-sync replica, and the replica with which it would continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,19 +177,24 @@ impl AdminHandler {
             !recovered.any(|shard| shard.shard == u32::from(lost.shard.0))
         });
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
-            let voters: Vec<NodeId> = self.regional.voters().into_keys().collect();
-            check_quorum(&voters, &self.alive_members(&placement), &placement)
-                .map_err(Status::unavailable)?;
             // The clock of the node that assigned the lost write times may have been this far
             // ahead. After the wait, all new writes get later write times.
             tokio::time::sleep(2 * Duration::from_millis(record.max_offset_millis)).await;
+            let voters: Vec<NodeId> = self.regional.voters().into_keys().collect();
+            let answering = self.regional.find_answering_voters(VOTER_TIMEOUT).await;
+            check_quorum(&voters, &answering, &placement).map_err(Status::unavailable)?;
         }
+        // After one proposal has failed, the others would wait as long and outlast the request.
+        let mut has_failed = false;
         for lost_shard in lost_shards {
             let mut shard = describe_recovery(&lost_shard, &placement);
-            if !confirmed_name.is_empty() {
+            if has_failed {
+                shard.error = "not tried after the error above; run the command again".into();
+            } else if !confirmed_name.is_empty() {
                 match self.accept_loss(&lost_shard, key).await {
-                    Ok(incarnation) => shard.incarnation = incarnation.0,
-                    Err(reason) => shard.error = reason,
+                    Ok(Ok(incarnation)) => shard.incarnation = incarnation.0,
+                    Ok(Err(refusal)) => shard.error = refusal,
+                    Err(error) => (shard.error, has_failed) = (error.to_string(), true),
                 }
             }
             shards.push(shard);
@@ -197,11 +205,12 @@ impl AdminHandler {
         })
     }
 
+    /// Returns the new incarnation, or why the group refused the change.
     async fn accept_loss(
         &self,
         lost_shard: &LostShard,
         key: Option<IdempotencyKey>,
-    ) -> Result<Incarnation, String> {
+    ) -> Result<Result<Incarnation, String>, ProposeError> {
         let command = PlacementCommand::Change {
             shard: lost_shard.shard,
             expected: Some(lost_shard.expected_configuration),
@@ -211,8 +220,8 @@ impl AdminHandler {
             },
         };
         let command = command.with_key(key.map(|key| shard_key(key, lost_shard.shard)));
-        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
-        match applied.map_err(|error| error.to_string())?.outcome {
+        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await?;
+        Ok(match applied.outcome {
             PlacementOutcome::Done { config, .. } => {
                 tracing::warn!(
                     shard = %lost_shard.shard, node = %lost_shard.survivor.node, end = %lost_shard.position.end,
@@ -225,11 +234,11 @@ impl AdminHandler {
                 )
             }
             PlacementOutcome::Refused { refusal, .. } => Err(refusal.to_string()),
-        }
+        })
     }
 }
 
-/// Fails if less than a majority of the voters is alive. Without a quorum, a proposed command would
+/// Fails if less than a majority of the voters answers. Without a quorum, a proposed command would
 /// stay pending and could take effect later, when the operator no longer expects it.
 fn check_quorum(
     voters: &[NodeId],

@@ -81,6 +81,17 @@ struct StateQuery {
     timeout: Duration,
 }
 
+impl StateQuery {
+    /// Asks only for the voters and the leader.
+    fn without_state(timeout: Duration) -> Self {
+        Self {
+            known: Revision(u64::MAX),
+            wait: Duration::ZERO,
+            timeout,
+        }
+    }
+}
+
 impl<S: StateMachine> Clone for MetadataGroup<S> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
@@ -206,6 +217,17 @@ impl<S: StateMachine> MetadataGroup<S> {
             Some(group) => group.voters(),
             None => self.0.group_info.lock().voters.clone(),
         }
+    }
+
+    /// Calls the voters and returns those that answer in time, with this node if it votes. Gossip
+    /// cannot tell this: it reports a node as alive for seconds after its end.
+    pub async fn find_answering_voters(&self, timeout: Duration) -> BTreeSet<NodeId> {
+        let calls = self.voters().into_keys().map(|voter| async move {
+            let answers = voter == self.0.me
+                || (self.query_peer(voter, StateQuery::without_state(timeout)).await).is_some();
+            answers.then_some(voter)
+        });
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// The status of the group, as far as this node knows.
@@ -469,12 +491,7 @@ impl<S: StateMachine> MetadataGroup<S> {
     async fn find_term_without_majority(&self) -> Option<u64> {
         let status = self.0.member.as_ref()?.status();
         let leader = status.leader.filter(|leader| *leader != self.0.me)?;
-        let query = StateQuery {
-            // Only the leader is of interest; the state arrives through Raft.
-            known: Revision(u64::MAX),
-            wait: Duration::ZERO,
-            timeout: MAJORITY_CHECK_INTERVAL,
-        };
+        let query = StateQuery::without_state(MAJORITY_CHECK_INTERVAL);
         // If the leader does not answer, an election replaces it.
         let (group_info, _) = self.query_peer(leader, query).await?;
         (group_info.leader.is_none() && group_info.term == status.term).then_some(status.term)
