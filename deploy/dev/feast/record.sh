@@ -9,7 +9,7 @@
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$(cd "$here/../../.." && pwd)"
-answers="${1:-$root/gateway/tests/feast}"
+answers="${1:-$root/gateway/tests/api/feast}"
 registry="${1:-$root/cli/tests/feast}"
 port="${FEAST_PORT:-6566}"
 

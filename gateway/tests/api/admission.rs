@@ -1,0 +1,159 @@
+//! Admission control under overload: which calls run, wait or are rejected, and with which errors.
+
+use crate::support;
+use crate::support::{
+    GatewayHarness,
+    clients::{Client, check_refused, int64s, ints, lookup, write},
+};
+use futures::future::join_all;
+use gateway::admission::RequestClass;
+use proto::reason::ErrorReason;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Request, Response, Status};
+use tonic_types::StatusExt as _;
+use wire::v1;
+
+/// The initial limit for running lookups.
+const INITIAL_LIMIT: usize = 512;
+
+type LookupResult = Result<Response<v1::LookupResponse>, Status>;
+
+fn lookup_request() -> v1::LookupRequest {
+    lookup(
+        &["activity:orders"],
+        vec![ints("customer_id", &[1])],
+        vec![],
+    )
+}
+
+fn write_request() -> v1::WriteRequest {
+    write(
+        "activity",
+        vec![ints("customer_id", &[1])],
+        vec![int64s("orders", &[4])],
+        &[support::START_MICROS],
+    )
+}
+
+fn spawn_lookup(client: &Client) -> JoinHandle<LookupResult> {
+    let mut client = client.clone();
+    tokio::spawn(async move { client.lookup(lookup_request()).await })
+}
+
+async fn wait_until(condition: &str, is_met: impl Fn() -> bool) {
+    let condition_met = async {
+        while !is_met() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), condition_met)
+        .await
+        .expect(condition);
+}
+
+/// Creates a gateway whose replicas do not respond, with as many running lookups as the limit
+/// allows.
+async fn saturated_gateway() -> (GatewayHarness, Client, Vec<JoinHandle<LookupResult>>) {
+    let harness = GatewayHarness::new();
+    let mut client = harness.client().await;
+    client.write(write_request()).await.unwrap();
+    harness.rows.block_reads();
+    let running = (0..INITIAL_LIMIT).map(|_| spawn_lookup(&client)).collect();
+    let admission = Arc::clone(harness.gateway.admission());
+    wait_until("the lookup limit should be reached", || {
+        admission
+            .concurrency_status(RequestClass::Lookup)
+            .running_calls
+            == INITIAL_LIMIT
+    })
+    .await;
+    (harness, client, running)
+}
+
+#[tokio::test]
+async fn excess_lookups_get_a_retry_hint_and_running_ones_complete() {
+    let (harness, client, running) = saturated_gateway().await;
+    for rejected in join_all((0..20).map(|_| spawn_lookup(&client))).await {
+        let status = rejected.unwrap().unwrap_err();
+        check_refused(
+            Err::<(), _>(status.clone()),
+            Code::ResourceExhausted,
+            ErrorReason::Overloaded,
+            "try again later",
+        );
+        let retry_info = status.get_error_details().retry_info().cloned();
+        let retry_delay = retry_info.unwrap().retry_delay.unwrap();
+        assert!(retry_delay >= Duration::from_millis(25), "{retry_delay:?}");
+        assert!(retry_delay <= Duration::from_secs(2), "{retry_delay:?}");
+    }
+    let (_, metrics) = harness.get("/metrics").await;
+    for line in [
+        "atoll_requests_total{method=\"lookup\",code=\"OVERLOADED\"} 20",
+        "atoll_admission_running{class=\"lookup\"} 512",
+        "atoll_admission_limit{class=\"lookup\"} 512",
+        "atoll_admission_queued{class=\"lookup\"} 0",
+    ] {
+        assert!(metrics.contains(line), "{line} in\n{metrics}");
+    }
+    harness.rows.resume_reads();
+    for result in join_all(running).await {
+        let response = result.unwrap().unwrap().into_inner();
+        assert_eq!(response.columns[0].i64, [4]);
+    }
+    assert_eq!(
+        harness
+            .gateway
+            .admission()
+            .concurrency_status(RequestClass::Lookup)
+            .running_calls,
+        0
+    );
+    let mut client = client;
+    client.lookup(lookup_request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn writes_and_health_checks_do_not_wait_for_lookups() {
+    let (harness, mut client, running) = saturated_gateway().await;
+    client.write(write_request()).await.unwrap();
+    let mut bulk = Request::new(write_request());
+    bulk.metadata_mut()
+        .insert("atoll-class", "bulk".parse().unwrap());
+    client.write(bulk).await.unwrap();
+    assert_eq!(harness.get("/healthz").await.0, 200);
+    let lookup_body =
+        r#"{ "project": "shop", "features": ["activity:orders"], "shared": { "customer_id": 1 } }"#;
+    let (status, response) = harness.post("/v1/lookup", lookup_body).await;
+    assert_eq!(
+        (status, &response["error"]["reason"]),
+        (429, &"OVERLOADED".into())
+    );
+    harness.rows.resume_reads();
+    for response in join_all(running).await {
+        response.unwrap().unwrap();
+    }
+    let (status, response) = harness.post("/v1/lookup", lookup_body).await;
+    assert_eq!(status, 200, "{response}");
+}
+
+#[tokio::test]
+async fn cancelled_calls_release_their_permits() {
+    let (harness, mut client, running) = saturated_gateway().await;
+    for call in &running {
+        call.abort();
+    }
+    let admission = Arc::clone(harness.gateway.admission());
+    wait_until("all permits should be released", || {
+        admission
+            .concurrency_status(RequestClass::Lookup)
+            .running_calls
+            == 0
+    })
+    .await;
+    harness.rows.resume_reads();
+    client.lookup(lookup_request()).await.unwrap();
+}

@@ -1,0 +1,437 @@
+//! Compares Atoll's Feast API with Feast's own feature server. The requests were sent to Feast and
+//! its responses recorded; here Atoll must give the same responses. `deploy/dev/feast/record.sh`
+//! records them again.
+
+use crate::support::{
+    GatewayHarness, START_MICROS,
+    catalog::{catalog, entity, feature, view},
+};
+use gateway::http::{FeastCompatibility, FeastConfig};
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, time::Duration};
+
+const RECORDED: &str = include_str!("feast/answers.jsonl");
+
+/// Requests whose responses have the same status and form as Feast's, but a text of their own.
+/// There, Feast shows internal details of Python (an attribute, a position, the order of a set), or
+/// the path does not belong to Feast.
+const DIFFERENT_TEXT: &[&str] = &[
+    "no key",
+    "another key",
+    "no rows",
+    "a null key",
+    "a null key among others",
+    "a list for a key",
+    "an object for a key",
+    "a null event time",
+    "a null key, written",
+    "a body that is not JSON",
+    "a body that ends in a comma",
+    "a write that is not JSON",
+    "a push that is not JSON",
+    "lookups are posted",
+    "health is not posted",
+    "an unknown path",
+    "nothing to get",
+    "writes are posted",
+    "pushes are posted",
+];
+
+/// Feast's Python server ignores the ttl (feast-dev/feast#6821). Atoll never serves expired values.
+const EXPIRED: &[&str] = &["an expired row", "an expired row among others"];
+
+/// Creates a gateway with the views of `deploy/dev/feast/repo/features.py`.
+fn feast_harness(compat: FeastCompatibility) -> GatewayHarness {
+    let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
+    let item = entity(2, "item", &[("stock_code", "string")], &[0]);
+    let keys = [("customer_id", "int64"), ("stock_code", "string")];
+    let pair = entity(3, "customer_item", &keys, &[0]);
+    let mut activity = view(
+        1,
+        "customer_activity",
+        &customer,
+        1,
+        vec![
+            feature("orders_30d", "int64"),
+            feature("spend_30d", "float64"),
+            feature("segment", "string"),
+        ],
+    );
+    activity.ttl = Some(Duration::from_hours(30 * 24));
+    let mut popularity = view(
+        2,
+        "item_popularity",
+        &item,
+        1,
+        vec![
+            feature("views_10m", "int64"),
+            feature("price", "float32"),
+            feature("segment", "string"),
+        ],
+    );
+    popularity.ttl = Some(Duration::from_hours(1));
+    let affinity = vec![feature("bought", "int64"), feature("score", "float64")];
+    let affinity = view(3, "customer_item_affinity", &pair, 1, affinity);
+    let types = [
+        ("flag", "bool"),
+        ("small", "int32"),
+        ("big", "int64"),
+        ("single", "float32"),
+        ("double", "float64"),
+        ("text", "string"),
+        ("raw", "bytes"),
+        ("seen", "timestamp"),
+        ("flags", "list<bool>"),
+        ("smalls", "list<int32>"),
+        ("bigs", "list<int64>"),
+        ("singles", "list<float32>"),
+        ("doubles", "list<float64>"),
+        ("texts", "list<string>"),
+    ];
+    let types = types.map(|(name, ty)| feature(name, ty)).to_vec();
+    let types = view(4, "every_type", &customer, 1, types);
+    let services: &[(&str, &[&str])] = &[
+        (
+            "recommendations_v1",
+            &["customer_activity:*", "item_popularity:views_10m"],
+        ),
+        (
+            "affinities_v1",
+            &["customer_item_affinity:*", "customer_activity:orders_30d"],
+        ),
+        ("types_v1", &["every_type:*"]),
+    ];
+    let catalog = catalog(1, vec![activity, popularity, affinity, types], services);
+    let project = Some("shop".to_owned());
+    GatewayHarness::with_feast(catalog, FeastConfig { project, compat })
+}
+
+/// Replaces placeholders such as `{T-60}` with the time that many seconds before the start of the
+/// test.
+fn fill_times(text: &str) -> String {
+    let mut output = String::new();
+    let mut rest = text;
+    while let Some((prefix, suffix)) = rest.split_once("{T-") {
+        let (placeholder, suffix) = suffix.split_once('}').unwrap();
+        let (seconds, format) = placeholder.split_once('|').unwrap_or((placeholder, ""));
+        let micros = (seconds.parse::<f64>().unwrap() * 1e6) as u64;
+        let hours = if format == "offset" { 2 } else { 0 };
+        let shifted_micros = START_MICROS - micros + hours * 3_600_000_000;
+        let time = jiff::Timestamp::from_microsecond(shifted_micros.try_into().unwrap()).unwrap();
+        let time = time.to_string();
+        let without_zone = time.trim_end_matches('Z');
+        output.push_str(prefix);
+        output.push_str(&match format {
+            "" => time.clone(),
+            "naive" => without_zone.to_owned(),
+            "space" => without_zone.replace('T', " "),
+            "offset" => format!("{without_zone}+02:00"),
+            other => panic!("no form {other}"),
+        });
+        rest = suffix;
+    }
+    output + rest
+}
+
+/// Returns the columns of a response by name. Within a view, their order is that of a Python set,
+/// which differs in each process.
+fn columns_by_name(response: &Value) -> BTreeMap<String, Value> {
+    let names = response["metadata"]["feature_names"].as_array().unwrap();
+    let columns = response["results"].as_array().unwrap();
+    assert_eq!(names.len(), columns.len());
+    let columns = names.iter().zip(columns);
+    columns
+        .map(|(name, column)| (name.as_str().unwrap().to_owned(), column.clone()))
+        .collect()
+}
+
+/// Replaces the event times of a response with placeholders relative to the start of the test, as
+/// in the recording.
+fn with_relative_times(mut response: Value) -> Value {
+    let results = response.get_mut("results").and_then(Value::as_array_mut);
+    let Some(results) = results else {
+        return response;
+    };
+    for result in results {
+        for time in result["event_timestamps"].as_array_mut().unwrap() {
+            let parsed: jiff::Timestamp = time.as_str().unwrap().parse().unwrap();
+            let micros = parsed.as_microsecond();
+            if micros != 0 {
+                let micros_ago = i64::try_from(START_MICROS).unwrap() - micros;
+                *time = json!(format!("{{T-{}}}", micros_ago as f64 / 1e6));
+            }
+        }
+    }
+    response
+}
+
+fn are_equal(actual: &Value, recorded: &Value) -> bool {
+    match (actual.as_object(), recorded.as_object()) {
+        (Some(own), Some(other))
+            if own.contains_key("results") && other.contains_key("results") =>
+        {
+            own.len() == other.len() && columns_by_name(actual) == columns_by_name(recorded)
+        }
+        _ => actual == recorded,
+    }
+}
+
+async fn send(harness: &GatewayHarness, request: &Value) -> (u16, Value) {
+    let path = request["path"].as_str().unwrap();
+    let text = match &request["body"] {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        body => body.to_string(),
+    };
+    let (status, text) = harness
+        .exchange(
+            request["method"].as_str().unwrap(),
+            path,
+            &fill_times(&text),
+        )
+        .await;
+    let response = serde_json::from_str(&text).unwrap_or_else(|_| json!({ "text": text }));
+    (status, with_relative_times(response))
+}
+
+#[tokio::test]
+async fn responses_match_the_recorded_ones_of_feasts_python_server() {
+    let harness = feast_harness(FeastCompatibility::Python);
+    let (mut equal_count, mut different_count) = (0, 0);
+    let mut differences = Vec::new();
+    for line in RECORDED.lines() {
+        let recorded: Value = serde_json::from_str(line).unwrap();
+        let name = recorded["name"].as_str().unwrap();
+        let (status, response) = send(&harness, &recorded).await;
+        if u64::from(status) != recorded["status"].as_u64().unwrap() {
+            differences.push(format!(
+                "{name}: {status} and not {}: {response}",
+                recorded["status"]
+            ));
+        } else if DIFFERENT_TEXT.contains(&name) {
+            different_count += 1;
+            assert!(!response.is_null(), "{name}");
+        } else if EXPIRED.contains(&name) {
+            different_count += 1;
+            let text = response.to_string();
+            assert!(
+                text.contains("OUTSIDE_MAX_AGE") && !text.contains("regular"),
+                "{text}"
+            );
+        } else if are_equal(&response, &recorded["answer"]) {
+            equal_count += 1;
+        } else {
+            differences.push(format!("{name}: {response} and not {}", recorded["answer"]));
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    assert_eq!(different_count, DIFFERENT_TEXT.len() + EXPIRED.len());
+    assert!(equal_count >= 200, "{equal_count}");
+}
+
+#[tokio::test]
+async fn spec_mode_distinguishes_nulls_expired_values_and_errors() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let frame = json!({
+        "customer_id": [1, 2], "orders_30d": [1, null], "spend_30d": [0.5, 1.5],
+        "event_timestamp": [fill_times("{T-10.25}"), fill_times("{T-3456000}")],
+    });
+    let body = json!({ "feature_view_name": "customer_activity", "df": frame });
+    let (status, text) = harness
+        .exchange("POST", "/write-to-online-store", &body.to_string())
+        .await;
+    assert_eq!((status, text.as_str()), (200, "null"));
+    let newer = json!({ "customer_id": [2], "orders_30d": [null], "event_timestamp": [fill_times("{T-5}")] });
+    let body = json!({ "push_source_name": "customer_activity", "df": newer });
+    assert_eq!(
+        harness
+            .exchange("POST", "/feast/shop/push", &body.to_string())
+            .await
+            .0,
+        200
+    );
+
+    let features = [
+        "customer_activity:orders_30d",
+        "customer_activity:spend_30d",
+        "customer_activity:segment",
+    ];
+    let body = json!({ "entities": { "customer_id": [1, 2] }, "features": features });
+    let (status, text) = harness
+        .exchange("POST", "/get-online-features", &body.to_string())
+        .await;
+    assert_eq!(status, 200, "{text}");
+    let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
+    assert_eq!(
+        columns["orders_30d"]["statuses"],
+        json!(["PRESENT", "NULL_VALUE"])
+    );
+    assert_eq!(
+        columns["spend_30d"]["statuses"],
+        json!(["PRESENT", "OUTSIDE_MAX_AGE"])
+    );
+    assert_eq!(
+        columns["segment"]["statuses"],
+        json!(["NOT_FOUND", "NOT_FOUND"])
+    );
+    assert_eq!(
+        columns["orders_30d"]["event_timestamps"][0],
+        "2026-11-20T09:59:49.750Z"
+    );
+    check_spec_errors(&harness, &features).await;
+}
+
+async fn check_spec_errors(harness: &GatewayHarness, features: &[&str]) {
+    for (body, words) in [
+        (
+            json!({ "entities": { "customer_id": ["x"] }, "features": features }),
+            "customer_id",
+        ),
+        (
+            json!({ "entities": { "customer_id": [1] }, "features": [] }),
+            "No features",
+        ),
+        (
+            json!({ "entities": { "stock_code": ["a"] }, "features": features }),
+            "Missing join key",
+        ),
+    ] {
+        let (status, text) = harness
+            .exchange("POST", "/get-online-features", &body.to_string())
+            .await;
+        assert!(status == 400 && text.contains(words), "{status} {text}");
+    }
+    let (status, text) = harness
+        .exchange(
+            "POST",
+            "/feast/none/get-online-features",
+            "{\"entities\": {}}",
+        )
+        .await;
+    assert!(
+        status == 404 && text.contains("UNKNOWN_PROJECT"),
+        "{status} {text}"
+    );
+}
+
+#[tokio::test]
+async fn failed_writes_and_reads_are_errors_and_never_not_found() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let frame =
+        json!({ "customer_id": [1], "orders_30d": [1], "event_timestamp": [fill_times("{T-1}")] });
+    for to in ["offline", "online_and_offline"] {
+        let body = json!({ "push_source_name": "customer_activity", "df": frame, "to": to });
+        let (status, text) = harness.exchange("POST", "/push", &body.to_string()).await;
+        assert!(
+            status == 400 && text.contains("no offline store"),
+            "{status} {text}"
+        );
+    }
+    let future_event = json!({ "customer_id": [1], "orders_30d": [1], "event_timestamp": ["2027-11-20T10:00:00Z"] });
+    let body = json!({ "push_source_name": "customer_activity", "df": future_event });
+    let (status, text) = harness.exchange("POST", "/push", &body.to_string()).await;
+    assert!(
+        status == 400 && text.contains("EVENT_TIME_IN_FUTURE"),
+        "{status} {text}"
+    );
+    harness.rows.fail((0..8).map(proto::id::ShardId));
+    let body =
+        json!({ "entities": { "customer_id": [1] }, "features": ["customer_activity:orders_30d"] });
+    let (status, text) = harness
+        .exchange("POST", "/get-online-features", &body.to_string())
+        .await;
+    assert!(
+        status == 503 && text.contains("cannot be read"),
+        "{status} {text}"
+    );
+}
+
+/// Sends a body to a Feast endpoint of Atoll, and returns the status and the text of the response.
+async fn post(harness: &GatewayHarness, path: &str, body: &Value) -> (u16, String) {
+    harness.exchange("POST", path, &body.to_string()).await
+}
+
+#[tokio::test]
+async fn names_match_without_regard_to_case_and_unknown_columns_are_refused() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let write = async |columns: Value| {
+        let mut frame = json!({ "Customer-Id": [1], "created": [null], "event_timestamp": [fill_times("{T-5}")] });
+        let columns = columns.as_object().unwrap().clone();
+        frame.as_object_mut().unwrap().extend(columns);
+        let body = json!({ "push_source_name": "Customer_Activity", "df": frame });
+        post(&harness, "/push", &body).await
+    };
+    assert_eq!(write(json!({ "ORDERS_30D": [4] })).await.0, 200);
+    for (columns, words) in [
+        (json!({ "order_30d": [5] }), "did you mean orders_30d?"),
+        (
+            json!({ "orders_30d": [5], "Orders_30d": [6] }),
+            "several columns for orders_30d",
+        ),
+    ] {
+        let (status, text) = write(columns).await;
+        assert!(status == 400 && text.contains(words), "{status} {text}");
+    }
+    let body =
+        json!({ "entities": { "Customer_ID": [1] }, "features": ["Customer_Activity:Orders_30d"] });
+    let (status, text) = post(&harness, "/feast/Shop/get-online-features", &body).await;
+    assert_eq!(status, 200, "{text}");
+    let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
+    assert_eq!(columns["Orders_30d"]["values"], json!([4]));
+    assert_eq!(columns["Customer_ID"]["values"], json!([1]));
+}
+
+#[tokio::test]
+async fn large_data_frame_is_written_completely() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let rows = 20_001;
+    let mut frame = json!({
+        "customer_id": (0..rows).collect::<Vec<i64>>(), "orders_30d": (0..rows).collect::<Vec<i64>>(),
+        "event_timestamp": vec![fill_times("{T-5}"); 20_001],
+    });
+    let write = async |frame: &Value| {
+        let body = json!({ "feature_view_name": "customer_activity", "df": frame });
+        post(&harness, "/write-to-online-store", &body).await
+    };
+    assert_eq!(write(&frame).await, (200, "null".to_owned()));
+    let body = json!({ "entities": { "customer_id": [0, 10_000, 20_000] }, "features": ["customer_activity:orders_30d"] });
+    let (_, text) = post(&harness, "/get-online-features", &body).await;
+    let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
+    assert_eq!(columns["orders_30d"]["values"], json!([0, 10_000, 20_000]));
+
+    frame["event_timestamp"][15_000] = json!("2027-11-20T10:00:00Z");
+    let (status, text) = write(&frame).await;
+    let expected = "1 of 20001 rows were rejected and the others written; row 15000: ";
+    assert!(status == 400 && text.contains(expected), "{status} {text}");
+}
+
+#[tokio::test]
+async fn keys_with_one_name_and_two_types_belong_to_their_views() {
+    let user = entity(1, "user", &[("id", "int64")], &[0]);
+    let user_2 = entity(2, "user_2", &[("id", "string")], &[0]);
+    let clicks = view(1, "clicks", &user, 1, vec![feature("count", "int64")]);
+    let visits = view(2, "visits", &user_2, 1, vec![feature("count", "int64")]);
+    let catalog = catalog(1, vec![clicks, visits], &[]);
+    // Neither the path nor the settings name the project, because it is the only one.
+    let harness = GatewayHarness::with_feast(catalog, FeastConfig::default());
+    for (view, id) in [("clicks", json!(7)), ("visits", json!("a7"))] {
+        let frame = json!({ "id": [id], "count": [3], "event_timestamp": [fill_times("{T-5}")] });
+        let body = json!({ "feature_view_name": view, "df": frame });
+        assert_eq!(post(&harness, "/write-to-online-store", &body).await.0, 200);
+        let body = json!({ "entities": { "id": [id] }, "features": [format!("{view}:count")] });
+        let (status, text) = post(&harness, "/get-online-features", &body).await;
+        assert_eq!(status, 200, "{text}");
+        let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
+        assert_eq!(columns["count"]["values"], json!([3]), "{view}");
+    }
+}
+
+#[tokio::test]
+async fn materialize_says_how_to_load_rows_instead() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    for path in ["/materialize", "/feast/shop/materialize-incremental"] {
+        let (status, text) =
+            post(&harness, path, &json!({ "end_ts": "2026-11-20T10:00:00" })).await;
+        assert!(status == 501 && text.contains("atoll load"), "{text}");
+    }
+}

@@ -1,0 +1,21 @@
+//! Tests of a gateway through its gRPC and HTTP interfaces, with rows in memory.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+#[path = "../../../proto/tests/mutations/mod.rs"]
+mod mutations;
+mod support;
+
+mod admission;
+mod assemble_oracle;
+mod feast;
+mod grpc_lookup;
+mod grpc_services;
+mod grpc_write;
+mod http;
+mod matrix;
+mod mutated_bodies;
+mod openapi;
+mod other_roles;
+mod registry;
+mod slow_callers;

@@ -1,0 +1,371 @@
+//! A gateway over rows in memory. It merges and encodes rows like a real node, but runs in this
+//! process.
+
+pub mod catalog;
+pub mod clients;
+pub mod openapi;
+pub mod rows;
+
+use gateway::{
+    Gateway, GatewayConfig, GatewayDependencies, Readiness,
+    access::{AccessGuard, Caller},
+    catalog::{CatalogProvider, GatewayCatalog},
+    cluster::{ClusterBackend, ErasureRetention},
+    environment::{GatewayClock, Randomness},
+    error::ApiError,
+    http::FeastConfig,
+    registry::RegistryBackend,
+};
+use parking_lot::Mutex;
+use proto::{
+    id::{ResidencyId, Revision},
+    reason::ErrorReason,
+};
+use rows::InMemoryReplicas;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::sync::watch;
+use wire::v1;
+
+/// The wall clock at the start of a test: 2026-11-20T10:00:00Z.
+pub const START_MICROS: u64 = 1_795_168_800_000_000;
+pub const SECOND: u64 = 1_000_000;
+
+/// The gateway and the components that a test can control.
+pub struct GatewayHarness {
+    pub gateway: Arc<Gateway>,
+    pub rows: Arc<InMemoryReplicas>,
+    pub clock: Arc<ManualGatewayClock>,
+    pub catalog: Arc<TestCatalog>,
+    pub readiness: watch::Sender<Readiness>,
+}
+
+pub struct ManualGatewayClock(AtomicU64);
+
+impl ManualGatewayClock {
+    pub fn set(&self, wall_micros: u64) {
+        self.0.store(wall_micros, Ordering::Relaxed);
+    }
+}
+
+impl GatewayClock for ManualGatewayClock {
+    fn monotonic_micros(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn wall_micros(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+struct SequentialRandomness(AtomicU64);
+
+impl Randomness for SequentialRandomness {
+    fn random_u128(&self) -> u128 {
+        u128::from(self.0.fetch_add(1, Ordering::Relaxed)) << 32
+    }
+}
+
+pub struct TestCatalog(Mutex<Option<Arc<GatewayCatalog>>>);
+
+impl TestCatalog {
+    /// Removes the catalog, as before the cluster is initialized.
+    pub fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn put(&self, catalog: GatewayCatalog) {
+        *self.0.lock() = Some(Arc::new(catalog));
+    }
+}
+
+impl CatalogProvider for TestCatalog {
+    fn current(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
+        let catalog = self.0.lock().clone();
+        catalog.ok_or_else(|| ApiError::new(ErrorReason::NotReady, "there is no cluster yet"))
+    }
+}
+
+/// A scanner whose shards cannot be scanned, to test how errors pass through the gateway.
+struct FailingScanner;
+
+#[tonic::async_trait]
+impl gateway::scan::ViewScanner for FailingScanner {
+    async fn scan(
+        &self,
+        _: proto::id::ViewId,
+        shard: proto::id::ShardId,
+    ) -> Result<Box<dyn gateway::scan::RecordStream>, ApiError> {
+        let message = format!("shard {shard} cannot be scanned now");
+        Err(ApiError::new(ErrorReason::NoPrimary, message))
+    }
+
+    fn schemas(&self) -> Arc<dyn proto::schema::SchemaProvider + Send + Sync> {
+        Arc::new(proto::schema::SchemaMap::default())
+    }
+}
+
+/// A registry that builds its responses from the requests, to test how both pass through the
+/// gateway.
+struct EchoRegistry;
+
+#[tonic::async_trait]
+impl RegistryBackend for EchoRegistry {
+    async fn newest(&self) -> Result<Revision, ApiError> {
+        Ok(Revision(0))
+    }
+
+    async fn plan(
+        &self,
+        _: &Caller,
+        request: v1::PlanRequest,
+    ) -> Result<v1::PlanResponse, ApiError> {
+        let changes = request.files.into_iter().map(|file| v1::Change {
+            action: v1::ChangeAction::Create.into(),
+            object: file.name,
+            ..Default::default()
+        });
+        Ok(v1::PlanResponse {
+            base_revision: 1,
+            changes: changes.collect(),
+            ..Default::default()
+        })
+    }
+
+    async fn apply(
+        &self,
+        _: &Caller,
+        request: v1::ApplyRequest,
+    ) -> Result<v1::ApplyResponse, ApiError> {
+        if request
+            .expect_revision
+            .is_some_and(|revision| revision != 1)
+        {
+            return Err(ApiError::new(
+                ErrorReason::RevisionChanged,
+                "the registry is at revision 1; plan again",
+            ));
+        }
+        Ok(v1::ApplyResponse {
+            revision: 2,
+            changes: Vec::new(),
+        })
+    }
+
+    async fn get(
+        &self,
+        _: &Caller,
+        request: v1::GetRequest,
+    ) -> Result<v1::RegistryObject, ApiError> {
+        Err(ApiError::new(
+            ErrorReason::UnknownView,
+            format!("there is no {}", request.name),
+        ))
+    }
+
+    async fn list(&self, _: &Caller, _: v1::ListRequest) -> Result<v1::ListResponse, ApiError> {
+        Ok(v1::ListResponse {
+            revision: 1,
+            objects: Vec::new(),
+        })
+    }
+
+    async fn history(&self, _: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
+        Ok(v1::HistoryResponse {
+            entries: Vec::new(),
+        })
+    }
+
+    async fn rollback(
+        &self,
+        _: &Caller,
+        request: v1::RollbackRequest,
+    ) -> Result<v1::ApplyResponse, ApiError> {
+        Ok(v1::ApplyResponse {
+            revision: request.revision,
+            changes: Vec::new(),
+        })
+    }
+
+    async fn plan_rollback(
+        &self,
+        request: v1::RollbackRequest,
+    ) -> Result<v1::PlanResponse, ApiError> {
+        Ok(v1::PlanResponse {
+            base_revision: request.revision,
+            ..Default::default()
+        })
+    }
+
+    fn watch(
+        &self,
+        request: v1::WatchRequest,
+    ) -> futures::stream::BoxStream<'static, v1::RevisionNotice> {
+        let notice = v1::RevisionNotice {
+            revision: request.after_revision + 1,
+        };
+        Box::pin(futures::stream::iter([notice]))
+    }
+}
+
+struct SingleNodeCluster;
+
+#[tonic::async_trait]
+impl ClusterBackend for SingleNodeCluster {
+    async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
+        let node = v1::NodeStatus {
+            name: "eu-1".into(),
+            roles: vec!["node".into(), "gateway".into()],
+            reachable: true,
+            primaries: 1,
+            staleness_seconds: Some(0.25),
+            ..Default::default()
+        };
+        let group = v1::GroupStatus {
+            group: "global".into(),
+            ..Default::default()
+        };
+        Ok(v1::StatusResponse {
+            cluster_name: "shop-prod".into(),
+            region: "eu".into(),
+            nodes: vec![node],
+            groups: vec![group],
+            warnings: vec!["1 voter".into()],
+            shards: 1,
+            ..Default::default()
+        })
+    }
+
+    async fn shards(&self, _: v1::ShardsRequest) -> Result<v1::ShardsResponse, ApiError> {
+        let replica = v1::ReplicaStatus {
+            node: "eu-1".into(),
+            role: "primary".into(),
+            in_sync: true,
+            position: None,
+        };
+        let shard = v1::ShardStatus {
+            primary: "eu-1".into(),
+            replicas: vec![replica],
+            committed: Some(7),
+            ..Default::default()
+        };
+        Ok(v1::ShardsResponse {
+            revision: 3,
+            shards: vec![shard],
+        })
+    }
+
+    async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
+        let own_lag = v1::OriginLag {
+            origin: "eu".into(),
+            staleness_us: Some(250_000),
+            ..Default::default()
+        };
+        let remote_lag = v1::OriginLag {
+            origin: "us".into(),
+            links: vec![v1::LinkCount {
+                state: "replay".into(),
+                shards: 1,
+            }],
+            ..Default::default()
+        };
+        Ok(v1::LagResponse {
+            region: "eu".into(),
+            origins: vec![own_lag, remote_lag],
+            ..Default::default()
+        })
+    }
+
+    fn gateways(&self) -> usize {
+        1
+    }
+
+    fn erasure_retention(&self, _: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
+        let retention = |region: &str, topic_retention| ErasureRetention {
+            region: region.into(),
+            disk_retention: Duration::from_hours(24),
+            topic_retention,
+            cache_retention: None,
+        };
+        let topic_retention = Some(Duration::from_hours(48));
+        vec![retention("eu", None), retention("us", topic_retention)]
+    }
+
+    fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {
+        let gateway = v1::GatewayAddress {
+            node: "eu-1".into(),
+            reachable: Some(true),
+            ..Default::default()
+        };
+        let region = v1::RegionStatus {
+            name: "eu".into(),
+            state: "active".into(),
+            copies: 2,
+            gateways: vec![gateway],
+            ..Default::default()
+        };
+        Ok(v1::ListRegionsResponse {
+            regions: vec![region],
+            ..Default::default()
+        })
+    }
+}
+
+impl GatewayHarness {
+    /// Creates a gateway with the empty shop of [`catalog::shop`].
+    pub fn new() -> Self {
+        Self::with_catalog(catalog::shop())
+    }
+
+    pub fn with_catalog(catalog: GatewayCatalog) -> Self {
+        Self::with_feast(catalog, FeastConfig::default())
+    }
+
+    pub fn with_feast(catalog: GatewayCatalog, feast: FeastConfig) -> Self {
+        Self::with_settings(
+            catalog,
+            GatewayConfig {
+                feast,
+                ..GatewayConfig::default()
+            },
+        )
+    }
+
+    pub fn with_settings(catalog: GatewayCatalog, settings: GatewayConfig) -> Self {
+        let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
+        let catalog = Arc::new(TestCatalog(Mutex::new(Some(Arc::new(catalog)))));
+        let rows = Arc::new(InMemoryReplicas::new(
+            Arc::clone(&catalog),
+            Arc::clone(&clock),
+        ));
+        let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
+        let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            region: "eu".into(),
+            catalogs: Arc::clone(&catalog) as Arc<dyn CatalogProvider>,
+            replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,
+            writer: Arc::clone(&rows) as Arc<dyn gateway::write::writer::ShardWriter>,
+            scanner: Arc::new(FailingScanner),
+            registry: Arc::new(EchoRegistry),
+            cluster: Arc::new(SingleNodeCluster),
+            clock: Arc::clone(&clock) as Arc<dyn GatewayClock>,
+            randomness: Arc::new(SequentialRandomness(AtomicU64::new(1))),
+            guard: AccessGuard::unrestricted(Arc::clone(&clock) as Arc<dyn GatewayClock>),
+            readiness: readiness_receiver,
+            metrics: prometheus_client::registry::Registry::default(),
+            settings,
+        }));
+        Self {
+            gateway,
+            rows,
+            clock,
+            catalog,
+            readiness,
+        }
+    }
+}

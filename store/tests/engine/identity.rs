@@ -1,0 +1,245 @@
+//! Tests that a store keeps its id as long as it has its data, and gets a new one when the data is
+//! lost.
+
+use crate::common::*;
+use proto::id::StoreId;
+use std::sync::Arc;
+use store::{
+    RecoveredStore, Store, StoreConfig, StoreIdCandidates, StoreOpenError, StoreWriter,
+    disk::{Disk, FaultDisk, RealDisk},
+    segment::SegmentHeader,
+};
+
+type StoreOpenResult = Result<(Arc<Store>, StoreWriter, RecoveredStore), StoreOpenError>;
+
+fn open_with_ids(disk: &FaultDisk, fresh: u64, legacy_id: Option<u64>) -> StoreOpenResult {
+    let candidates = StoreIdCandidates {
+        fresh: StoreId(fresh),
+        legacy_id: legacy_id.map(StoreId),
+    };
+    Store::open_with_id(Arc::new(disk.clone()), settings(), candidates)
+}
+
+fn reopened_id(disk: &FaultDisk, fresh: u64, legacy_id: Option<u64>) -> u64 {
+    disk.kill_process();
+    open_with_ids(disk, fresh, legacy_id).unwrap().0.id().0
+}
+
+fn delete_files(disk: &FaultDisk, is_lost: impl Fn(&str) -> bool) {
+    disk.kill_process();
+    for (path, _) in disk.files() {
+        if is_lost(&path) {
+            disk.delete(&path).unwrap();
+            disk.sync_dir("store").unwrap();
+        }
+    }
+}
+
+/// Converts the directory to the previous format, which has no store id.
+fn convert_to_format_2(disk: &FaultDisk) {
+    delete_files(disk, |path| path.ends_with("/ID"));
+    for (path, _) in disk.files() {
+        if path.ends_with(".log") || path.ends_with(".base") {
+            let file = disk.open(&path).unwrap();
+            let mut bytes = [0; 64];
+            file.read_at(0, &mut bytes).unwrap();
+            let header = SegmentHeader::decode(&bytes, &path).unwrap().unwrap();
+            let old_header = SegmentHeader { owner: 0, ..header };
+            file.write_at(0, &old_header.encode()).unwrap();
+        }
+    }
+    let format = disk.open("store/FORMAT").unwrap();
+    format.write_at(0, b"atoll store 2\n").unwrap();
+}
+
+#[test]
+fn store_keeps_its_id_even_before_the_first_write() {
+    let disk = FaultDisk::new(1);
+    assert_eq!(open_with_ids(&disk, 7, None).unwrap().0.id(), StoreId(7));
+    disk.crash();
+    assert_eq!(
+        reopened_id(&disk, 8, None),
+        7,
+        "the store has its id before the first write"
+    );
+    let (_, mut writer, _) = open_with_ids(&disk, 8, None).unwrap();
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    drop(writer);
+    disk.crash();
+    assert_eq!(reopened_id(&disk, 9, Some(5)), 7);
+}
+
+#[test]
+fn store_without_files_gets_a_new_id() {
+    let disk = FaultDisk::new(1);
+    drop(open_with_ids(&disk, 7, None).unwrap());
+    delete_files(&disk, |_| true);
+    assert_eq!(reopened_id(&disk, 8, Some(7)), 8);
+}
+
+#[test]
+fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open_with_ids(&disk, 7, None).unwrap();
+    write_until_compacted(&store, &mut writer, &[SHARD]);
+    drop((store, writer));
+    assert!(disk.files().iter().any(|(path, _)| path.ends_with(".base")));
+    delete_files(&disk, |path| path.ends_with(".log"));
+
+    let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, None).unwrap();
+    assert_eq!(
+        (store.id(), recovered_store.lost_store_id),
+        (StoreId(8), Some(StoreId(7)))
+    );
+    assert!(recovered_store.shards.is_empty());
+    // The shard is created again with a new log. Rows of the earlier store must not reappear.
+    write(&mut writer, SHARD, &[put(100, 1)]);
+    flush(&mut writer);
+    drop((store, writer));
+    disk.crash();
+    let (store, _, recovered_store) = open_with_ids(&disk, 9, None).unwrap();
+    assert_eq!(
+        (store.id(), recovered_store.lost_store_id),
+        (StoreId(8), None)
+    );
+    let keys: Vec<u64> = (0..7).collect();
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [MISSING; 7]);
+    assert_eq!(read(&store, SHARD, 100), found(1));
+    let discarded = disk
+        .files()
+        .iter()
+        .filter(|(path, _)| path.ends_with(".former"))
+        .count();
+    assert!(
+        (1..=4).contains(&discarded),
+        "{discarded} discarded files are kept for inspection"
+    );
+}
+
+#[test]
+fn lost_or_corrupt_id_file_is_restored_from_the_segments() {
+    let disk = FaultDisk::new(1);
+    drop(open_with_ids(&disk, 7, None).unwrap());
+    delete_files(&disk, |path| path.ends_with("/ID"));
+    assert_eq!(reopened_id(&disk, 8, None), 7);
+    disk.kill_process();
+    disk.flip_bit("store/ID", 20, 1);
+    assert_eq!(reopened_id(&disk, 8, None), 7);
+    assert_eq!(reopened_id(&disk, 8, None), 7, "the file was restored");
+}
+
+#[test]
+fn directory_with_files_of_two_stores_is_refused() {
+    let (one, other) = (FaultDisk::new(1), FaultDisk::new(2));
+    drop((
+        open_with_ids(&one, 7, None).unwrap(),
+        open_with_ids(&other, 8, None).unwrap(),
+    ));
+    one.kill_process();
+    other.kill_process();
+    let file = other.open("store/ID").unwrap();
+    let mut bytes = vec![0; file.size_bytes().unwrap() as usize];
+    file.read_at(0, &mut bytes).unwrap();
+    one.open("store/ID").unwrap().write_at(0, &bytes).unwrap();
+    let error = open_with_ids(&one, 9, None).err().unwrap().to_string();
+    assert_eq!(
+        error,
+        "store contains files of store 0000000000000007 and of store 0000000000000008; move the files of one of them to another directory"
+    );
+}
+
+#[test]
+fn directory_of_format_2_keeps_its_rows_and_its_legacy_id() {
+    let disk = FaultDisk::new(1);
+    drop(store_with_hint_files(&disk));
+    disk.kill_process();
+    convert_to_format_2(&disk);
+    let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, Some(5)).unwrap();
+    assert_eq!(
+        (store.id(), recovered_store.lost_store_id),
+        (StoreId(5), None)
+    );
+    assert_eq!(read(&store, SHARD, 59), found(59));
+    write(&mut writer, SHARD, &[put(1, 100)]);
+    drop((store, writer));
+    disk.crash();
+    assert_eq!(
+        reopened_id(&disk, 9, None),
+        5,
+        "the directory contains the id now"
+    );
+    disk.kill_process();
+    convert_to_format_2(&disk);
+    delete_files(&disk, |path| path.ends_with(".log"));
+    assert_eq!(
+        reopened_id(&disk, 9, Some(5)),
+        9,
+        "the legacy id is used only if the log exists"
+    );
+}
+
+#[test]
+fn store_opens_after_a_crash_at_any_step_of_its_creation() {
+    for step in 0.. {
+        let disk = FaultDisk::new(step);
+        disk.fail_change(step, store::disk::DiskFault::PowerLoss);
+        let opened = open_with_ids(&disk, 7, None);
+        let is_created = opened.is_ok();
+        drop(opened);
+        disk.crash();
+        let (reopened, mut writer, recovered_store) = open_with_ids(&disk, 8, None).unwrap();
+        assert!(
+            matches!(reopened.id(), StoreId(7 | 8)) && recovered_store.corrupt_ranges.is_empty(),
+            "step {step}"
+        );
+        write(&mut writer, SHARD, &[put(1, 10)]);
+        flush(&mut writer);
+        let id = reopened.id();
+        drop((reopened, writer));
+        disk.crash();
+        let (store, _, _) = open_with_ids(&disk, 9, None).unwrap();
+        assert_eq!(
+            (store.id(), read(&store, SHARD, 1)),
+            (id, found(10)),
+            "step {step}"
+        );
+        if is_created {
+            assert!(step > 5, "{step}");
+            break;
+        }
+    }
+}
+
+#[test]
+fn store_on_a_real_disk_gets_a_new_id_without_its_log_or_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |fresh: u64| {
+        let disk = Arc::new(RealDisk::open(dir.path()).unwrap());
+        let settings = StoreConfig {
+            segment_bytes: 256 << 10,
+            ..StoreConfig::default()
+        };
+        let naming = StoreIdCandidates {
+            fresh: StoreId(fresh),
+            legacy_id: None,
+        };
+        Store::open_with_id(disk, settings, naming)
+            .unwrap()
+            .0
+            .id()
+            .0
+    };
+    assert_eq!((open(7), open(8)), (7, 7));
+    let delete_files_with = |extension: &str| {
+        let disk = RealDisk::open(dir.path()).unwrap();
+        for name in disk.list("store").unwrap() {
+            if name.ends_with(extension) {
+                disk.delete(&format!("store/{name}")).unwrap();
+            }
+        }
+    };
+    delete_files_with(".log");
+    assert_eq!((open(8), open(9)), (8, 8), "without its log");
+    delete_files_with("");
+    assert_eq!((open(10), open(11)), (10, 10), "without any files");
+}

@@ -1,0 +1,490 @@
+//! Tests which data compaction, the sweep and log retention remove, which they must keep, and when
+//! a nearly full store refuses writes.
+
+use crate::common::*;
+use proto::{
+    entry::EntryView,
+    hlc::Hlc,
+    id::Position,
+    reason::{ErrorReason, RequestError},
+    time::EventTime,
+};
+use std::{sync::Arc, time::Duration};
+use store::{
+    LogConsumerId, LogReadOutcome, RowPresence, Store, StoreConfig, StoreFullError, StoreWriter,
+    disk::{Disk, FaultDisk},
+};
+
+/// Runs background steps until there is nothing left to do.
+fn run_maintenance(store: &Store, writer: &mut StoreWriter) {
+    for _ in 0..200 {
+        writer.log_commits().unwrap();
+        writer.sync().unwrap();
+        while store.hint_step().unwrap() {}
+        let done = store.compact_step(1 << 20).unwrap();
+        if done.is_idle {
+            return;
+        }
+    }
+    panic!("compaction does not finish");
+}
+
+fn large_row(n: u64, value: i64) -> TestRow {
+    TestRow {
+        padding: 3_000,
+        ..put(n, value)
+    }
+}
+
+fn write_rows(writer: &mut StoreWriter, entries: u64, keys: u64) {
+    for n in 0..entries {
+        write(writer, SHARD, &[large_row(n % keys, n as i64)]);
+    }
+}
+
+fn store_bytes(disk: &FaultDisk) -> u64 {
+    let segments = disk
+        .files()
+        .into_iter()
+        .filter(|(name, _)| name.ends_with(".log") || name.ends_with(".base"));
+    segments.map(|(_, bytes)| bytes).sum()
+}
+
+#[test]
+fn compaction_deletes_dead_segments_and_keeps_every_row() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 400, 20);
+    let before = store_bytes(&disk);
+    run_maintenance(&store, &mut writer);
+    let after = store_bytes(&disk);
+    assert!(after < before / 3, "{before} bytes before, {after} after");
+    let keys: Vec<u64> = (0..20).collect();
+    let expected: Vec<ReadResult> = (380..400).map(found).collect();
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    let (used, live) = store.used_and_live_bytes();
+    assert!(
+        live > 20 * 3_000 && live < 21 * 3_200,
+        "{live} of {used} bytes live"
+    );
+    drop((store, writer));
+    disk.crash();
+    let (store, _, recovered_store) = open(&disk);
+    assert!(recovered_store.corrupt_ranges.is_empty());
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    assert_eq!(
+        store.used_and_live_bytes().1,
+        live,
+        "the live bytes are the same after a restart"
+    );
+    assert_eq!(
+        recovered_store.shards[&SHARD].state.commit.position,
+        Position(400)
+    );
+}
+
+#[test]
+fn restart_with_corrupt_hint_files_shows_the_same_rows() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 150, 40);
+    run_maintenance(&store, &mut writer);
+    write_rows(&mut writer, 30, 40);
+    let keys: Vec<u64> = (0..40).collect();
+    flush(&mut writer);
+    let expected = read_all(&store, SHARD, VIEW, &keys);
+    drop((store, writer));
+    disk.kill_process();
+    let hints: Vec<String> = disk
+        .files()
+        .into_iter()
+        .map(|(name, _)| name)
+        .filter(|name| name.ends_with(".hint"))
+        .collect();
+    assert!(hints.len() > 1);
+    for hint in &hints {
+        disk.flip_bit(hint, 20, 3);
+    }
+    let (store, mut writer, recovered_store) = open(&disk);
+    assert!(recovered_store.corrupt_ranges.is_empty());
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    run_maintenance(&store, &mut writer);
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+}
+
+#[test]
+fn compaction_waits_until_the_commits_of_copied_rows_are_durable() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 100, 10);
+    while store.hint_step().unwrap() {}
+    let mut waited = false;
+    for _ in 0..20 {
+        let done = store.compact_step(1 << 20).unwrap();
+        waited |= done.waits_for_sync;
+        assert_eq!(
+            done.freed_bytes, 0,
+            "no segment is deleted before the last commit is logged"
+        );
+    }
+    assert!(waited);
+    run_maintenance(&store, &mut writer);
+    assert!(store.compact_step(1 << 20).unwrap().is_idle);
+}
+
+#[test]
+fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write(&mut writer, SHARD, &[put(1, 10), put(2, 20), put(3, 30)]);
+    writer
+        .raise_expiry_watermark(VIEW, EventTime::saturating(20))
+        .unwrap();
+    let expected = [MISSING, found(20), found(30)];
+    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
+    writer
+        .raise_expiry_watermark(VIEW, EventTime::saturating(5))
+        .unwrap();
+    assert_eq!(
+        store.expiry_watermark(VIEW),
+        EventTime::saturating(20),
+        "an expiry watermark never falls"
+    );
+    let mut removed = 0;
+    loop {
+        let done = store.sweep_step(10).unwrap();
+        removed += done.removed;
+        if done.is_round_complete {
+            break;
+        }
+    }
+    assert_eq!((removed, store.row_count(SHARD)), (1, 2));
+    writer.sync().unwrap();
+    drop((store, writer));
+    disk.crash();
+    let (store, _, _) = open(&disk);
+    assert_eq!(
+        (store.row_count(SHARD), store.expiry_watermark(VIEW)),
+        (2, EventTime::saturating(20))
+    );
+    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
+}
+
+/// A store with a tombstone of event time 1 at position 21. The deleted row is in an older segment.
+fn store_with_deleted_row(disk: &FaultDisk) -> (Arc<Store>, StoreWriter) {
+    let (store, mut writer, _) = open(disk);
+    write(&mut writer, SHARD, &[large_row(1, 0)]);
+    // These rows are never overwritten. They keep their segment, and so the dead record of the
+    // deleted row, on the disk.
+    for n in 100..119 {
+        write(&mut writer, SHARD, &[large_row(n, 1)]);
+    }
+    write(&mut writer, SHARD, &[tombstone(1, 1)]);
+    for n in 0..60 {
+        write(&mut writer, SHARD, &[large_row(200 + n % 3, n as i64)]);
+    }
+    (store, writer)
+}
+
+fn sweep_round(store: &Store) -> u64 {
+    let mut removed = 0;
+    loop {
+        let done = store.sweep_step(1_000).unwrap();
+        removed += done.removed;
+        if done.is_round_complete {
+            return removed;
+        }
+    }
+}
+
+/// Whether any file contains 64 consecutive bytes of this value.
+fn is_on_disk(disk: &FaultDisk, byte: u8) -> bool {
+    disk.files().iter().any(|(name, size)| {
+        let mut content = vec![0; *size as usize];
+        disk.open(name).unwrap().read_at(0, &mut content).unwrap();
+        content
+            .windows(64)
+            .any(|window| window.iter().all(|value| *value == byte))
+    })
+}
+
+#[test]
+fn deleted_rows_are_erased_from_disk_in_time() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    let secret = TestRow {
+        padding: 2_500,
+        ..put(1, 0xab)
+    };
+    write(&mut writer, SHARD, &[secret]);
+    for n in 2..80 {
+        let row = TestRow {
+            padding: 2_500,
+            ..put(n, n as i64)
+        };
+        write(&mut writer, SHARD, &[row]);
+    }
+    write(&mut writer, SHARD, &[tombstone(1, 1_000)]);
+    let hour = 3_600_000;
+    let begin = hlc_at(Position(100)).millis();
+    let mut run_at_hour = |hours: u64| {
+        store.set_wall_time(begin + hours * hour);
+        writer.rotate_old_segment().unwrap();
+        run_maintenance(&store, &mut writer);
+    };
+    run_at_hour(0);
+    assert!(
+        is_on_disk(&disk, 0xab),
+        "no segment is compacted for a single row"
+    );
+    (0..14).for_each(|half_day| run_at_hour(half_day * 12));
+    assert!(!is_on_disk(&disk, 0xab));
+    let files = disk.files().len();
+    (14..20).for_each(|half_day| run_at_hour(half_day * 12));
+    assert_eq!(
+        disk.files().len(),
+        files,
+        "there is nothing left to compact"
+    );
+    assert_eq!(read(&store, SHARD, 1), DELETED);
+    assert_eq!(read(&store, SHARD, 5), found(5));
+}
+
+#[test]
+fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_deleted() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer) = store_with_deleted_row(&disk);
+    assert_eq!(
+        sweep_round(&store),
+        0,
+        "without a tombstone watermark and a lateness limit the tombstone stays"
+    );
+    raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(20)));
+    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    assert_eq!(
+        sweep_round(&store),
+        0,
+        "its write time is above the tombstone watermark"
+    );
+    raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(21)));
+    store.set_longest_lateness(VIEW, None);
+    assert_eq!(sweep_round(&store), 0, "late events may still arrive");
+    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    assert_eq!(sweep_round(&store), 1);
+    assert_eq!(read(&store, SHARD, 1), MISSING);
+    run_maintenance(&store, &mut writer);
+    for _ in 0..3 {
+        drop((open_store(&disk), ()));
+        disk.kill_process();
+    }
+    let (store, mut writer, recovered_store) = open(&disk);
+    assert!(
+        read(&store, SHARD, 1) == MISSING || read(&store, SHARD, 1) == DELETED,
+        "{:?}",
+        read(&store, SHARD, 1)
+    );
+    assert_eq!(
+        recovered_store.shards[&SHARD].state.tombstone_watermark,
+        hlc_at(Position(21))
+    );
+    // The old row must stay deleted during further compactions.
+    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    for round in 0..4 {
+        sweep_round(&store);
+        for n in 0..30 {
+            write(
+                &mut writer,
+                SHARD,
+                &[large_row(100 + n % 10, round * 100 + n as i64)],
+            );
+        }
+        run_maintenance(&store, &mut writer);
+    }
+    drop((store, writer));
+    disk.kill_process();
+    let (store, _, _) = open(&disk);
+    assert!(
+        matches!(read(&store, SHARD, 1), MISSING | DELETED),
+        "{:?}",
+        read(&store, SHARD, 1)
+    );
+}
+
+fn open_store(disk: &FaultDisk) -> Arc<Store> {
+    open(disk).0
+}
+
+#[test]
+fn log_consumers_retain_entries_until_they_advance_or_exceed_the_limit() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    store.retain_log(LogConsumerId(1), SHARD, Position(1));
+    write_rows(&mut writer, 200, 10);
+    run_maintenance(&store, &mut writer);
+    let retained = store.retained_log_bytes();
+    assert!(retained > 300 << 10, "{retained}");
+    let LogReadOutcome::Entries(entries) = store.read_log(SHARD, Position(1), 10_000).unwrap()
+    else {
+        panic!("retained entries can be read")
+    };
+    let positions: Vec<u64> = entries
+        .iter()
+        .map(|bytes| EntryView::parse(bytes).unwrap().header().position.0)
+        .collect();
+    assert_eq!(positions, [1, 2, 3]);
+    store.retain_log(LogConsumerId(1), SHARD, Position(195));
+    run_maintenance(&store, &mut writer);
+    assert!(store.retained_log_bytes() < retained / 2);
+    assert_eq!(
+        store.read_log(SHARD, Position(1), 10_000).unwrap(),
+        LogReadOutcome::Unavailable
+    );
+    assert_eq!(store.take_dropped_consumers(), []);
+    assert!(
+        matches!(store.read_log(SHARD, Position(200), 1).unwrap(), LogReadOutcome::Entries(entries) if entries.len() == 1)
+    );
+    assert_eq!(
+        store.read_log(SHARD, Position(201), 1).unwrap(),
+        LogReadOutcome::End
+    );
+
+    drop((store, writer));
+    disk.kill_process();
+    let settings = StoreConfig {
+        log_retention_bytes: 200 << 10,
+        ..settings()
+    };
+    let (store, mut writer, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
+    store.retain_log(LogConsumerId(2), SHARD, Position(198));
+    write_rows(&mut writer, 200, 10);
+    run_maintenance(&store, &mut writer);
+    assert_eq!(store.take_dropped_consumers(), [LogConsumerId(2)]);
+    assert!(store.retained_log_bytes() <= 200 << 10);
+}
+
+#[test]
+fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 60, 60);
+    store
+        .check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)])
+        .unwrap();
+    disk.set_capacity(store_bytes(&disk) + (200 << 10));
+    // This step runs regularly, whether it succeeds or not, and refreshes the known capacity.
+    let _ = store.prepare_spare_step();
+    let full = store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap_err();
+    assert!(matches!(full, StoreFullError::Disk { .. }), "{full}");
+    assert_eq!(RequestError::from(full).reason, ErrorReason::NearlyFull);
+    assert_eq!(
+        store.check_disk(),
+        Err(full),
+        "this also applies to writes of other nodes"
+    );
+    assert!(!store.is_disk_filled_by_other_files());
+    write(&mut writer, SHARD, &[put(1, 77)]);
+    assert_eq!(read(&store, SHARD, 1), found(77));
+    assert!(
+        store.compaction_budget(1_000) > 3_000,
+        "compaction frees space faster than writes use it"
+    );
+
+    drop((store, writer));
+    disk.kill_process();
+    disk.set_capacity(1 << 40);
+    let settings = StoreConfig {
+        index_memory_bytes: 4_000,
+        ..settings()
+    };
+    let (store, _, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
+    let full = store
+        .check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)])
+        .unwrap_err();
+    assert!(matches!(full, StoreFullError::IndexMemory { .. }), "{full}");
+    assert_eq!(store.check_disk(), Ok(()));
+    store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap();
+}
+
+#[test]
+fn index_tells_which_rows_can_be_replaced_without_a_read() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    assert_eq!(
+        store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
+        RowPresence::Absent
+    );
+    write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 20)]);
+    assert_eq!(
+        store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
+        RowPresence::Full(EventTime::saturating(10))
+    );
+    assert_eq!(
+        store.check_presence(SHARD, VIEW, hash(VIEW, 2)),
+        RowPresence::Unknown
+    );
+    assert_eq!(
+        store.check_presence(SHARD, OTHER_VIEW, hash(VIEW, 1)),
+        RowPresence::Absent
+    );
+    assert!(store.index_bytes() > 0 && store.largest_hlc() > Hlc::ZERO && store.tail_bytes() > 0);
+}
+
+#[test]
+fn location_of_a_row_changes_with_the_row() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    let location = |key| {
+        store
+            .locate_rows(SHARD, &[(VIEW, hash(VIEW, key))])
+            .unwrap()[0]
+    };
+    let absent = location(1);
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    let first = location(1);
+    assert_ne!(first, absent);
+    write(&mut writer, SHARD, &[put(2, 20)]);
+    assert_eq!(location(1), first, "another row was written");
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    assert_ne!(location(1), first, "the same values were written again");
+}
+
+#[test]
+fn spare_segments_are_created_before_the_writer_needs_them() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    assert!(store.prepare_spare_step().unwrap());
+    assert!(
+        !store.prepare_spare_step().unwrap(),
+        "one spare is enough with these settings"
+    );
+    disk.set_capacity(store_bytes(&disk) + (64 << 10));
+    write(&mut writer, SHARD, &[put(1, 1)]);
+    assert_eq!(
+        read(&store, SHARD, 1),
+        found(1),
+        "the first segment needed no new disk space"
+    );
+}
+
+#[test]
+fn disk_counts_as_filled_by_other_files_until_there_is_much_more_space() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_rows(&mut writer, 60, 60);
+    disk.create("other", 40 << 20).unwrap();
+    let is_filled_with = |free_bytes: u64| {
+        disk.set_capacity(1 << 40);
+        let used_bytes = (1 << 40) - disk.capacity().unwrap().free_bytes;
+        disk.set_capacity(used_bytes + free_bytes);
+        store.refresh_disk_space();
+        (
+            store.check_disk().is_err(),
+            store.is_disk_filled_by_other_files(),
+        )
+    };
+    // The reserve is about 2 MiB.
+    assert_eq!(is_filled_with(3 << 20), (false, false));
+    assert_eq!(is_filled_with(1 << 20), (true, true));
+    assert_eq!(is_filled_with(3 << 20), (false, true));
+    assert_eq!(is_filled_with(8 << 20), (false, false));
+}
