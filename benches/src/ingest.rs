@@ -13,6 +13,7 @@ use crate::{
 use anyhow::{Context as _, ensure};
 use serde_json::{Value as Json, json};
 use std::{
+    fs::File,
     io::{BufRead as _, BufReader, Write as _},
     ops::Range,
     path::Path,
@@ -107,7 +108,11 @@ pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow
     send(&topic, 0..key_count, ROUNDS + 1);
     wait_for_last_records(&node, key_count, ROUNDS + 1)?;
     let rate_with_producer = key_count as f64 / started.elapsed().as_secs_f64();
-    let delays = measure_delays(&topic, &node, ROUNDS + 2, 10 * window)?;
+    let (delays, syncs) = thread::scope(|scope| {
+        let syncs = scope.spawn(|| measure_syncs(folder.path(), 10 * window));
+        let delays = measure_delays(&topic, &node, ROUNDS + 2, 10 * window);
+        (delays, syncs.join().expect("the thread does not panic"))
+    });
 
     let record_count = ROUNDS * key_count;
     Ok(vec![
@@ -117,7 +122,8 @@ pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow
             ratio(java.cpu, atoll.cpu),
         ),
         ResultRow::new("Atoll, while the producer sends").rate(rate_with_producer, "records/s"),
-        ResultRow::new("Atoll at 5,000 records/s, from acknowledged to readable").latency(&delays),
+        ResultRow::new("Atoll at 5,000 records/s, from acknowledged to readable").latency(&delays?),
+        ResultRow::new("meanwhile, a write and sync of 4 KiB without Atoll").latency(&syncs?),
     ])
 }
 
@@ -199,6 +205,26 @@ fn measure_delays(
         }
         Ok(delays)
     })
+}
+
+/// Measures how long the disk makes any program wait. Atoll syncs a record before it can be read, so
+/// it cannot be faster.
+fn measure_syncs(folder: &Path, duration: Duration) -> anyhow::Result<Latencies> {
+    let mut file = File::create(folder.join("synced"))?;
+    let (started, mut latencies) = (Instant::now(), Latencies::default());
+    let mut due = started;
+    while due < started + duration {
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        file.write_all(&[1; 4 << 10])?;
+        file.sync_data()?;
+        // As for records, a stall counts for everything that was due meanwhile.
+        let now = Instant::now();
+        while due <= now {
+            latencies.record(now - due);
+            due += STEADY_INTERVAL;
+        }
+    }
+    Ok(latencies)
 }
 
 impl ConsumerCost {

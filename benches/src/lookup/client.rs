@@ -16,8 +16,8 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tokio::{sync::mpsc, task::JoinSet};
-use tonic::Status;
+use tokio::{sync::mpsc, task::JoinSet, time::sleep};
+use tonic::{Code, Status};
 
 /// Number of connections to the server.
 pub const CONNECTIONS: usize = 4;
@@ -26,6 +26,8 @@ pub const IN_FLIGHT: usize = 4;
 /// Minimum pause between requests. Requests that are due within this time are sent together. At
 /// 20,000 requests per second, a separate wake-up for each request would use a whole core.
 const BURST_INTERVAL: Duration = Duration::from_micros(250);
+const MAX_ATTEMPTS: usize = 10;
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// How fast requests are sent.
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +90,18 @@ impl LoadClient {
         self.connections[number % CONNECTIONS].call(request).await
     }
 
+    /// Sends requests until the server does not reject one as overloaded, which it does after the
+    /// machine has stalled. The time and the work of all attempts count for the one that succeeds.
+    async fn call_until_admitted(&self) -> Result<Bytes, Status> {
+        for _ in 1..MAX_ATTEMPTS {
+            match self.call_once().await {
+                Err(status) if status.code() == Code::ResourceExhausted => sleep(RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+        self.call_once().await
+    }
+
     /// Sends this number of requests per second, regardless of the responses. Returns the result
     /// and the latency of each request.
     pub async fn call_at_rate(
@@ -136,7 +150,7 @@ impl LoadClient {
                     if start >= end {
                         return Ok::<_, Status>(latencies);
                     }
-                    client.call_once().await?;
+                    client.call_until_admitted().await?;
                     latencies.record(start.elapsed());
                 }
             });
@@ -158,7 +172,7 @@ impl LoadClient {
         while let Some(due) = due_times.recv().await {
             let client = self.clone();
             calls.spawn(async move {
-                client.call_once().await?;
+                client.call_until_admitted().await?;
                 Ok::<_, Status>(due.elapsed())
             });
         }

@@ -21,7 +21,9 @@ use tonic::Code;
 /// Numbers of candidates in a lookup.
 const CANDIDATES: [usize; 2] = [50, 500];
 /// The multiples of the peak rate that are sent.
-const PEAK_MULTIPLES: [u32; 3] = [1, 2, 5];
+const PEAK_MULTIPLES: [u32; 4] = [1, 2, 3, 5];
+/// A client that uses more of its core cannot send and receive in time.
+const MAX_CLIENT_CPU_SHARE: f64 = 0.97;
 /// A later response counts as late.
 const MAX_LATENCY: Duration = Duration::from_millis(100);
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -85,6 +87,10 @@ pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
                 "{candidates} candidates, {multiple} x the peak (client CPU {:.0} %)",
                 client_cpu_share * 100.0
             );
+            if client_cpu_share > MAX_CLIENT_CPU_SHARE {
+                result_rows.push(ResultRow::new(format!("{name}: too fast for the client")));
+                continue;
+            }
             result_rows.extend(counts.result_rows(&name, window, cpu, peak_rate));
         }
     }

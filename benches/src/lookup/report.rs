@@ -112,7 +112,14 @@ pub fn measure(
         return comparison.run(duration);
     }
     let mut rows = comparison.run(duration)?;
-    rows.extend(runtime.block_on(measure_latency_during_writes(&lookups, &writes, duration))?);
+    let response = runtime.block_on(lookups.call_once())?;
+    let null_server = start_null_server(&folder.path().join("response"), &response)?;
+    let null_lookups = runtime.block_on(lookups.connect_to(null_server.address()))?;
+    // The null server does not receive the writes. They delay it only by using the same cores.
+    for (name, client) in [("Atoll", &lookups), ("null server", &null_lookups)] {
+        let latencies = measure_latency_during_writes(name, client, &writes, duration);
+        rows.extend(runtime.block_on(latencies)?);
+    }
     Ok(rows)
 }
 
@@ -287,6 +294,7 @@ impl LoadGenerator {
 }
 
 async fn measure_latency_during_writes(
+    server_name: &str,
     lookups: &LoadClient,
     writes: &ArticleWriteLoad,
     duration: Duration,
@@ -304,8 +312,8 @@ async fn measure_latency_during_writes(
     }
     let p99_ratio = ratio(with_writes.quantile(0.99), alone.quantile(0.99));
     Ok([
-        ResultRow::new("Atoll, 1,000 lookups/s").latency(&alone),
-        ResultRow::new("the same while 10,000 rows/s are written")
+        ResultRow::new(format!("{server_name}, 1,000 lookups/s")).latency(&alone),
+        ResultRow::new("the same while Atoll writes 10,000 rows/s")
             .latency(&with_writes)
             .compared_with("p99 without writes", p99_ratio),
     ])
