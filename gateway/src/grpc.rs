@@ -155,7 +155,16 @@ pub async fn serve<Connection, Fault>(
     Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let pending = admission.pending_requests().clone();
+    let limiter = admission.start_limiter().clone();
     services.routes = services.routes.prepare();
     let service = AccessLayer(guard).layer(AdmissionLayer(admission).layer(services));
-    server::serve(service, connections, max_connections, pending, shutdown).await;
+    server::serve(
+        service,
+        connections,
+        max_connections,
+        pending,
+        limiter,
+        shutdown,
+    )
+    .await;
 }

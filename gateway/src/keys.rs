@@ -30,6 +30,8 @@ enum KeyColumnData<'a> {
     Pieces(&'a [Bytes]),
     /// All values in one buffer, and the end of each.
     Joined(&'a Bytes, &'a [u32]),
+    /// The same, for strings of ASCII characters. They need no check for each row.
+    JoinedAscii(&'a str, &'a [u32]),
 }
 
 /// The field of a key column that holds its values.
@@ -131,7 +133,12 @@ pub fn parse_values(
         (ScalarType::String, KeyColumnForm::Strings) => KeyColumnData::Pieces(&column.strings),
         (ScalarType::Bytes, KeyColumnForm::Blobs) => KeyColumnData::Pieces(&column.blobs),
         (ScalarType::String | ScalarType::Bytes, KeyColumnForm::Joined) => {
-            KeyColumnData::Joined(&column.joined, &column.ends)
+            match std::str::from_utf8(&column.joined) {
+                Ok(text) if ty == ScalarType::String && text.is_ascii() => {
+                    KeyColumnData::JoinedAscii(text, &column.ends)
+                }
+                Ok(_) | Err(_) => KeyColumnData::Joined(&column.joined, &column.ends),
+            }
         }
         _ => {
             let message = format!(
@@ -165,9 +172,11 @@ impl KeyValues<'_> {
             }
             KeyColumnData::Pieces(pieces) => self.push_bytes(&pieces[row], key),
             KeyColumnData::Joined(bytes, ends) => {
-                let start = if row == 0 { 0 } else { ends[row - 1] as usize };
-                self.push_bytes(&bytes[start..ends[row] as usize], key)
+                self.push_bytes(&bytes[range_of_row(ends, row)], key)
             }
+            KeyColumnData::JoinedAscii(text, ends) => key
+                .push_string(&text[range_of_row(ends, row)])
+                .map_err(|error| self.new_row_error(&error)),
         }
     }
 
@@ -217,6 +226,11 @@ impl KeyValues<'_> {
         };
         RequestError::for_field(reason, self.name, error.to_string())
     }
+}
+
+fn range_of_row(ends: &[u32], row: usize) -> std::ops::Range<usize> {
+    let start = if row == 0 { 0 } else { ends[row - 1] };
+    start as usize..ends[row] as usize
 }
 
 /// Finds the shard of an entity's keys.

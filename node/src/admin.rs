@@ -27,7 +27,7 @@ pub mod tokens;
 mod warnings;
 
 use crate::{
-    admin::{audit_log::AuditLogFile, debug_bundle::DebugBundle, row_explainer::RowExplainer},
+    admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     backup::restore::RestoreWriter,
     clock::offsets::ClockOffsets,
     endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
@@ -43,7 +43,7 @@ use crate::{
     shard::{ShardStatusTable, scans::BackupReader},
 };
 use gateway::{
-    access::{AuditNote, Caller},
+    access::{AuditLog, AuditNote, Caller},
     cluster::{ClusterBackend, lag_json},
     grpc::to_status,
 };
@@ -103,7 +103,7 @@ pub struct AdminHandler {
     /// The catalog that this node's gateway serves requests with.
     pub catalog_feed: Arc<CatalogFeed>,
     /// Records administrators' calls to this node.
-    pub audit_log_file: Arc<AuditLogFile>,
+    pub audit_log: Arc<AuditLog>,
     /// Shows and operates the sources of the region.
     pub source_operator: Arc<SourceOperator>,
     /// Collects the files of `atoll debug` for this process.
@@ -396,7 +396,7 @@ impl AdminService for AdminHandler {
         let placement = self.region.placement();
         Ok(Response::new(v1::AuditLogResponse {
             node: node_name(self.region.node_id(), &placement),
-            entries: self.audit_log_file.newest(limit),
+            entries: audit_log::list_newest(&self.audit_log, limit),
         }))
     }
 }

@@ -42,7 +42,7 @@ pub use peer_messages::PeerMessageBuffer;
 pub use recovery::{RecoveredShards, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshots::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
-pub use status_table::{ReplicaStatus, ShardStatusTable};
+pub use status_table::{ReplicaStatus, ReplicaStatusMap, ShardStatusTable};
 pub use streams::{
     BacklogPermit, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable, ReceiveBacklog,
     RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkDependencies,

@@ -222,7 +222,7 @@ async fn run(
         region_directory,
         position_collector: runtime.positions.clone(),
         lag_collector: runtime.register_lag_handler(&global, components),
-        audit_log_file: audit_log,
+        audit_log,
         source_operator,
         clock: Arc::clone(&components.clock),
     });

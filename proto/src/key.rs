@@ -62,6 +62,7 @@ impl EntityKey {
     }
 
     /// Empties the key and keeps its memory for reuse.
+    #[inline]
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -75,6 +76,7 @@ impl EntityKey {
     }
 
     /// Adds a join key of type string.
+    #[inline]
     pub fn push_string(&mut self, text: &str) -> Result<(), KeyError> {
         self.push_variable_length(TAG_STRING, text.as_bytes())
     }
@@ -100,13 +102,15 @@ impl EntityKey {
         }
     }
 
+    #[inline]
     fn push_variable_length(&mut self, tag: u8, bytes: &[u8]) -> Result<(), KeyError> {
         let length = u16::try_from(bytes.len()).map_err(|_| KeyError::TooLong)?;
         if self.0.len() + 3 + bytes.len() > KEY_BYTES {
             return Err(KeyError::TooLong);
         }
-        self.0.push(tag);
-        self.0.extend_from_slice(&length.to_le_bytes());
+        let [low, high] = length.to_le_bytes();
+        self.0.reserve(3 + bytes.len());
+        self.0.extend([tag, low, high]);
         self.0.extend_from_slice(bytes);
         Ok(())
     }
@@ -149,10 +153,7 @@ impl EntityKey {
     /// The hash that all views share for this key.
     #[must_use]
     pub fn hash(&self, project: ProjectId, entity: EntityId) -> KeyHash {
-        let mut prefix = [0; 8];
-        prefix[..4].copy_from_slice(&project.0.to_le_bytes());
-        prefix[4..].copy_from_slice(&entity.0.to_le_bytes());
-        KeyHash(hash_with_prefix(0, prefix, &self.0))
+        KeyHash::from_canonical(project, entity, &self.0)
     }
 }
 
@@ -211,6 +212,15 @@ fn read_value(reader: &mut ByteReader<'_>, scalar: ScalarType) -> Result<TypedVa
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
+    /// Hashes the canonical bytes of a key.
+    #[must_use]
+    pub fn from_canonical(project: ProjectId, entity: EntityId, key: &[u8]) -> Self {
+        let mut prefix = [0; 8];
+        prefix[..4].copy_from_slice(&project.0.to_le_bytes());
+        prefix[4..].copy_from_slice(&entity.0.to_le_bytes());
+        Self(hash_with_prefix(0, prefix, key))
+    }
+
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each
     /// view, so two keys of one view collide only if their key hashes collide.
     #[must_use]

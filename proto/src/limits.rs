@@ -74,8 +74,6 @@ pub const MAX_FUTURE: Duration = Duration::from_mins(5);
 /// How far the clocks of two nodes may differ, by default: the cluster's setting `max_offset`. No
 /// node adopts an HLC timestamp that is further ahead of its clock.
 pub const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
-/// Schema versions of a view in which a node can still answer.
-pub const SCHEMA_VERSIONS_ANSWERED: usize = 8;
 
 const _: () = assert!(ROW_BYTES <= ENTRY_BYTES, "a row must fit an entry");
 const _: () = assert!(

@@ -12,7 +12,6 @@ mod ring;
 use crate::{index_entry::RecordLocation, segment::SegmentId};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::Ring;
-use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The number of parts of the cache. Each has its own lock.
@@ -44,6 +43,23 @@ struct Stripe {
     /// Tags of rows that were read once and are not cached. Rows that map to the same entry
     /// overwrite each other.
     read_once: Vec<AtomicU16>,
+}
+
+/// Reads some rows of the cache; see [`RowCache::reader`].
+pub(crate) struct RowCacheReader<'a>([Option<RwLockReadGuard<'a, Ring>>; STRIPES]);
+
+impl RowCacheReader<'_> {
+    /// Asks the CPU to load a record of this size, after its bucket.
+    pub(crate) fn prefetch(&self, hash: u64, length: usize) {
+        if let Some(ring) = &self.0[hash as usize % STRIPES] {
+            ring.prefetch_record(hash, length);
+        }
+    }
+
+    /// Returns a record if it is cached.
+    pub(crate) fn read(&self, id: RecordId) -> Option<&[u8]> {
+        self.0[id.hash as usize % STRIPES].as_ref()?.record(id)
+    }
 }
 
 impl RecordId {
@@ -85,45 +101,33 @@ impl RowCache {
         self.stripes.get(id.hash as usize % STRIPES)
     }
 
-    /// Calls `use_record` with a record if it is cached. `use_record` must not access the cache.
-    pub(crate) fn read<T>(&self, id: RecordId, use_record: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        self.stripe(id)?.ring.read().record(id).map(use_record)
+    /// Locks the parts of the cache that these rows are in, to read them. To lock for each row would
+    /// make the CPU wait for the memory of the previous one. The caller must not access the cache
+    /// otherwise while it holds the reader.
+    pub(crate) fn reader(&self, hashes: impl Iterator<Item = u64>) -> RowCacheReader<'_> {
+        let mut is_needed = [false; STRIPES];
+        hashes.for_each(|hash| is_needed[hash as usize % STRIPES] = true);
+        // All readers lock in the same order, and a writer locks only one stripe.
+        RowCacheReader(std::array::from_fn(|index| {
+            let stripe = self.stripes.get(index).filter(|_| is_needed[index]);
+            stripe.map(|stripe| stripe.ring.read())
+        }))
     }
 
     /// Asks the CPU to load the buckets of rows that are about to be read or written. A read waits
     /// for memory several times in a row, and the waits of prefetched rows overlap.
     pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
-        let rings = self.try_lock_rings(hashes.len());
+        if hashes.len() < MIN_PREFETCH_ROWS {
+            return;
+        }
+        // The caller may hold other locks, so stripes that a writer holds are skipped.
+        let rings: [_; STRIPES] =
+            std::array::from_fn(|index| self.stripes.get(index)?.ring.try_read());
         for hash in hashes {
-            if let Some(Some(ring)) = rings.get(hash as usize % STRIPES) {
+            if let Some(ring) = &rings[hash as usize % STRIPES] {
                 ring.prefetch_bucket(hash);
             }
         }
-    }
-
-    /// Asks the CPU to load records, after their buckets. `rows` has the hash and the size of each.
-    pub(crate) fn prefetch_records(&self, rows: impl ExactSizeIterator<Item = (u64, usize)>) {
-        let rings = self.try_lock_rings(rows.len());
-        for (hash, length) in rows {
-            if let Some(Some(ring)) = rings.get(hash as usize % STRIPES) {
-                ring.prefetch_record(hash, length);
-            }
-        }
-    }
-
-    /// Locks the rings for a prefetch of this number of rows. It skips those that a writer holds, so
-    /// it never waits while it holds other locks.
-    fn try_lock_rings(
-        &self,
-        row_count: usize,
-    ) -> SmallVec<[Option<RwLockReadGuard<'_, Ring>>; STRIPES]> {
-        if row_count < MIN_PREFETCH_ROWS {
-            return SmallVec::new();
-        }
-        self.stripes
-            .iter()
-            .map(|stripe| stripe.ring.try_read())
-            .collect()
     }
 
     /// Offers a record that was read from a segment. It is cached if there is free space, or if its

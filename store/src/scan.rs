@@ -140,12 +140,6 @@ impl ViewScan {
         self
     }
 
-    /// The number of rows that are not read yet, tombstones included.
-    #[must_use]
-    pub fn remaining_rows(&self) -> usize {
-        self.locations.len()
-    }
-
     /// The next records, concatenated, about `bytes` bytes of them; `None` at the end.
     pub fn next_records(&mut self, bytes: usize) -> Result<Option<Bytes>, SnapshotScanError> {
         let mut records = BytesMut::new();

@@ -43,13 +43,6 @@ struct File {
     entities: Vec<ClientEntity>,
     #[serde(default)]
     views: Vec<ClientView>,
-    #[serde(default)]
-    services: Vec<Service>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Service {
-    name: String,
 }
 
 /// The files, in the form in which they are sent to the registry.
@@ -83,13 +76,6 @@ pub fn view_schema(view: &str) -> anyhow::Result<ViewSchema> {
         view: view.clone(),
         keys: entity.keys.clone(),
     })
-}
-
-/// Names of all feature services.
-pub fn service_names() -> anyhow::Result<Vec<String>> {
-    let files = parse_files()?;
-    let services = files.iter().flat_map(|file| &file.services);
-    Ok(services.map(|service| service.name.clone()).collect())
 }
 
 fn parse_files() -> anyhow::Result<Vec<File>> {
@@ -130,6 +116,9 @@ mod tests {
             view_schema("article_features").unwrap().view.features.len(),
             58
         );
-        assert_eq!(service_names().unwrap(), [ITEM_SERVICE, ARTICLE_SERVICE]);
+        for service in [ITEM_SERVICE, ARTICLE_SERVICE] {
+            let definition = format!("- name: {service}\n");
+            assert!(FILES.iter().any(|(_, text)| text.contains(&definition)));
+        }
     }
 }

@@ -60,11 +60,6 @@ impl ParquetFileBuilder {
         }
     }
 
-    /// Discards the rows that were added since the last complete file.
-    pub fn discard(&mut self) {
-        self.writer = None;
-    }
-
     fn begin(&self) -> Result<ArrowWriter<Vec<u8>>, ParquetError> {
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)

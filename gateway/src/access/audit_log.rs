@@ -4,7 +4,8 @@ use crate::error::ApiError;
 use parking_lot::Mutex;
 use proto::id::TokenId;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
+use tokio::sync::mpsc;
 
 /// One administrative call, successful or rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,10 +47,47 @@ impl From<&ApiError> for AuditOutcome {
     }
 }
 
-/// Stores audit log entries. It must not block, because the tasks that serve calls append the
-/// entries.
-pub trait AuditLog: Send + Sync {
-    fn append(&self, entry: AuditLogEntry);
+/// The newest entries in memory, and a queue of new ones for whoever stores them. It never blocks,
+/// because the tasks that serve calls append the entries.
+pub struct AuditLog {
+    newest: Mutex<VecDeque<AuditLogEntry>>,
+    queue: mpsc::Sender<AuditLogEntry>,
+}
+
+impl AuditLog {
+    /// The number of entries in memory. A query can return only these.
+    pub const MAX_ENTRIES_IN_MEMORY: usize = 1_000;
+    /// The number of entries that may wait for the disk. Further entries are lost, which is logged.
+    const QUEUE_LENGTH: usize = 1_024;
+
+    /// Continues a log after its `earlier` entries. The receiver gets the entries to store.
+    #[must_use]
+    pub fn new(earlier: VecDeque<AuditLogEntry>) -> (Self, mpsc::Receiver<AuditLogEntry>) {
+        let (queue, entries) = mpsc::channel(Self::QUEUE_LENGTH);
+        let newest = Mutex::new(earlier);
+        (Self { newest, queue }, entries)
+    }
+
+    /// Returns at most `limit` entries, the newest first.
+    #[must_use]
+    pub fn newest(&self, limit: usize) -> Vec<AuditLogEntry> {
+        let newest = self.newest.lock();
+        newest.iter().rev().take(limit).cloned().collect()
+    }
+
+    pub(super) fn append(&self, entry: AuditLogEntry) {
+        let mut newest = self.newest.lock();
+        newest.push_back(entry.clone());
+        if newest.len() > Self::MAX_ENTRIES_IN_MEMORY {
+            newest.pop_front();
+        }
+        drop(newest);
+        if self.queue.try_send(entry).is_err() {
+            tracing::error!(
+                "an audit log entry was lost, because the disk is too slow or the node is stopping"
+            );
+        }
+    }
 }
 
 /// Lets a handler describe the request for the audit log. Only requests that are recorded there

@@ -63,7 +63,7 @@ impl TokenSnapshot {
 pub struct AccessGuard {
     snapshot: Arc<RwLock<Arc<TokenSnapshot>>>,
     clock: Arc<dyn GatewayClock>,
-    audit_log: Option<Arc<dyn AuditLog>>,
+    audit_log: Option<Arc<AuditLog>>,
     calls: CallRecorder,
 }
 
@@ -95,7 +95,7 @@ impl AccessGuard {
 
     /// Records administrative calls in this audit log.
     #[must_use]
-    pub fn with_audit_log(mut self, audit_log: Arc<dyn AuditLog>) -> Self {
+    pub fn with_audit_log(mut self, audit_log: Arc<AuditLog>) -> Self {
         self.audit_log = Some(audit_log);
         self
     }
@@ -105,7 +105,7 @@ impl AccessGuard {
         *self.snapshot.write() = Arc::new(snapshot);
     }
 
-    pub(crate) fn audit_log(&self) -> Option<&Arc<dyn AuditLog>> {
+    pub(crate) fn audit_log(&self) -> Option<&Arc<AuditLog>> {
         self.audit_log.as_ref()
     }
 

@@ -154,6 +154,10 @@ impl AdmissionController {
         &self.pending_requests
     }
 
+    pub(crate) fn start_limiter(&self) -> &StartLimiter {
+        &self.start_limiter
+    }
+
     /// Decides about a call that must be answered within `timeout`.
     pub(crate) fn request_admission(
         self: &Arc<Self>,

@@ -18,7 +18,10 @@ use proto::reason::ErrorReason;
 use std::{
     collections::VecDeque,
     future::Future,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -28,6 +31,22 @@ use tower::{Layer, Service, ServiceExt as _};
 
 /// The maximum number of cached rejections.
 const MAX_CACHED_REJECTIONS: usize = 32;
+
+/// The offer of a connection to run a call on its own task, with its own start permit. Only a call
+/// that is admitted at once accepts it; for any other the offer is removed from the request.
+#[derive(Clone, Default)]
+pub(crate) struct InlineOffer(Arc<AtomicBool>);
+
+impl InlineOffer {
+    pub(crate) fn accept(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the offer was accepted, and resets it for the next call.
+    pub(crate) fn take_acceptance(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 /// Adds admission control to a gRPC service.
 #[derive(Clone)]
@@ -76,7 +95,7 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let headers = request.headers();
         let load = find_endpoint(request.uri().path()).map(|endpoint| endpoint.load);
         let Some(class) = load.and_then(|load| RequestClass::for_endpoint(load, headers)) else {
@@ -97,10 +116,17 @@ where
                 Either::Left(ready(Ok(error_response(failure))))
             }
             AdmissionDecision::Admitted(permit) => {
+                let offer = request.extensions().get::<InlineOffer>();
+                let is_inline = offer.map(InlineOffer::accept).is_some();
                 let response = self.inner.call(request);
-                Either::Right(Box::pin(run_admitted(controller, permit, response)))
+                Either::Right(if is_inline {
+                    Box::pin(run_inline(controller, permit, response))
+                } else {
+                    Box::pin(run_admitted(controller, permit, response))
+                })
             }
             AdmissionDecision::Queued(queued_call) => {
+                request.extensions_mut().remove::<InlineOffer>();
                 let inner = self.inner.clone();
                 Either::Right(Box::pin(async move {
                     match queued_call.await {
@@ -144,22 +170,43 @@ async fn run_admitted<E>(
     permit: AdmissionPermit,
     response: impl Future<Output = ServiceResult<E>>,
 ) -> ServiceResult<E> {
-    let response = match controller.run(&permit, response).await {
-        Ok(response) => response?,
-        Err(failure) => return Ok(error_response(failure)),
-    };
+    match controller.run(&permit, response).await {
+        Ok(response) => Ok(track_response(&controller, permit, response?)),
+        Err(failure) => Ok(error_response(failure)),
+    }
+}
+
+async fn run_inline<E>(
+    controller: Arc<AdmissionController>,
+    permit: AdmissionPermit,
+    response: impl Future<Output = ServiceResult<E>>,
+) -> ServiceResult<E> {
+    // The connection first starts its other calls, and then polls this one again without a wake-up.
+    futures::pending!();
+    match permit.check_deadline() {
+        Ok(()) => Ok(track_response(&controller, permit, response.await?)),
+        Err(failure) => Ok(error_response(failure)),
+    }
+}
+
+/// Counts the bytes of a response, if it states them, until its caller has read it.
+fn track_response(
+    controller: &Arc<AdmissionController>,
+    permit: AdmissionPermit,
+    response: Response<Body>,
+) -> Response<Body> {
     let Some(ResponseSize(bytes)) = response.extensions().get().copied() else {
-        return Ok(response);
+        return response;
     };
-    Ok(response.map(|body| {
+    response.map(|body| {
         let body = axum::body::Body::new(body);
         Body::new(TrackedResponseBody::new(
-            &controller,
+            controller,
             bytes,
             Some(permit),
             body,
         ))
-    }))
+    })
 }
 
 impl RejectionCache {

@@ -4,27 +4,23 @@
 //! the last of them had finished. So each call waits for a start permit. There are as many permits
 //! as worker threads. A call with a permit first yields to the tasks of connections. It returns the
 //! permit when it waits for the first time, so calls that wait for other nodes or a disk block
-//! nobody.
+//! nobody. The lookups that a connection answers itself share one permit.
 
 use std::{
     future::{Future, poll_fn},
     pin::pin,
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 use tokio::{runtime::Handle, sync::Semaphore, task::yield_now};
 
-/// Hands out the start permits.
-#[derive(Debug, Default)]
-pub(crate) struct StartLimiter(OnceLock<Semaphore>);
+/// Hands out the start permits. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StartLimiter(Arc<OnceLock<Semaphore>>);
 
 impl StartLimiter {
     /// Runs `work` once a start permit is free.
     pub(crate) async fn run<W: Future>(&self, work: W) -> W::Output {
-        let permits = self.0.get_or_init(|| {
-            let threads = Handle::current().metrics().num_workers();
-            Semaphore::new(threads)
-        });
-        let mut permit = permits.acquire().await.ok();
+        let mut permit = self.permits().acquire().await.ok();
         yield_now().await;
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -33,6 +29,14 @@ impl StartLimiter {
             polled
         })
         .await
+    }
+
+    /// The permits. Callers get them in the order in which they ask.
+    pub(crate) fn permits(&self) -> &Semaphore {
+        self.0.get_or_init(|| {
+            let threads = Handle::current().metrics().num_workers();
+            Semaphore::new(threads)
+        })
     }
 }
 

@@ -1,13 +1,16 @@
-//! Sends small responses together, and pauses reads from a connection whose calls are rejected.
+//! Sends the frames of several responses together, and pauses reads from a connection whose calls
+//! are rejected.
 //!
-//! The HTTP/2 library writes to the socket after each call that it accepts, and reads whenever data
-//! is available. When thousands of calls are rejected, the system calls for each of them cost more
-//! than everything else.
+//! The HTTP/2 library writes to the socket after each frame, and reads whenever data is available.
+//! When thousands of calls are rejected, the system calls for each of them cost more than everything
+//! else.
 
-use super::inline_lookup::InlineLookup;
-use bytes::{Buf as _, BytesMut};
+use super::inline_lookup::InlineRunner;
+use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::{
+    collections::VecDeque,
     future::{Future, poll_fn},
     io::{self, IoSlice},
     pin::{Pin, pin},
@@ -24,22 +27,30 @@ use tokio::{
 };
 
 /// The maximum size of the buffer before writes wait. A lookup of 50 rows with 58 features has a
-/// response of 25 kB, which HTTP/2 sends in four frames: they fit, so they take one system call.
-const BUFFER_BYTES: usize = 64 << 10;
+/// response of 25 kB, so five of them take one system call.
+const BUFFER_BYTES: usize = 128 << 10;
 /// How long a connection is not read after one of its calls was rejected.
 const READ_PAUSE: Duration = Duration::from_millis(1);
-/// How many slices one write can have. HTTP/2 writes a header and a body.
-const MAX_SLICES: usize = 8;
+/// How many slices one system call can write.
+const MAX_SLICES: usize = 32;
+/// Smaller parts of a response are copied to the buffer.
+const MIN_SHARED_BYTES: usize = 2 << 10;
+/// The number of chunks that [`ResponseChunks`] remembers.
+const MAX_RESPONSE_CHUNKS: usize = 16;
 
-/// Wraps a connection so that its small writes are buffered, and returns the sender that flushes
+/// Wraps a connection so that its writes are buffered, and returns the sender that flushes
 /// the buffer.
 pub(super) fn coalesce<C>(
     connection: C,
     flag: &RejectionFlag,
+    chunks: &ResponseChunks,
 ) -> (CoalescingConnection<C>, CoalescingSender<C>) {
     let buffer = Arc::new(Mutex::new(ConnectionBuffer {
         connection,
-        bytes: BytesMut::new(),
+        pieces: VecDeque::new(),
+        last_piece: BytesMut::new(),
+        length: 0,
+        chunks: chunks.clone(),
         read_pause: ReadPause {
             flag: flag.clone(),
             until: None,
@@ -61,8 +72,44 @@ pub(super) struct CoalescingSender<C>(Arc<Mutex<ConnectionBuffer<C>>>);
 /// One task polls both ends, so the lock is never contended.
 struct ConnectionBuffer<C> {
     connection: C,
-    bytes: BytesMut,
+    pieces: VecDeque<Bytes>,
+    /// The bytes after `pieces`, to which copies are appended.
+    last_piece: BytesMut,
+    /// The size of all pieces.
+    length: usize,
+    chunks: ResponseChunks,
     read_pause: ReadPause,
+}
+
+/// The chunks of responses that the HTTP/2 library has received last. It writes them as plain
+/// slices, and with this list the buffer can refer to them instead of copying them. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct ResponseChunks(Arc<Mutex<Vec<Bytes>>>);
+
+impl ResponseChunks {
+    pub(super) fn add(&self, chunk: &Bytes) {
+        let mut chunks = self.0.lock();
+        if chunk.len() >= MIN_SHARED_BYTES && chunks.len() < MAX_RESPONSE_CHUNKS {
+            chunks.push(chunk.clone());
+        }
+    }
+
+    /// Returns `slice` as a part of its chunk.
+    fn find(&self, slice: &[u8]) -> Option<Bytes> {
+        if slice.len() < MIN_SHARED_BYTES {
+            return None;
+        }
+        let (chunks, inner) = (self.0.lock(), slice.as_ptr_range());
+        let chunk = chunks.iter().find(|chunk| {
+            let outer = chunk.as_ptr_range();
+            outer.start <= inner.start && inner.end <= outer.end
+        });
+        chunk.map(|chunk| chunk.slice_ref(slice))
+    }
+
+    fn clear(&self) {
+        self.0.lock().clear();
+    }
 }
 
 /// Whether a call of the connection was rejected since the last read.
@@ -97,27 +144,27 @@ impl ReadPause {
 
 impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
     /// Runs `connection_future`, the future that uses the [`CoalescingConnection`]. Whenever that future
-    /// waits, the last lookup is answered, and the buffered data is sent.
+    /// waits, its inline lookups are answered, and the buffered data is sent.
     pub(super) async fn drive<F: Future>(
         self,
         connection_future: F,
-        inline_lookup: &InlineLookup,
+        mut inline_lookups: InlineRunner<'_>,
     ) -> io::Result<F::Output> {
         let mut connection_future = pin!(connection_future);
         poll_fn(|context| {
             if let Poll::Ready(output) = connection_future.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
             }
-            // After a lookup, the connection has its response to buffer.
-            if inline_lookup.run()
+            // After lookups, the connection has their responses to buffer.
+            if inline_lookups.run(context)
                 && let Poll::Ready(output) = connection_future.as_mut().poll(context)
             {
                 return Poll::Ready(Ok(output));
             }
-            if inline_lookup.is_waiting() {
-                context.waker().wake_by_ref();
-            }
-            match self.0.lock().poll_send(context) {
+            inline_lookups.wake_for_next(context);
+            let mut buffer = self.0.lock();
+            buffer.chunks.clear();
+            match buffer.poll_send(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
             }
@@ -129,64 +176,73 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
 impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
     /// Sends all buffered data. Then it frees the buffer, because most connections are idle.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.bytes.is_empty() {
-            let sent = ready!(Pin::new(&mut self.connection).poll_write(context, &self.bytes))?;
-            if sent == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        while self.length > 0 {
+            let pieces = self.pieces.iter().map(|piece| &**piece);
+            let pieces = pieces.chain([&*self.last_piece]).take(MAX_SLICES);
+            let slices: SmallVec<[_; MAX_SLICES]> = pieces.map(IoSlice::new).collect();
+            let sent = Pin::new(&mut self.connection).poll_write_vectored(context, &slices);
+            drop(slices);
+            match sent? {
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(sent) => self.advance(sent),
+                Poll::Pending => {
+                    self.copy_pieces();
+                    return Poll::Pending;
+                }
             }
-            self.bytes.advance(sent);
         }
-        self.bytes = BytesMut::new();
+        self.last_piece = BytesMut::new();
         Poll::Ready(Ok(()))
     }
 
-    /// Buffers `pieces` if there is space. Otherwise it sends the buffer and the `pieces` in one
-    /// write.
-    fn poll_buffer(
-        &mut self,
-        context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written: usize = pieces.iter().map(|piece| piece.len()).sum();
-        loop {
-            let buffered = self.bytes.len();
-            if buffered + written <= BUFFER_BYTES {
-                if self.bytes.capacity() == 0 {
-                    self.bytes.reserve(BUFFER_BYTES);
-                }
-                for piece in pieces {
-                    self.bytes.extend_from_slice(piece);
-                }
-                return Poll::Ready(Ok(written));
-            }
-            match ready!(self.poll_send_all(context, pieces))? {
-                0 => return Poll::Ready(Ok(0)),
-                sent if sent > buffered => {
-                    self.bytes.clear();
-                    return Poll::Ready(Ok(sent - buffered));
-                }
-                sent => self.bytes.advance(sent),
-            }
+    fn advance(&mut self, mut sent: usize) {
+        self.length -= sent;
+        while let Some(piece) = self.pieces.pop_front_if(|piece| piece.len() <= sent) {
+            sent -= piece.len();
+        }
+        match self.pieces.front_mut() {
+            Some(piece) => piece.advance(sent),
+            None => self.last_piece.advance(sent),
         }
     }
 
-    fn poll_send_all(
+    /// Replaces all pieces by a copy. A piece keeps its whole response in memory, which a client that
+    /// does not read must not be able to do.
+    fn copy_pieces(&mut self) {
+        if !self.pieces.is_empty() {
+            let mut copy = BytesMut::with_capacity(self.length);
+            copy.extend(self.pieces.drain(..));
+            copy.extend_from_slice(&self.last_piece);
+            self.last_piece = copy;
+        }
+    }
+
+    /// Buffers as much of `slices` as fits. If the buffer is full, it is sent first.
+    fn poll_buffer(
         &mut self,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-        let buffered = [IoSlice::new(&self.bytes)];
-        let all = buffered
-            .iter()
-            .chain(pieces)
-            .filter(|piece| !piece.is_empty());
-        let mut count = 0;
-        for (slice, piece) in slices.iter_mut().zip(all) {
-            *slice = *piece;
-            count += 1;
+        if self.length == BUFFER_BYTES {
+            ready!(self.poll_send(context))?;
         }
-        Pin::new(&mut self.connection).poll_write_vectored(context, &slices[..count])
+        let length_before = self.length;
+        for slice in slices {
+            let slice = &slice[..slice.len().min(BUFFER_BYTES - self.length)];
+            self.length += slice.len();
+            let Some(piece) = self.chunks.find(slice) else {
+                if self.last_piece.capacity() == 0 {
+                    self.last_piece.reserve(MIN_SHARED_BYTES / 2);
+                }
+                self.last_piece.extend_from_slice(slice);
+                continue;
+            };
+            if !self.last_piece.is_empty() {
+                self.pieces.push_back(self.last_piece.split().freeze());
+            }
+            self.pieces.push_back(piece);
+        }
+        Poll::Ready(Ok(self.length - length_before))
     }
 }
 
@@ -238,12 +294,30 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for CoalescingConnection<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use crate::{admission::StartLimiter, grpc::inline_lookup::InlineLookups};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
         task::yield_now,
         time::{sleep, timeout},
     };
+
+    fn wrap<C>(connection: C) -> (CoalescingConnection<C>, CoalescingSender<C>) {
+        coalesce(
+            connection,
+            &RejectionFlag::default(),
+            &ResponseChunks::default(),
+        )
+    }
+
+    async fn drive<F: Future>(
+        sender: CoalescingSender<impl AsyncWrite + Unpin>,
+        future: F,
+    ) -> io::Result<F::Output> {
+        let (lookups, limiter) = (InlineLookups::default(), StartLimiter::default());
+        sender
+            .drive(future, InlineRunner::new(&lookups, &limiter))
+            .await
+    }
 
     /// Records the data of each write to a socket.
     #[derive(Clone, Default)]
@@ -271,7 +345,7 @@ mod tests {
     #[tokio::test]
     async fn writes_before_a_wait_are_sent_together() {
         let writes = RecordedWrites::default();
-        let (mut connection, sender) = coalesce(writes.clone(), &RejectionFlag::default());
+        let (mut connection, sender) = wrap(writes.clone());
         let connection_future = async move {
             for response in ["no", "yes"] {
                 connection.write_all(response.as_bytes()).await?;
@@ -281,8 +355,7 @@ mod tests {
             connection.write_all(b"later").await?;
             connection.shutdown().await
         };
-        let inline_lookup = InlineLookup::default();
-        let connection_result = sender.drive(connection_future, &inline_lookup);
+        let connection_result = drive(sender, connection_future);
         connection_result.await.unwrap().unwrap();
         assert_eq!(*writes.0.lock(), [&b"noyes"[..], b"later"]);
     }
@@ -290,7 +363,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_bytes_arrive_in_order_over_a_small_buffer() {
         let (ours, mut theirs) = duplex(100);
-        let (mut connection, sender) = coalesce(ours, &RejectionFlag::default());
+        let (mut connection, sender) = wrap(ours);
         let sizes = [
             1,
             90,
@@ -313,8 +386,7 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
             connection.shutdown().await
         };
-        let inline_lookup = InlineLookup::default();
-        let writing = sender.drive(connection_future, &inline_lookup);
+        let writing = drive(sender, connection_future);
         let reading = async {
             let mut read = vec![0; all.len()];
             let complete = timeout(Duration::from_millis(500), theirs.read_exact(&mut read));
@@ -327,10 +399,38 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn response_is_not_copied_until_the_client_stops_reading() {
+        let (ours, mut theirs) = duplex(5_000);
+        let chunks = ResponseChunks::default();
+        let (mut connection, sender) = coalesce(ours, &RejectionFlag::default(), &chunks);
+        let response: Bytes = (0..251).cycle().take(30_000).collect();
+        let mut expected = Vec::new();
+        chunks.add(&response);
+        for frame in response.chunks(4_000) {
+            for slice in [&b"header"[..], frame] {
+                connection.write_all(slice).await.unwrap();
+                expected.extend_from_slice(slice);
+            }
+        }
+        chunks.clear();
+        assert!(!response.is_unique(), "the buffer refers to the response");
+        let reading = async {
+            sleep(Duration::from_secs(1)).await;
+            assert!(response.is_unique(), "the socket is full");
+            let mut read = vec![0; expected.len()];
+            theirs.read_exact(&mut read).await.unwrap();
+            read
+        };
+        let (sent, read) = tokio::join!(drive(sender, sleep(Duration::from_secs(2))), reading);
+        sent.unwrap();
+        assert!(read == expected, "the bytes arrive in order");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn reads_pause_after_a_rejected_call() {
         let (ours, mut theirs) = duplex(100);
         let flag = RejectionFlag::default();
-        let (mut connection, _) = coalesce(ours, &flag);
+        let (mut connection, _) = coalesce(ours, &flag, &ResponseChunks::default());
         theirs.write_all(b"123").await.unwrap();
         let reads_at_once = async |connection: &mut CoalescingConnection<_>| {
             timeout(Duration::ZERO, connection.read_u8()).await.is_ok()
@@ -352,13 +452,12 @@ mod tests {
     async fn conversation_ends_with_its_connection() {
         let (ours, theirs) = duplex(100);
         drop(theirs);
-        let (mut connection, sender) = coalesce(ours, &RejectionFlag::default());
+        let (mut connection, sender) = wrap(ours);
         let connection_future = async move {
             connection.write_all(b"to nobody").await.unwrap();
             std::future::pending::<()>().await;
         };
-        let inline_lookup = InlineLookup::default();
-        let connection_result = sender.drive(connection_future, &inline_lookup);
+        let connection_result = drive(sender, connection_future);
         assert_eq!(
             connection_result.await.unwrap_err().kind(),
             io::ErrorKind::BrokenPipe

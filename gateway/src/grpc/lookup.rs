@@ -6,7 +6,11 @@ use super::{
     status::{parse_timeout, to_status},
 };
 use crate::{
-    Gateway, access::Caller, admission::ResponseSize, lookup::respond::FRAME_HEADER_BYTES,
+    Gateway,
+    access::Caller,
+    admission::{InlineOffer, ResponseSize},
+    keys::count_values,
+    lookup::respond::FRAME_HEADER_BYTES,
     metrics::ApiMethod,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
@@ -15,17 +19,17 @@ use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use proto::limits::MESSAGE_BYTES;
-use std::{convert::Infallible, sync::Arc};
-use tokio::task::yield_now;
+use std::{convert::Infallible, future::ready, sync::Arc};
 use tonic::{Status, body::Body};
 use wire::{codec, packed};
 
 /// The path of the method.
 pub(super) const PATH: &str = "/atoll.v1.FeatureService/Lookup";
 
-/// A larger request may have thousands of rows. It must not occupy the task of its connection, which
-/// answers some lookups itself.
-const LARGE_REQUEST_BYTES: usize = 16 << 10;
+/// A lookup with more bytes or more rows takes too long for the task of its connection: other lookups
+/// would wait for it while threads are idle.
+const MAX_INLINE_BYTES: usize = 16 << 10;
+const MAX_INLINE_ROWS: usize = 128;
 
 static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
@@ -41,11 +45,16 @@ pub(super) async fn handle(
 async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let message = read_message(body).await?;
-    if message.len() > LARGE_REQUEST_BYTES {
-        // The lookup gets a task of its own, if it does not have one yet.
-        yield_now().await;
+    let small_request: Option<packed::LookupRequest> = match message.len() <= MAX_INLINE_BYTES {
+        true => Some(codec::decode_request(message.clone())?),
+        false => None,
+    };
+    let is_large = small_request.as_ref().is_none_or(has_many_rows);
+    if is_large && head.extensions.get::<InlineOffer>().is_some() {
+        // The lookup gets a task of its own, and waits for its turn like any other call.
+        gateway.admission().start_limiter().run(ready(())).await;
     }
-    let request: packed::LookupRequest = codec::decode_request(message)?;
+    let request = small_request.map_or_else(|| codec::decode_request(message), Ok)?;
     let _pending = count_request(gateway, ApiMethod::Lookup, &request).map_err(to_status)?;
     let caller = Caller::from_extensions(&head.extensions);
     let timeout = parse_timeout(&head.headers);
@@ -58,6 +67,11 @@ async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Bo
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response.extensions_mut().insert(size);
     Ok(response)
+}
+
+fn has_many_rows(request: &packed::LookupRequest) -> bool {
+    let row_count = request.rows.first().map_or(Ok(0), count_values);
+    row_count.is_ok_and(|count| count > MAX_INLINE_ROWS)
 }
 
 /// Reads the only message of a call. A message that is too large is refused as soon as its length

@@ -5,24 +5,26 @@
 
 use super::{
     body_limits::with_limits,
-    coalescing::{RejectionFlag, coalesce},
-    inline_lookup::InlineLookup,
+    coalescing::{RejectionFlag, ResponseChunks, coalesce},
+    inline_lookup::{InlineLookups, InlineRunner},
 };
 use crate::{
-    ConnectionSlot, ConnectionTasks, admission::PendingRequests,
-    open_timeout::OpenTimeoutConnection, write_timeout::WriteTimeoutConnection,
+    ConnectionSlot, ConnectionTasks,
+    admission::{PendingRequests, StartLimiter},
+    open_timeout::OpenTimeoutConnection,
+    write_timeout::WriteTimeoutConnection,
 };
 use axum::http::{Request, Response};
-use hyper::{body::Incoming, rt::Executor, server::conn::http2, service::Service as HyperService};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use std::{
-    convert::Infallible,
-    future::Future,
-    pin::pin,
-    sync::Arc,
-    task::{Context, Waker},
-    time::Duration,
+use futures::{TryFutureExt as _, future::BoxFuture};
+use http_body_util::BodyExt as _;
+use hyper::{
+    body::{Body as _, Incoming},
+    rt::Executor,
+    server::conn::http2,
+    service::Service as HyperService,
 };
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink},
     sync::watch,
@@ -54,6 +56,7 @@ pub(super) async fn serve<S, Connection, Fault>(
     connections: impl Stream<Item = Result<Connection, Fault>>,
     max_connections: usize,
     pending_requests: PendingRequests,
+    start_limiter: StartLimiter,
     shutdown: impl Future<Output = ()>,
 ) where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
@@ -82,15 +85,16 @@ pub(super) async fn serve<S, Connection, Fault>(
                 continue;
             };
             let (service, stop_receiver) = (service.clone(), stop_receiver.clone());
-            let pending_requests = pending_requests.clone();
+            let (pending_requests, limiter) = (pending_requests.clone(), start_limiter.clone());
             slot.spawn(|slot| {
                 let service = ConnectionService {
                     service,
                     slot,
                     pending_requests,
-                    inline_lookup: InlineLookup::default(),
+                    inline_lookups: InlineLookups::default(),
+                    chunks: ResponseChunks::default(),
                 };
-                serve_connection(service, connection, stop_receiver)
+                serve_connection(service, connection, limiter, stop_receiver)
             });
         }
     }
@@ -103,6 +107,7 @@ pub(super) async fn serve<S, Connection, Fault>(
 async fn serve_connection<S, Connection>(
     service: ConnectionService<S>,
     connection: Connection,
+    start_limiter: StartLimiter,
     mut stop_receiver: watch::Receiver<()>,
 ) where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
@@ -131,10 +136,10 @@ async fn serve_connection<S, Connection>(
         return;
     }
     let flag = RejectionFlag::default();
-    let inline_lookup = service.inline_lookup.clone();
+    let inline_lookups = service.inline_lookups.clone();
     let mut builder = http2::Builder::new(CallExecutor {
         flag: flag.clone(),
-        inline_lookup: inline_lookup.clone(),
+        inline_lookups: inline_lookups.clone(),
     });
     builder
         .timer(TokioTimer::new())
@@ -144,7 +149,7 @@ async fn serve_connection<S, Connection>(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL);
-    let (connection, sender) = coalesce(connection, &flag);
+    let (connection, sender) = coalesce(connection, &flag, &service.chunks);
     let connection = builder.serve_connection(TokioIo::new(connection), service);
     let connection_future = async {
         let mut connection = pin!(connection);
@@ -156,7 +161,8 @@ async fn serve_connection<S, Connection>(
             }
         }
     };
-    match sender.drive(connection_future, &inline_lookup).await {
+    let runner = InlineRunner::new(&inline_lookups, &start_limiter);
+    match sender.drive(connection_future, runner).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a gRPC connection ended with an error"),
         Err(error) => tracing::debug!(%error, "a gRPC connection failed while data was sent"),
@@ -188,11 +194,11 @@ fn respond_to_http1(start: &[u8]) -> Option<String> {
 
 /// Starts each call on the task of its connection. A call that completes at once was rejected: its
 /// response is sent together with others, and reads from the connection pause. All others continue
-/// on tasks of their own, except the last lookup.
+/// on tasks of their own, except a few lookups.
 #[derive(Clone)]
 struct CallExecutor {
     flag: RejectionFlag,
-    inline_lookup: InlineLookup,
+    inline_lookups: InlineLookups,
 }
 
 impl<F> Executor<F> for CallExecutor
@@ -200,12 +206,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, call: F) {
-        let mut call = Box::pin(call);
-        // Whoever continues the call polls it again at once and registers a waker.
-        let mut context = Context::from_waker(Waker::noop());
-        if call.as_mut().poll(&mut context).is_pending() {
-            self.inline_lookup.spawn_or_defer(call);
-        } else {
+        if !self.inline_lookups.start(Box::pin(call)) {
             self.flag.set();
         }
     }
@@ -216,25 +217,45 @@ struct ConnectionService<S> {
     service: S,
     slot: Arc<ConnectionSlot>,
     pending_requests: PendingRequests,
-    inline_lookup: InlineLookup,
+    inline_lookups: InlineLookups,
+    chunks: ResponseChunks,
 }
 
 impl<S> HyperService<Request<Incoming>> for ConnectionService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
+    S::Future: Send + 'static,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = S::Future;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-    fn call(&self, request: Request<Incoming>) -> S::Future {
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.slot.mark_used();
-        self.inline_lookup.set_next_call_path(request.uri().path());
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if let Some(offer) = self.inline_lookups.offer_for(head.uri.path()) {
+            head.extensions.insert(offer);
+        }
         let body = with_limits(head.uri.path(), body, self.pending_requests.start());
         // All services are always ready.
-        self.service.clone().call(Request::from_parts(head, body))
+        let response = self.service.clone().call(Request::from_parts(head, body));
+        let chunks = self.chunks.clone();
+        Box::pin(response.map_ok(|response| response.map(|body| share_chunks(body, chunks))))
     }
+}
+
+/// Adds each chunk of a response to `chunks` when the HTTP/2 library takes it.
+fn share_chunks(body: Body, chunks: ResponseChunks) -> Body {
+    // A rejection has only headers, and must end with them.
+    if body.is_end_stream() {
+        return body;
+    }
+    Body::new(body.map_frame(move |frame| {
+        if let Some(chunk) = frame.data_ref() {
+            chunks.add(chunk);
+        }
+        frame
+    }))
 }
 
 #[cfg(test)]
@@ -277,7 +298,15 @@ mod tests {
             let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
             let server_task = tokio::spawn(async move {
                 let pending = PendingRequests::default();
-                serve(service, connections, 1, pending, stopped.notified()).await;
+                serve(
+                    service,
+                    connections,
+                    1,
+                    pending,
+                    StartLimiter::default(),
+                    stopped.notified(),
+                )
+                .await;
             });
             (
                 Self {

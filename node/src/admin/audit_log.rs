@@ -1,9 +1,8 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
-//! most eight files of 8 MiB. The newest file has no number. The newest entries are in memory too.
+//! most eight files of 8 MiB. The newest file has no number.
 
 use crate::start::running_node::BackgroundTasks;
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
-use parking_lot::Mutex;
 use raft::group::BlockingExecutor;
 use std::{
     collections::VecDeque,
@@ -13,7 +12,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::sync::mpsc;
 use wire::v1;
 
 /// The newest file. Older files have a number appended.
@@ -21,80 +19,47 @@ const FILE_NAME: &str = "audit.jsonl";
 const MAX_FILE_BYTES: u64 = 8 << 20;
 /// The number of older files that are retained beside the newest one.
 const MAX_OLDER_FILES: usize = 7;
-/// The number of entries in memory. A query can return only these.
-const MAX_ENTRIES_IN_MEMORY: usize = 1_000;
-/// The number of entries that may wait for the disk. If the queue is full because the disk is too
-/// slow, entries are lost, which is logged.
-const QUEUE_LENGTH: usize = 1_024;
 /// The number of entries that a query returns if it sets no limit.
 const DEFAULT_LIMIT: usize = 100;
 
-/// Appends audit log entries to files in the background and answers queries from memory.
-pub struct AuditLogFile {
-    newest: Arc<Mutex<VecDeque<AuditLogEntry>>>,
-    queue: mpsc::Sender<AuditLogEntry>,
-}
-
-impl AuditLogFile {
-    /// Creates a log that stores entries in `directory`, or only in memory if there is none.
-    pub fn start(
-        directory: Option<PathBuf>,
-        executor: BlockingExecutor,
-        background: &mut BackgroundTasks,
-    ) -> Self {
-        let audit_log_entries = directory.as_deref().map_or_else(VecDeque::new, read_newest);
-        let newest = Arc::new(Mutex::new(audit_log_entries));
-        let (queue, mut entries) = mpsc::channel::<AuditLogEntry>(QUEUE_LENGTH);
-        let stopping = background.wait_for_stop();
-        background.serve(async move {
-            tokio::pin!(stopping);
-            let mut is_stopping = false;
-            loop {
-                let entry = tokio::select! {
-                    biased;
-                    entry = entries.recv() => entry,
-                    () = &mut stopping, if !is_stopping => { is_stopping = true; entries.close(); continue }
-                };
-                let Some(entry) = entry else { return };
-                let Some(directory) = directory.clone() else {
-                    continue;
-                };
-                let written = executor.run(move || append(&directory, &entry)).await;
-                if let Err(error) = written {
-                    tracing::error!(%error, "an audit log entry could not be written");
-                }
-            }
-        });
-        Self { newest, queue }
-    }
-
-    /// The newest entries, newest first.
-    #[must_use]
-    pub fn newest(&self, limit: u32) -> Vec<v1::AuditLogEntry> {
-        let limit = match limit as usize {
-            0 => DEFAULT_LIMIT,
-            limit => limit,
-        };
-        let newest = self.newest.lock();
-        newest.iter().rev().take(limit).map(encode_entry).collect()
-    }
-}
-
-impl AuditLog for AuditLogFile {
-    fn append(&self, entry: AuditLogEntry) {
-        {
-            let mut newest = self.newest.lock();
-            newest.push_back(entry.clone());
-            if newest.len() > MAX_ENTRIES_IN_MEMORY {
-                newest.pop_front();
+/// Creates a log whose entries are stored in `directory`, or only in memory if there is none.
+pub fn start(
+    directory: Option<PathBuf>,
+    executor: BlockingExecutor,
+    background: &mut BackgroundTasks,
+) -> Arc<AuditLog> {
+    let earlier = directory.as_deref().map_or_else(VecDeque::new, read_newest);
+    let (audit_log, mut entries) = AuditLog::new(earlier);
+    let stopping = background.wait_for_stop();
+    background.serve(async move {
+        tokio::pin!(stopping);
+        let mut is_stopping = false;
+        loop {
+            let entry = tokio::select! {
+                biased;
+                entry = entries.recv() => entry,
+                () = &mut stopping, if !is_stopping => { is_stopping = true; entries.close(); continue }
+            };
+            let Some(entry) = entry else { return };
+            let Some(directory) = directory.clone() else {
+                continue;
+            };
+            let written = executor.run(move || append(&directory, &entry)).await;
+            if let Err(error) = written {
+                tracing::error!(%error, "an audit log entry could not be written");
             }
         }
-        if self.queue.try_send(entry).is_err() {
-            tracing::error!(
-                "an audit log entry was lost, because the disk is too slow or the node is stopping"
-            );
-        }
-    }
+    });
+    Arc::new(audit_log)
+}
+
+/// Answers a query for the newest entries.
+pub(super) fn list_newest(audit_log: &AuditLog, limit: u32) -> Vec<v1::AuditLogEntry> {
+    let limit = match limit as usize {
+        0 => DEFAULT_LIMIT,
+        limit => limit,
+    };
+    audit_log.newest(limit).iter().map(encode_entry).collect()
 }
 
 fn encode_entry(entry: &AuditLogEntry) -> v1::AuditLogEntry {
@@ -153,7 +118,7 @@ fn read_newest(directory: &Path) -> VecDeque<AuditLogEntry> {
         for line in BufReader::new(file).lines().map_while(Result::ok) {
             if let Ok(entry) = serde_json::from_str(&line) {
                 newest.push_back(entry);
-                if newest.len() > MAX_ENTRIES_IN_MEMORY {
+                if newest.len() > AuditLog::MAX_ENTRIES_IN_MEMORY {
                     newest.pop_front();
                 }
             }

@@ -98,7 +98,7 @@ impl RowExplainer {
     async fn read_local_row(&self, request: ReplicaRowRequest) -> ReplicaRowResponse {
         let statuses = self.0.reader.replica_statuses();
         if !statuses
-            .get(&request.shard)
+            .get(request.shard)
             .is_some_and(|status| status.is_readable)
         {
             return ReplicaRowResponse::NoReplica;

@@ -2,10 +2,10 @@
 
 use super::gateway_runtime::NodeGatewayClock;
 use crate::{
-    admin::audit_log::AuditLogFile, metadata::registry_client::RegistryClient,
+    admin::audit_log, metadata::registry_client::RegistryClient,
     start::running_node::BackgroundTasks,
 };
-use gateway::access::{AccessGuard, TokenSnapshot};
+use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use proto::id::Revision;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
@@ -34,15 +34,14 @@ pub fn start(
     components: &Components,
     storage: &dyn NodeStorage,
     background: &mut BackgroundTasks,
-) -> (AccessGuard, Arc<AuditLogFile>, GuardRevision) {
-    let audit_log = AuditLogFile::start(
+) -> (AccessGuard, Arc<AuditLog>, GuardRevision) {
+    let audit_log = audit_log::start(
         storage.audit_log_directory(),
         components.blocking,
         background,
     );
-    let audit_log = Arc::new(audit_log);
     let clock = Arc::new(NodeGatewayClock(Arc::clone(&components.clock)));
-    let guard = AccessGuard::new(clock).with_audit_log(audit_log.clone());
+    let guard = AccessGuard::new(clock).with_audit_log(Arc::clone(&audit_log));
     let mut catalogs = global.catalogs();
     let mut applied_catalog = Arc::clone(&catalogs.borrow_and_update());
     guard.update_tokens(TokenSnapshot::from_registry(applied_catalog.registry()));

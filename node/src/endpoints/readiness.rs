@@ -3,7 +3,7 @@
 use crate::{
     clock::monitored_clock::MonitoredClock,
     metadata::region_view::RegionView,
-    shard::{ReplicaStatus, ShardStatusTable},
+    shard::{ReplicaStatusMap, ShardStatusTable},
     start::running_node::BackgroundTasks,
 };
 use gateway::Readiness;
@@ -15,7 +15,7 @@ use raft::{
         region::{Region, RegionState},
     },
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use transport::components::wait_for_next_period;
 
@@ -149,20 +149,24 @@ fn is_registered(placement: &Placement, me: NodeId, process_run: ProcessRunId) -
 pub fn count_unreadable_shards(
     placement: &Placement,
     me: NodeId,
-    statuses: &BTreeMap<ShardId, ReplicaStatus>,
+    statuses: &ReplicaStatusMap,
 ) -> usize {
     let shards = placement.shards.iter();
     let in_sync =
         shards.filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me));
     in_sync
-        .filter(|(shard, _)| statuses.get(shard).is_none_or(|status| !status.is_readable))
+        .filter(|(shard, _)| {
+            statuses
+                .get(**shard)
+                .is_none_or(|status| !status.is_readable)
+        })
         .count()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::test_fixtures::region;
+    use crate::{admin::test_fixtures::region, shard::ReplicaStatus};
     use replication::ReplicaRole;
 
     #[test]

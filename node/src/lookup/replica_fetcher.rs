@@ -125,7 +125,7 @@ impl ReplicaFetcher {
         let statuses = self.reader.replica_statuses();
         let started_at_micros = self.now_micros();
         let is_usable = |shard: &ShardId| {
-            statuses.get(shard).is_some_and(|status| {
+            statuses.get(*shard).is_some_and(|status| {
                 status.is_readable
                     && is_preferred(status, fetch.max_staleness, origins, started_at_micros)
             })

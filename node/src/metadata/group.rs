@@ -224,7 +224,10 @@ impl<S: StateMachine> MetadataGroup<S> {
     pub async fn find_answering_voters(&self, timeout: Duration) -> BTreeSet<NodeId> {
         let calls = self.voters().into_keys().map(|voter| async move {
             let answers = voter == self.0.me
-                || (self.query_peer(voter, StateQuery::without_state(timeout)).await).is_some();
+                || (self
+                    .query_peer(voter, StateQuery::without_state(timeout))
+                    .await)
+                    .is_some();
             answers.then_some(voter)
         });
         join_all(calls).await.into_iter().flatten().collect()

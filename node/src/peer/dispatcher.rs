@@ -235,6 +235,10 @@ impl PeerHandler for PeerDispatcher {
         }
     }
 
+    fn is_short_call(&self, method: u8) -> bool {
+        method == PeerCall::Fetch as u8
+    }
+
     fn accepts_non_member(&self, member: NonMember, method: u8) -> bool {
         PeerCall::from_number(method).is_some_and(|call| call.is_allowed_for(member))
     }

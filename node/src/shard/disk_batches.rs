@@ -20,11 +20,6 @@ pub(super) struct PendingLogWrite {
 pub(super) type PendingLogWrites = VecDeque<PendingLogWrite>;
 
 impl ShardDriver {
-    /// Sends the buffered messages to peers.
-    pub fn send_peer_messages(&mut self) {
-        self.peer_messages.flush();
-    }
-
     /// Returns the log writes that were appended since the last batch, or `None` if there are none
     /// or the disk is busy. Messages are sent first, so that the network and the local disk work in
     /// parallel.

@@ -65,13 +65,47 @@ fn staleness_at(complete_as_of: Option<MonotonicMicros>, now_micros: u64) -> Opt
     ))
 }
 
+/// The status of each shard of this node. It is an array, because each lookup needs dozens of them.
+#[derive(Debug, Default)]
+pub struct ReplicaStatusMap(Vec<Option<ReplicaStatus>>);
+
+impl ReplicaStatusMap {
+    /// Returns `None` if the node has no replica of the shard.
+    #[must_use]
+    pub fn get(&self, shard: ShardId) -> Option<&ReplicaStatus> {
+        self.0.get(usize::from(shard.0))?.as_ref()
+    }
+
+    /// The shards in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = (ShardId, &ReplicaStatus)> {
+        let statuses = self.0.iter().zip(0..=u16::MAX);
+        statuses.filter_map(|(status, shard)| Some((ShardId(shard), status.as_ref()?)))
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &ReplicaStatus> {
+        self.0.iter().flatten()
+    }
+}
+
+impl FromIterator<(ShardId, ReplicaStatus)> for ReplicaStatusMap {
+    fn from_iter<I: IntoIterator<Item = (ShardId, ReplicaStatus)>>(statuses: I) -> Self {
+        let mut by_shard = Vec::new();
+        for (shard, status) in statuses {
+            let index = usize::from(shard.0);
+            by_shard.resize(by_shard.len().max(index + 1), None);
+            by_shard[index] = Some(status);
+        }
+        Self(by_shard)
+    }
+}
+
 /// The table; see the module. Clones share the same table.
 #[derive(Clone, Default)]
 pub struct ShardStatusTable(Arc<ShardStatusTableState>);
 
 #[derive(Default)]
 struct ShardStatusTableState {
-    statuses: RwLock<Arc<BTreeMap<ShardId, ReplicaStatus>>>,
+    statuses: RwLock<Arc<ReplicaStatusMap>>,
     reset_count: AtomicU64,
     appended_bytes: AtomicU64,
     catch_up_bytes: AtomicU64,
@@ -82,16 +116,14 @@ struct ShardStatusTableState {
 impl ShardStatusTable {
     /// Returns the state of all shards of this node.
     #[must_use]
-    pub fn read(&self) -> Arc<BTreeMap<ShardId, ReplicaStatus>> {
+    pub fn read(&self) -> Arc<ReplicaStatusMap> {
         Arc::clone(&self.0.statuses.read())
     }
 
     /// Whether lookups may read from a shard.
     pub(super) fn is_readable(&self, shard: ShardId) -> bool {
         let statuses = self.0.statuses.read();
-        statuses
-            .get(&shard)
-            .is_some_and(|status| status.is_readable)
+        statuses.get(shard).is_some_and(|status| status.is_readable)
     }
 
     /// Returns how often a shard was emptied here to install a snapshot. A reader that checks
@@ -153,7 +185,7 @@ impl ShardStatusTable {
         &self.0.replication_counters
     }
 
-    pub(crate) fn write(&self, statuses: BTreeMap<ShardId, ReplicaStatus>) {
+    pub(crate) fn write(&self, statuses: ReplicaStatusMap) {
         *self.0.statuses.write() = Arc::new(statuses);
     }
 }

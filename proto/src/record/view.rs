@@ -81,12 +81,14 @@ impl<'a> RecordView<'a> {
 
     /// The view to which the row belongs.
     #[must_use]
+    #[inline]
     pub fn view(&self) -> ViewId {
         ViewId(u32::from_le_bytes(array_at(self.bytes, 8)))
     }
 
     /// The schema version of the cells.
     #[must_use]
+    #[inline]
     pub fn schema_version(&self) -> SchemaVersion {
         SchemaVersion(u16::from_le_bytes(array_at(self.bytes, 12)))
     }
@@ -97,16 +99,19 @@ impl<'a> RecordView<'a> {
         self.kind
     }
 
+    #[inline]
     fn has_flag(&self, flag: u8) -> bool {
         self.bytes[15] & flag != 0
     }
 
+    #[inline]
     fn event_micros(&self) -> i64 {
         i64::from_le_bytes(array_at(self.bytes, 16))
     }
 
     /// The largest version of the row's cells, or a tombstone's own version.
     #[must_use]
+    #[inline]
     pub fn version(&self) -> CellVersion {
         CellVersion {
             event_time: EventTime::saturating(self.event_micros().cast_unsigned()),
@@ -125,26 +130,31 @@ impl<'a> RecordView<'a> {
 
     /// The canonical bytes of the entity key.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..HEADER_BYTES + self.key_length()]
     }
 
+    #[inline]
     fn key_length(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 40)))
     }
 
+    #[inline]
     fn start_of_cells(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 42)))
     }
 
     /// The number of versions in addition to the header's.
     #[must_use]
+    #[inline]
     pub fn extra_versions(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 44)))
     }
 
     /// The number of columns of the row's schema version.
     #[must_use]
+    #[inline]
     pub fn columns(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 46)))
     }
@@ -158,10 +168,12 @@ impl<'a> RecordView<'a> {
 
     /// Whether every column has a value, so that lookups need not read cell states.
     #[must_use]
+    #[inline]
     pub fn is_all_values(&self) -> bool {
         self.has_flag(FLAG_ALL_VALUES)
     }
 
+    #[inline]
     fn deletion_offset(&self) -> usize {
         HEADER_BYTES + self.key_length() + self.extra_versions() * VERSION_BYTES
     }
@@ -188,6 +200,7 @@ impl<'a> RecordView<'a> {
     /// The offset of the fixed area in the record. Together with the column offsets of the row's
     /// schema, it locates every fixed-width value.
     #[must_use]
+    #[inline]
     pub fn fixed_area_offset(&self) -> usize {
         let states = if self.is_all_values() {
             0
@@ -197,6 +210,7 @@ impl<'a> RecordView<'a> {
         self.start_of_cells() + states + self.version_indexes_bytes()
     }
 
+    #[inline]
     fn version_indexes_bytes(&self) -> usize {
         match self.extra_versions() {
             0 => 0,

@@ -168,26 +168,6 @@ impl Catalog {
         self.views.get(&id)
     }
 
-    /// Finds a view of a project by name and version; without a version, the newest.
-    pub fn view_by_name(
-        &self,
-        project: &CatalogProject,
-        name: &str,
-        version: Option<u16>,
-    ) -> Result<&Arc<CatalogView>, RequestError> {
-        let versions = project.views.get(name);
-        let id = versions.and_then(|versions| match version {
-            Some(version) => versions.get(&version),
-            None => versions.last_key_value().map(|(_, id)| id),
-        });
-        id.map(|id| &self.views[id]).ok_or_else(|| {
-            let label =
-                version.map_or_else(|| name.to_owned(), |version| format!("{name}@{version}"));
-            let message = format!("project {} has no view {label:?}", project.name);
-            RequestError::for_field(ErrorReason::UnknownView, "view", message)
-        })
-    }
-
     /// Whether a view existed and was removed. Data that still arrives for a removed view is
     /// dropped, but data for a view that this revision does not know yet has to wait.
     #[must_use]

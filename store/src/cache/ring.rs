@@ -37,6 +37,8 @@ pub(super) struct Ring {
     head: u64,
     /// The position of the oldest record.
     tail: u64,
+    /// The position at which the round before that of the head began.
+    previous_round: u64,
     table: Vec<[u64; WAYS]>,
     /// For each bucket, one bit per row: whether it was read since it was inserted.
     read_flags: Vec<AtomicU8>,
@@ -64,6 +66,7 @@ impl Ring {
             // Positions start after one complete round, so that no record has position 0.
             head: first_position,
             tail: first_position,
+            previous_round: 0,
             table: vec![[0; WAYS]; buckets],
             read_flags: (0..buckets).map(|_| AtomicU8::new(0)).collect(),
             evictions: 0,
@@ -133,7 +136,8 @@ impl Ring {
         }
     }
 
-    /// Inserts a record, unless it is too large or a later record of its row is cached. Returns
+    /// Inserts a record, unless it is too large or a later record of its row is cached. An earlier
+    /// record of the same size is overwritten, so that updates need no further memory. Returns
     /// whether other records had to be evicted.
     pub(super) fn insert(&mut self, id: RecordId, record: &[u8]) -> bool {
         let needed = HEAD_BYTES + record.len();
@@ -143,18 +147,29 @@ impl Ring {
         if is_outdated || needed > self.bytes.len() / MAX_RECORD_DIVISOR {
             return false;
         }
+        if let Some(found) = found
+            && self.length_at(found.position) == record.len()
+        {
+            self.write_at(found.position, id, record);
+            return false;
+        }
         let did_fit = self.fits(needed);
         let mut reinserted = 0;
         while !self.fits(needed) {
             reinserted += usize::from(self.evict_oldest(reinserted < MAX_REINSERTS));
         }
         let position = self.reserve(needed);
-        let start = self.offset(position);
-        self.bytes[start..start + 8].copy_from_slice(&id.hash.to_le_bytes());
-        self.bytes[start + 8..start + HEAD_BYTES].copy_from_slice(&id.address.to_le_bytes());
-        self.bytes[start + HEAD_BYTES..start + needed].copy_from_slice(record);
+        self.write_at(position, id, record);
         self.set_table_entry(id, position);
         !did_fit
+    }
+
+    fn write_at(&mut self, position: u64, id: RecordId, record: &[u8]) {
+        let start = self.offset(position);
+        let (head, rest) = self.bytes[start..].split_at_mut(HEAD_BYTES);
+        head[..8].copy_from_slice(&id.hash.to_le_bytes());
+        head[8..].copy_from_slice(&id.address.to_le_bytes());
+        rest[..record.len()].copy_from_slice(record);
     }
 
     /// Removes the oldest record. If it was read since it was inserted, it may be inserted again;
@@ -207,6 +222,8 @@ impl Ring {
         }
         let position = self.head;
         self.head += (bytes / UNIT) as u64;
+        let units = (self.bytes.len() / UNIT) as u64;
+        self.previous_round = self.head - self.offset(self.head) as u64 / UNIT as u64 - units;
         position
     }
 
@@ -241,12 +258,19 @@ impl Ring {
     }
 
     fn bucket(&self, id: RecordId) -> usize {
-        // These bits lie above those that select the stripe.
-        (id.hash >> 8) as u32 as usize % self.table.len()
+        // These bits lie above those that select the stripe. To scale them is faster than to divide.
+        (((id.hash >> 8) as u32 as usize) * self.table.len()) >> u32::BITS
     }
 
     fn offset(&self, position: u64) -> usize {
-        (position % (self.bytes.len() / UNIT) as u64) as usize * UNIT
+        let units = (self.bytes.len() / UNIT) as u64;
+        // A cached record is in the round of the head or in the one before, so it needs no division.
+        let offset = match position.wrapping_sub(self.previous_round) {
+            offset if offset < units => offset,
+            offset if offset < 2 * units => offset - units,
+            _ => position % units,
+        };
+        offset as usize * UNIT
     }
 
     fn id_at(&self, position: u64) -> RecordId {

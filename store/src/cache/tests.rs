@@ -20,6 +20,11 @@ fn id(row: u64, at: u64) -> RecordId {
     }
 }
 
+fn read(cache: &RowCache, id: RecordId) -> Option<Vec<u8>> {
+    let reader = cache.reader([id.hash].into_iter());
+    reader.read(id).map(<[u8]>::to_vec)
+}
+
 #[derive(Debug, Clone)]
 enum Op {
     Write(u64, usize),
@@ -31,6 +36,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     let row = || 0..400_u64;
     let op = prop_oneof![
         2 => (row(), 3..40_usize).prop_map(|(row, units)| Op::Write(row, units)),
+        1 => row().prop_map(|row| Op::Write(row, 10)),
         4 => row().prop_map(Op::Read),
         1 => row().prop_map(Op::Move),
     ];
@@ -55,10 +61,10 @@ proptest! {
                 }
                 Op::Read(row) => {
                     let Some((at, bytes)) = log.get(&row) else {
-                        prop_assert!(cache.read(id(row, now), |_| ()).is_none());
+                        prop_assert!(read(&cache, id(row, now)).is_none());
                         continue;
                     };
-                    match cache.read(id(row, *at), <[u8]>::to_vec) {
+                    match read(&cache, id(row, *at)) {
                         Some(found) => prop_assert_eq!(&found, bytes),
                         None => cache.on_read(id(row, *at), bytes),
                     }
@@ -66,8 +72,8 @@ proptest! {
                 Op::Move(row) => {
                     if let Some((at, bytes)) = log.get_mut(&row) {
                         cache.on_move(id(row, *at), id(row, now));
-                        prop_assert!(cache.read(id(row, *at), |_| ()).is_none());
-                        if let Some(found) = cache.read(id(row, now), <[u8]>::to_vec) {
+                        prop_assert!(read(&cache, id(row, *at)).is_none());
+                        if let Some(found) = read(&cache, id(row, now)) {
                             prop_assert_eq!(&found, &*bytes);
                         }
                         *at = now;
@@ -79,7 +85,7 @@ proptest! {
 }
 
 fn has_row(cache: &RowCache, row: u64) -> bool {
-    cache.read(id(row, 1), |_| ()).is_some()
+    read(cache, id(row, 1)).is_some()
 }
 
 #[test]
@@ -101,6 +107,19 @@ fn frequently_read_row_survives_thousands_of_evictions() {
 }
 
 #[test]
+fn updates_of_the_same_size_evict_no_other_row() {
+    let cache = RowCache::new(256 << 10);
+    (0..200).for_each(|row| cache.on_write(id(row, 1), &record(row, 1, 10)));
+    for at in 2..10_000 {
+        cache.on_write(id(0, at), &record(0, at, 10));
+        assert_eq!(read(&cache, id(0, at - 1)), None);
+        assert_eq!(read(&cache, id(0, at)), Some(record(0, at, 10)));
+    }
+    assert_eq!(cache.evictions(), 0);
+    assert!((1..200).all(|row| has_row(&cache, row)));
+}
+
+#[test]
 fn full_cache_accepts_only_cached_rows_and_rows_that_are_read_twice() {
     let cache = RowCache::new(64 << 10);
     for row in 0..2_000 {
@@ -108,7 +127,7 @@ fn full_cache_accepts_only_cached_rows_and_rows_that_are_read_twice() {
     }
     let cached_row = (0..2_000).find(|row| has_row(&cache, *row)).unwrap();
     cache.on_write(id(cached_row, 2), &record(cached_row, 2, 12));
-    let found = cache.read(id(cached_row, 2), <[u8]>::to_vec);
+    let found = read(&cache, id(cached_row, 2));
     assert_eq!(found, Some(record(cached_row, 2, 12)));
 
     let new_row = 5_000;
@@ -126,10 +145,10 @@ fn cache_ignores_outdated_records_and_records_that_are_too_large() {
     cache.on_write(id(1, 9), &record(1, 9, 10));
     // A slow reader offers the record that it read before the write.
     cache.on_read(id(1, 8), &record(1, 8, 10));
-    assert!(cache.read(id(1, 9), |_| ()).is_some());
+    assert!(read(&cache, id(1, 9)).is_some());
     cache.on_write(id(2, 1), &record(2, 1, 60));
     assert!(!has_row(&cache, 2));
-    assert!(cache.read(id(1, 9), |_| ()).is_some());
+    assert!(read(&cache, id(1, 9)).is_some());
 }
 
 #[test]

@@ -301,27 +301,29 @@ impl Store {
         let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
-        for (index, row) in indexed_rows.iter().enumerate() {
-            if index % PREFETCH_ROWS == 0 {
-                let next_rows = indexed_rows[index..].iter().take(PREFETCH_ROWS);
-                self.cache.prefetch_records(
-                    next_rows.map(|row| (requests[row.request_index].hash, row.location.length())),
-                );
+        for rows in indexed_rows.chunks(PREFETCH_ROWS) {
+            let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
+            let cache = self.cache.reader(rows.iter().map(hash_of));
+            for row in rows {
+                cache.prefetch(hash_of(row), row.location.length());
             }
-            let request = &requests[row.request_index];
-            let tracked = segments.get(row.location.slot());
-            let id = RecordId::new(request.hash, tracked.segment.id, row.location);
-            // Cached records were verified before.
-            let is_found = self.cache.read(id, |bytes| {
-                let record = RecordView::parse(bytes).ok();
-                let record = record.filter(|record| is_requested(record, request, views));
-                record.map(|record| sink.add_record(row.request_index, &record))
-            });
-            if is_found.flatten().is_some() {
-                cached += 1;
-            } else {
-                let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
-                uncached.push((row.request_index, candidates));
+            for row in rows {
+                let request = &requests[row.request_index];
+                let tracked = segments.get(row.location.slot());
+                // Cached records were verified before.
+                let bytes = cache.read(RecordId::new(
+                    request.hash,
+                    tracked.segment.id,
+                    row.location,
+                ));
+                let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
+                if let Some(record) = record.filter(|record| is_requested(record, request, views)) {
+                    sink.add_record(row.request_index, &record);
+                    cached += 1;
+                } else {
+                    let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
+                    uncached.push((row.request_index, candidates));
+                }
             }
         }
         let counts = ReadCounts {
@@ -342,12 +344,7 @@ impl Store {
         sink: &mut impl RowSink,
     ) -> (Vec<IndexedRow>, Vec<(usize, RecordCandidates)>) {
         let targets = self.resolve_views(views);
-        let mut order: Vec<(ShardId, usize)> = requests
-            .iter()
-            .enumerate()
-            .map(|(index, request)| (request.shard, index))
-            .collect();
-        order.sort_unstable_by_key(|(shard, _)| *shard);
+        let order = order_by_shard(requests);
         let mut shards = Vec::with_capacity(order.len().min(PREFETCH_ROWS));
         let shard_table = self.shards.read();
         for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
@@ -486,6 +483,24 @@ impl NewestRecord {
             Err(_) => {}
         }
     }
+}
+
+/// Returns the shard and the index of each request, ordered by shard. It counts the requests of each
+/// shard, which is faster than to compare them.
+fn order_by_shard(requests: &[ReadRequest<'_>]) -> Vec<(ShardId, usize)> {
+    let shards = || requests.iter().map(|request| usize::from(request.shard.0));
+    let (first, last) = (shards().min().unwrap_or(0), shards().max().unwrap_or(0));
+    let mut starts: SmallVec<[usize; 128]> = SmallVec::from_elem(0, last - first + 2);
+    let starts = starts.as_mut_slice();
+    shards().for_each(|shard| starts[shard - first + 1] += 1);
+    (1..starts.len()).for_each(|index| starts[index] += starts[index - 1]);
+    let mut order = vec![(ShardId(0), 0); requests.len()];
+    for (index, request) in requests.iter().enumerate() {
+        let start = &mut starts[usize::from(request.shard.0) - first];
+        order[*start] = (request.shard, index);
+        *start += 1;
+    }
+    order
 }
 
 /// Whether a record is that of the requested row. Keys can share a hash.

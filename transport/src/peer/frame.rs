@@ -108,8 +108,13 @@ impl Frame {
                 "the length of a frame is invalid",
             ));
         }
-        let mut bytes = BytesMut::zeroed(length);
-        stream.read_exact(&mut bytes).await?;
+        let mut bytes = BytesMut::with_capacity(length);
+        while bytes.len() < length {
+            let missing = length - bytes.len();
+            if stream.read_buf(&mut (&mut bytes).limit(missing)).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
         let kind = FrameKind::from_number(bytes.get_u8()).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidData, "the kind of a frame is unknown")
         })?;

@@ -42,6 +42,12 @@ pub trait PeerHandler: Send + Sync {
     /// initialize one on this node.
     fn accepts_non_member(&self, non_member: NonMember, method: u8) -> bool;
 
+    /// Whether a call of `method` with a small payload needs less time than a change of threads is
+    /// worth. The task of the connection then starts it itself.
+    fn is_short_call(&self, _method: u8) -> bool {
+        false
+    }
+
     /// Handles a call.
     async fn call(
         &self,

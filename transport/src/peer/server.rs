@@ -12,6 +12,7 @@ use crate::{
     components::{Connection, Listener, accept_next},
     security::{AcceptedPeerConnection, PeerProof},
 };
+use futures::FutureExt as _;
 use gateway::ConnectionTasks;
 use proto::id::{ClusterId, NodeId};
 use std::{io, sync::Arc, time::Duration};
@@ -24,6 +25,11 @@ use tokio::{
 /// ended.
 const CONCURRENT_CALLS: usize = 512;
 const QUEUED_RESPONSES: usize = 1_024;
+/// Of the short calls that arrive together, the task of the connection starts this many itself, and
+/// sends their responses together. The others use further threads.
+const MAX_INLINE_CALLS: usize = 4;
+/// The largest payload of such a call. It has a few hundred keys at most.
+const MAX_INLINE_BYTES: usize = 4 << 10;
 /// The maximum number of concurrent calls of a caller that is no member of the cluster. It needs
 /// only one.
 const CONCURRENT_NON_MEMBER_CALLS: usize = 2;
@@ -201,7 +207,11 @@ async fn handle_frames(
 ) -> io::Result<()> {
     let (max_bytes, max_calls) = peer.limits();
     let call_permits = Arc::new(Semaphore::new(max_calls));
+    let mut inline_count = 0;
     loop {
+        if reader.buffer().is_empty() {
+            inline_count = 0;
+        }
         let frame = read_frame_limited(reader, max_bytes).await?;
         let is_allowed = match peer {
             ConnectingPeer::Member => true,
@@ -222,13 +232,21 @@ async fn handle_frames(
                     .acquire_owned()
                     .await
                     .expect("the semaphore is never closed");
+                let is_inline = inline_count < MAX_INLINE_CALLS
+                    && frame.payload.len() <= MAX_INLINE_BYTES
+                    && handler.is_short_call(frame.method);
+                inline_count += usize::from(is_inline);
                 let (response_sender, handler) = (responses.clone(), Arc::clone(handler));
-                tokio::spawn(async move {
+                let mut call = Box::pin(async move {
                     let response = handle_call(&*handler, from, frame).await;
                     // If the connection is closed, the caller notices that itself.
                     let _ = response_sender.send(response).await;
                     drop(permit);
                 });
+                // A call that has to wait continues on a task of its own.
+                if !is_inline || call.as_mut().now_or_never().is_none() {
+                    tokio::spawn(call);
+                }
             }
             FrameKind::Ping => {
                 let _ = responses.try_send(Frame::without_payload(FrameKind::Pong));

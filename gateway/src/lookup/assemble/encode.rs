@@ -413,10 +413,20 @@ fn copy_tile<const WIDTH: usize>(
     values: &mut [u8],
 ) {
     let (cells, _) = values.as_chunks_mut::<WIDTH>();
-    for (bytes, row) in tile.chunks_exact(row_bytes).zip(rows) {
-        cells[*row as usize] = *bytes[offset..]
-            .first_chunk()
-            .expect("a column lies within its row");
+    let tile_values = tile.chunks_exact(row_bytes).map(|bytes| {
+        *bytes[offset..]
+            .first_chunk::<WIDTH>()
+            .expect("a column lies within its row")
+    });
+    match rows {
+        // The indexes are ascending, so these have no gaps. It is the case if one node has all rows.
+        [first, .., last] if (last - first) as usize == rows.len() - 1 => {
+            let cells = cells[*first as usize..].iter_mut();
+            cells
+                .zip(tile_values)
+                .for_each(|(cell, value)| *cell = value);
+        }
+        _ => (rows.iter().zip(tile_values)).for_each(|(row, value)| cells[*row as usize] = value),
     }
 }
 

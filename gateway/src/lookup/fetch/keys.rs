@@ -10,7 +10,7 @@ pub struct KeyBatch {
 }
 
 /// The space for a key. Most keys are shorter: numbers, ids or URLs.
-const USUAL_KEY_BYTES: usize = 64;
+const USUAL_KEY_BYTES: usize = 96;
 
 impl KeyBatch {
     /// Creates an empty batch with capacity for `count` keys of usual size.
@@ -22,29 +22,23 @@ impl KeyBatch {
         }
     }
 
+    #[inline]
     pub fn push(&mut self, key: &EntityKey) {
         self.push_canonical(key.as_bytes());
     }
 
     /// Adds a key that is already in its canonical encoding.
+    #[inline]
     pub fn push_canonical(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends
             .push(u32::try_from(self.bytes.len()).expect("10,000 keys of 1 KiB fit"));
     }
 
-    /// Creates a batch from concatenated keys and the end of each. Returns `None` if the ends do
-    /// not match `bytes`.
+    /// Returns the size of all keys together.
     #[must_use]
-    pub fn from_joined(bytes: Vec<u8>, ends: Vec<u32>) -> Option<Self> {
-        let fits = ends.is_sorted() && ends.last().copied().unwrap_or(0) as usize == bytes.len();
-        fits.then_some(Self { bytes, ends })
-    }
-
-    /// Returns the concatenated keys and the end of each.
-    #[must_use]
-    pub fn joined(&self) -> (&[u8], &[u32]) {
-        (&self.bytes, &self.ends)
+    pub fn total_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// Returns the number of keys.
@@ -64,6 +58,7 @@ impl KeyBatch {
     /// # Panics
     /// If there are fewer keys.
     #[must_use]
+    #[inline]
     pub fn get(&self, index: usize) -> &[u8] {
         let start = index
             .checked_sub(1)

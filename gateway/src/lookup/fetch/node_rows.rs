@@ -29,14 +29,11 @@ impl NodeRows {
         mut should_retain: impl FnMut(u16) -> bool,
     ) {
         for (rows, group) in self.groups.iter_mut().zip(&request.groups) {
-            let flags_by_row: Vec<bool> = rows
-                .keys
-                .iter()
-                .map(|key| should_retain(group.shard_indexes[*key as usize]))
-                .collect();
-            if flags_by_row.iter().all(|is_retained| *is_retained) {
+            let mut is_retained = |key: &u32| should_retain(group.shard_indexes[*key as usize]);
+            if rows.keys.iter().all(&mut is_retained) {
                 continue;
             }
+            let flags_by_row: Vec<bool> = rows.keys.iter().map(is_retained).collect();
             let mut remaining_flags = flags_by_row.iter();
             rows.keys
                 .retain(|_| *remaining_flags.next().expect("one for each key"));

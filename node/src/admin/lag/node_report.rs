@@ -2,7 +2,7 @@
 
 use crate::{
     region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, ReplicaStatus, StreamProblem},
+    shard::{LinkReport, OutboxReport, ReplicaStatus, ReplicaStatusMap, StreamProblem},
 };
 use proto::{
     id::{Incarnation, RegionId, ResidencyId, ShardId},
@@ -77,12 +77,12 @@ impl NodeLagReport {
     pub(crate) fn new(
         own_region_id: RegionId,
         other_regions: impl Iterator<Item = RegionId>,
-        statuses: &BTreeMap<ShardId, ReplicaStatus>,
+        statuses: &ReplicaStatusMap,
         streams: Option<&[ShardStreamReports]>,
         now_micros: u64,
     ) -> Self {
         let readable = statuses.iter().filter(|(_, status)| status.is_readable);
-        let readable: Vec<(&ShardId, &ReplicaStatus)> = readable.collect();
+        let readable: Vec<(ShardId, &ReplicaStatus)> = readable.collect();
         let max_staleness = |staleness_of: &dyn Fn(&ReplicaStatus) -> Option<Duration>| {
             let stalenesses = readable.iter().map(|(_, status)| staleness_of(status));
             let stalenesses: Option<Vec<Duration>> = stalenesses.collect();
@@ -103,7 +103,7 @@ impl NodeLagReport {
             staleness_by_region: std::iter::once(own)
                 .chain(other_regions.map(staleness_of_other))
                 .collect(),
-            readable: readable.iter().map(|(shard, _)| **shard).collect(),
+            readable: readable.iter().map(|(shard, _)| *shard).collect(),
             ..Self::default()
         };
         streams

@@ -1,7 +1,7 @@
 //! Reads rows of this node's shards, with the applied positions and the staleness of each shard.
 
 use super::super::store_reader::{KeySelection, ReadWatermark, StoreReader, StoreRows};
-use crate::shard::{self, ReplicaStatus, ShardStatusTable};
+use crate::shard::{self, ReplicaStatusMap, ShardStatusTable};
 use gateway::lookup::fetch::{FetchRequest, NodeRows};
 use proto::{
     hlc::Hlc,
@@ -13,7 +13,7 @@ use replication::{
     streams::StreamHead,
     token::{TokenCoverage, TokenPosition, check_coverage},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 use transport::components::Clock;
 
@@ -167,7 +167,7 @@ impl LocalShardReader {
 
     /// The current status of the node's replicas.
     #[must_use]
-    pub fn replica_statuses(&self) -> Arc<BTreeMap<ShardId, ReplicaStatus>> {
+    pub fn replica_statuses(&self) -> Arc<ReplicaStatusMap> {
         self.table.read()
     }
 
@@ -179,9 +179,7 @@ impl LocalShardReader {
             table: self.table.clone(),
         };
         let statuses = self.replica_statuses();
-        let is_readable = statuses
-            .get(&shard)
-            .is_some_and(|status| status.is_readable);
+        let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
         is_readable.then_some(readable)
     }
 
@@ -267,7 +265,7 @@ impl LocalShardReader {
         let shard = |(index, coverage): (&u16, &TokenCoverage)| {
             let status = status_before_read
                 .statuses
-                .get(&request.fetch.shards[usize::from(*index)]);
+                .get(request.fetch.shards[usize::from(*index)]);
             ShardReadStatus {
                 is_read: read.has_shard[usize::from(*index)],
                 coverage: *coverage,
@@ -345,7 +343,7 @@ impl LocalShardReader {
 
 /// The status of the shards before they were read.
 struct ShardStatusBeforeRead {
-    statuses: Arc<BTreeMap<ShardId, ReplicaStatus>>,
+    statuses: Arc<ReplicaStatusMap>,
     coverages: Vec<TokenCoverage>,
 }
 
@@ -354,7 +352,7 @@ impl ShardStatusBeforeRead {
     fn select_readable(&self, request: &NodeFetchRequest) -> KeySelection {
         let mut is_selected = vec![false; request.fetch.shards.len()];
         for (index, shard) in request.shard_indexes.iter().zip(request.shards()) {
-            let status = self.statuses.get(&shard);
+            let status = self.statuses.get(shard);
             is_selected[usize::from(*index)] = status.is_some_and(|status| status.is_readable);
         }
         KeySelection::from_shards(&request.fetch, |index| is_selected[usize::from(index)])

@@ -19,6 +19,7 @@ use proto::{
 };
 use raft::placement::Placement;
 use replication::failover::LookupTarget;
+use smallvec::SmallVec;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -376,7 +377,7 @@ impl<'a> FetchRoutingContext<'a> {
     /// read.
     fn own_candidate(&self, shard: ShardId) -> Option<(bool, NodeId)> {
         let statuses = self.replicas.reader.replica_statuses();
-        let status = statuses.get(&shard).filter(|status| status.is_readable)?;
+        let status = statuses.get(shard).filter(|status| status.is_readable)?;
         let is_last_choice = !is_preferred(
             status,
             self.fetch.max_staleness,
@@ -412,7 +413,7 @@ impl RoutingContext for FetchRoutingContext<'_> {
             self.target == LookupTarget::OtherRegion && !self.remote_nodes.contains_key(node)
         };
         let primary = config.map(|config| config.primary.node);
-        let mut candidates: Vec<(bool, bool, usize, ReplicaCandidate)> = others
+        let mut candidates: SmallVec<[(bool, bool, usize, ReplicaCandidate); 4]> = others
             .chain(own)
             .chain(remote_nodes)
             .map(|(is_last_choice, node)| {

@@ -314,7 +314,7 @@ impl TestCluster {
     fn has_equal_replicas(&self) -> bool {
         let content = |node: NodeId| {
             let node = &self.nodes[(node.0 - 1) as usize];
-            let status = node.running.as_ref()?.table.read().get(&SHARD).cloned()?;
+            let status = node.running.as_ref()?.table.read().get(SHARD).cloned()?;
             status
                 .is_readable
                 .then(|| (node.running().store.applied_position(SHARD), node.rows()))
@@ -352,6 +352,6 @@ impl TestCluster {
 
     pub fn role(&self, index: usize) -> Option<ReplicaRole> {
         let node = self.nodes[index].running.as_ref()?;
-        node.table.read().get(&SHARD).map(|status| status.role)
+        node.table.read().get(SHARD).map(|status| status.role)
     }
 }

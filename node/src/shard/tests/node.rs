@@ -362,7 +362,7 @@ impl TestNode {
     /// far as this node knows.
     pub fn origin_complete_as_of(&self, origin: RegionId) -> Option<MonotonicMicros> {
         let statuses = self.running().table.read();
-        let mut origins = statuses.get(&SHARD)?.origins.iter();
+        let mut origins = statuses.get(SHARD)?.origins.iter();
         let (_, complete_as_of) = origins.find(|(other, _)| *other == origin)?;
         *complete_as_of
     }

@@ -151,7 +151,7 @@ async fn shard_that_is_reset_for_a_snapshot_is_not_readable() {
         let resets_before = table.reset_count();
         let is_readable = table
             .read()
-            .get(&SHARD)
+            .get(SHARD)
             .is_some_and(|status| status.is_readable);
         let is_found = cluster.nodes[1].read(CUSTOMERS - 1) == RowState::Found;
         missing += usize::from(!is_found);

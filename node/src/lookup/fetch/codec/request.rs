@@ -19,8 +19,8 @@ use gateway::{
 use proto::{
     codec::{ByteReader, DecodeError},
     id::{ClusterId, EntityId, FeatureId, ProjectId, Revision, SchemaVersion, ShardId, ViewId},
-    key::EntityKey,
-    limits::KEY_BYTES,
+    key::KeyHash,
+    limits::{KEY_BYTES, ROWS_PER_LOOKUP},
     schema::SchemaProvider,
 };
 use std::{sync::Arc, time::Duration};
@@ -81,7 +81,7 @@ pub fn encode_request(
 
 fn size_bytes(group: &EntityRead) -> usize {
     let features = group.views.iter().map(|layout| layout.columns().len());
-    8 + group.keys.joined().0.len() + 4 * group.keys.len() + 2 * features.sum::<usize>()
+    8 + group.keys.total_bytes() + 4 * group.keys.len() + 2 * features.sum::<usize>()
 }
 
 fn put_layout(layout: &RowLayout, out: &mut Vec<u8>) {
@@ -105,8 +105,7 @@ pub fn decode_request(
     let token_wait = Duration::from_micros(reader.u64()?);
     let trace = decode_trace(&mut reader)?;
     let token = read_token(&mut reader, cluster)?;
-    let shards = (0..reader.u16()?).map(|_| reader.u16().map(ShardId));
-    let shards: Vec<ShardId> = shards.collect::<Result<_, _>>()?;
+    let shards: Vec<ShardId> = read_numbers(&mut reader)?.map(ShardId).collect();
     let (mut groups, mut known_views) = (Vec::new(), Vec::new());
     for _ in 0..reader.u16()? {
         let (group, known_views_of_group) =
@@ -143,11 +142,12 @@ fn read_group(
     let entity = EntityId(reader.u32()?);
     let view_count = reader.u16()?;
     let key_count = reader.u32()?;
+    let capacity = (key_count as usize).min(ROWS_PER_LOOKUP);
     let mut group = EntityRead {
         entity,
-        keys: KeyBatch::default(),
-        hashes: Vec::new(),
-        shard_indexes: Vec::new(),
+        keys: KeyBatch::with_capacity(capacity),
+        hashes: Vec::with_capacity(capacity),
+        shard_indexes: Vec::with_capacity(capacity),
         views: Vec::new(),
     };
     let mut known_views = Vec::new();
@@ -164,9 +164,11 @@ fn read_group(
                 reader.malformed("a key belongs to none of the requested shards or is too long")
             );
         }
-        let key = EntityKey::from_canonical(reader.take(length)?);
-        group.hashes.push(key.hash(project, entity));
-        group.keys.push(&key);
+        let key = reader.take(length)?;
+        group
+            .hashes
+            .push(KeyHash::from_canonical(project, entity, key));
+        group.keys.push_canonical(key);
         group.shard_indexes.push(index);
     }
     Ok((group, known_views))
@@ -178,8 +180,7 @@ fn read_layout(
     layouts: &LayoutCache<impl SchemaProvider>,
 ) -> Result<Option<Arc<RowLayout>>, DecodeError> {
     let (view, version) = (ViewId(reader.u32()?), SchemaVersion(reader.u16()?));
-    let features = (0..reader.u16()?).map(|_| reader.u16().map(FeatureId));
-    let features: Vec<FeatureId> = features.collect::<Result<_, _>>()?;
+    let features: Vec<FeatureId> = read_numbers(reader)?.map(FeatureId).collect();
     if features.is_empty() || !features.is_sorted_by(|a, b| a < b) {
         return Err(reader.malformed("a view's features are missing or not in ascending order"));
     }
@@ -188,4 +189,13 @@ fn read_layout(
         .map_err(|UnknownFeatureError| {
             reader.malformed("a feature is not in the schema of its view")
         })
+}
+
+/// Reads a count and that many numbers.
+fn read_numbers<'a>(
+    reader: &mut ByteReader<'a>,
+) -> Result<impl Iterator<Item = u16> + use<'a>, DecodeError> {
+    let count = usize::from(reader.u16()?);
+    let (numbers, _) = reader.take(2 * count)?.as_chunks();
+    Ok(numbers.iter().copied().map(u16::from_le_bytes))
 }

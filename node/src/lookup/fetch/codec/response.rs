@@ -46,7 +46,9 @@ pub fn encode_response(
     version: FetchVersion,
     cluster: ClusterId,
 ) -> Bytes {
-    let mut out = begin_message(version as u16, 1 << 10);
+    let all_rows = response.rows.groups.iter().flat_map(|rows| &rows.views);
+    let row_bytes: usize = all_rows.map(StagedRows::estimate_encoded_bytes).sum();
+    let mut out = begin_message(version as u16, row_bytes.min(MESSAGE_BYTES) + (1 << 10));
     out.push(ROWS);
     for shard in &response.shards {
         put_shard(shard, version, &mut out);
@@ -123,25 +125,23 @@ pub fn decode_response(
         TOO_LARGE => return reader.finish().map(|()| DecodedResponse::TooLarge),
         _ => return Err(reader.malformed("its kind is unknown")),
     }
-    let shards = request
-        .shard_indexes
-        .iter()
-        .map(|_| read_shard(&mut reader, version));
-    let shards: Vec<ShardReadStatus> = shards.collect::<Result<_, _>>()?;
+    let mut shards = Vec::with_capacity(request.shard_indexes.len());
+    let mut is_read = vec![false; request.fetch.shards.len()];
+    for index in &request.shard_indexes {
+        let shard = read_shard(&mut reader, version)?;
+        is_read[usize::from(*index)] = shard.is_read;
+        shards.push(shard);
+    }
     let applied = read_token(&mut reader, cluster)?;
-    let is_read = |index: u16| {
-        let position = request.shard_indexes.binary_search(&index);
-        position.is_ok_and(|position| shards[position].is_read)
-    };
     let groups = request
         .fetch
         .groups
         .iter()
         .zip(request.selection.key_indexes());
     let groups = groups.map(|(group, keys)| {
-        let keys = keys.iter().copied();
-        let keys = keys.filter(|key| is_read(group.shard_indexes[*key as usize]));
-        read_group(&mut reader, group, keys.collect())
+        let mut keys = keys.clone();
+        keys.retain(|key| is_read[usize::from(group.shard_indexes[*key as usize])]);
+        read_group(&mut reader, group, keys)
     });
     let rows = NodeRows {
         groups: groups.collect::<Result<_, _>>()?,

@@ -2,6 +2,7 @@
 //! region.
 
 use super::*;
+use crate::shard::ReplicaStatus;
 use bytes::Bytes;
 use gateway::environment::Deadline;
 use proto::{
@@ -212,7 +213,7 @@ fn response_has_the_staleness_relative_to_each_region() {
             (AP, None),
         ],
     };
-    test.table.write(BTreeMap::from([(SHARD, status)]));
+    test.table.write([(SHARD, status)].into_iter().collect());
     let fetch = Arc::new(FetchRequest {
         project: ProjectId(1),
         revision: Revision(1),
