@@ -101,7 +101,7 @@ impl RowCache {
         self.stripes.get(id.hash as usize % STRIPES)
     }
 
-    /// Locks the parts of the cache that these rows are in, to read them. To lock for each row would
+    /// Locks the parts of the cache that these rows are in, to read them. Locking for each row would
     /// make the CPU wait for the memory of the previous one. The caller must not access the cache
     /// otherwise while it holds the reader.
     pub(crate) fn reader(&self, hashes: impl Iterator<Item = u64>) -> RowCacheReader<'_> {

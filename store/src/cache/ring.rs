@@ -37,8 +37,8 @@ pub(super) struct Ring {
     head: u64,
     /// The position of the oldest record.
     tail: u64,
-    /// The position at which the round before that of the head began.
-    previous_round: u64,
+    /// The position at which the head passed the start of the buffer the time before last.
+    previous_wrap: u64,
     table: Vec<[u64; WAYS]>,
     /// For each bucket, one bit per row: whether it was read since it was inserted.
     read_flags: Vec<AtomicU8>,
@@ -66,7 +66,7 @@ impl Ring {
             // Positions start after one complete round, so that no record has position 0.
             head: first_position,
             tail: first_position,
-            previous_round: 0,
+            previous_wrap: 0,
             table: vec![[0; WAYS]; buckets],
             read_flags: (0..buckets).map(|_| AtomicU8::new(0)).collect(),
             evictions: 0,
@@ -223,18 +223,19 @@ impl Ring {
         let position = self.head;
         self.head += (bytes / UNIT) as u64;
         let units = (self.bytes.len() / UNIT) as u64;
-        self.previous_round = self.head - self.offset(self.head) as u64 / UNIT as u64 - units;
+        self.previous_wrap = self.head - self.offset(self.head) as u64 / UNIT as u64 - units;
         position
     }
 
     /// Points the table at a row's record. If the bucket is full, the record replaces the oldest
-    /// row in it.
+    /// row in it that was not read.
     fn set_table_entry(&mut self, id: RecordId, position: u64) {
         let found = self.find(id);
         let bucket = self.bucket(id);
+        let read_flags = self.read_flags[bucket].load(Ordering::Relaxed);
         let ways = &mut self.table[bucket];
-        // An empty entry is older than all others.
-        let oldest = (0..WAYS).min_by_key(|way| ways[*way] >> TAG_BITS);
+        // An empty entry was not read, and is older than all others.
+        let oldest = (0..WAYS).min_by_key(|way| (read_flags >> way & 1, ways[*way] >> TAG_BITS));
         let way = found.map_or(oldest.unwrap_or(0), |found| found.way);
         self.evictions += u64::from(found.is_none() && ways[way] != 0);
         ways[way] = table_entry(id, position);
@@ -258,14 +259,14 @@ impl Ring {
     }
 
     fn bucket(&self, id: RecordId) -> usize {
-        // These bits lie above those that select the stripe. To scale them is faster than to divide.
+        // These bits lie above those that select the stripe. Multiplying is faster than dividing.
         (((id.hash >> 8) as u32 as usize) * self.table.len()) >> u32::BITS
     }
 
     fn offset(&self, position: u64) -> usize {
         let units = (self.bytes.len() / UNIT) as u64;
-        // A cached record is in the round of the head or in the one before, so it needs no division.
-        let offset = match position.wrapping_sub(self.previous_round) {
+        // A cached record is less than two buffers after `previous_wrap`, so it needs no division.
+        let offset = match position.wrapping_sub(self.previous_wrap) {
             offset if offset < units => offset,
             offset if offset < 2 * units => offset - units,
             _ => position % units,

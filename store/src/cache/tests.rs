@@ -107,6 +107,21 @@ fn frequently_read_row_survives_thousands_of_evictions() {
 }
 
 #[test]
+fn full_bucket_keeps_the_row_that_was_read() {
+    let cache = RowCache::new(256 << 10);
+    // These hashes differ only in their tags.
+    let id = |row: u64| RecordId {
+        hash: (row + 1) << 48,
+        address: 1,
+    };
+    cache.on_write(id(0), &record(0, 1, 10));
+    assert!(read(&cache, id(0)).is_some());
+    (1..20).for_each(|row| cache.on_write(id(row), &record(row, 1, 10)));
+    let cached = (0..20).filter(|row| read(&cache, id(*row)).is_some());
+    assert_eq!(cached.collect::<Vec<_>>(), [0, 13, 14, 15, 16, 17, 18, 19]);
+}
+
+#[test]
 fn updates_of_the_same_size_evict_no_other_row() {
     let cache = RowCache::new(256 << 10);
     (0..200).for_each(|row| cache.on_write(id(row, 1), &record(row, 1, 10)));

@@ -486,7 +486,7 @@ impl NewestRecord {
 }
 
 /// Returns the shard and the index of each request, ordered by shard. It counts the requests of each
-/// shard, which is faster than to compare them.
+/// shard, which is faster than sorting.
 fn order_by_shard(requests: &[ReadRequest<'_>]) -> Vec<(ShardId, usize)> {
     let shards = || requests.iter().map(|request| usize::from(request.shard.0));
     let (first, last) = (shards().min().unwrap_or(0), shards().max().unwrap_or(0));
