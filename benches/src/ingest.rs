@@ -217,7 +217,7 @@ fn measure_syncs(folder: &Path, duration: Duration) -> anyhow::Result<Latencies>
         thread::sleep(due.saturating_duration_since(Instant::now()));
         file.write_all(&[1; 4 << 10])?;
         file.sync_data()?;
-        // As for records, a stall counts for everything that was due meanwhile.
+        // A slow sync also delays the later ones that should have begun meanwhile.
         let now = Instant::now();
         while due <= now {
             latencies.record(now - due);

@@ -22,7 +22,7 @@ use tonic::Code;
 const CANDIDATES: [usize; 2] = [50, 500];
 /// The multiples of the peak rate that are sent.
 const PEAK_MULTIPLES: [u32; 4] = [1, 2, 3, 5];
-/// A client that uses more of its core cannot send and receive in time.
+/// Above this share of its core, the client measures its own delays instead of the node's.
 const MAX_CLIENT_CPU_SHARE: f64 = 0.97;
 /// A later response counts as late.
 const MAX_LATENCY: Duration = Duration::from_millis(100);

@@ -32,8 +32,9 @@ use tower::{Layer, Service, ServiceExt as _};
 /// The maximum number of cached rejections.
 const MAX_CACHED_REJECTIONS: usize = 32;
 
-/// The offer of a connection to run a call on its own task, with its own start permit. Only a call
-/// that is admitted at once accepts it; for any other the offer is removed from the request.
+/// The offer of a connection to run a call on the connection's task. The call then needs no start
+/// permit, because the connection takes one. Only a call that is admitted at once accepts the offer;
+/// from any other request it is removed.
 #[derive(Clone, Default)]
 pub(crate) struct InlineOffer(Arc<AtomicBool>);
 

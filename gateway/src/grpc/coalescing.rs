@@ -192,7 +192,8 @@ impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
             }
         }
         self.last_piece = BytesMut::new();
-        Poll::Ready(Ok(()))
+        // TLS accepts data that the socket does not, and keeps it until the next write or flush.
+        Pin::new(&mut self.connection).poll_flush(context)
     }
 
     fn advance(&mut self, mut sent: usize) {
@@ -296,7 +297,7 @@ mod tests {
     use super::*;
     use crate::{admission::StartLimiter, grpc::inline_lookup::InlineLookups};
     use tokio::{
-        io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
+        io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex},
         task::yield_now,
         time::{sleep, timeout},
     };
@@ -424,6 +425,18 @@ mod tests {
         let (sent, read) = tokio::join!(drive(sender, sleep(Duration::from_secs(2))), reading);
         sent.unwrap();
         assert!(read == expected, "the bytes arrive in order");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_that_a_layer_such_as_tls_has_buffered_are_sent() {
+        let (ours, mut theirs) = duplex(100);
+        let (mut connection, sender) = wrap(BufWriter::new(ours));
+        connection.write_all(&[7; 1_000]).await.unwrap();
+        let mut read = [0; 1_000];
+        let reading = timeout(Duration::from_secs(1), theirs.read_exact(&mut read));
+        let (sent, read) = tokio::join!(drive(sender, sleep(Duration::from_secs(2))), reading);
+        sent.unwrap();
+        read.expect("all data is sent").unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Lets the task of a connection answer a few lookups itself.
 //!
 //! A connection starts all calls that have arrived, so that admission control sees them before any
-//! of them runs. Then it answers the first lookups, and sends their responses together. To move a
+//! of them runs. Then it answers the first lookups, and sends their responses together. Moving a
 //! lookup to another thread would add a third to its cost. All other calls continue on tasks of
 //! their own, so a busy connection still uses all threads.
 
@@ -122,7 +122,8 @@ impl<'a> InlineRunner<'a> {
         let next_turn = self.next_turn.get_or_insert_with(|| {
             Box::pin(async move {
                 let permit = permits.acquire().await.ok();
-                // This task wakes itself, which would end its own yield too early.
+                // A yield ends at the next poll, and the connection's task is polled for many
+                // reasons. A separate task is polled again only after the sockets.
                 let _ = tokio::spawn(yield_now()).await;
                 permit
             })
@@ -130,6 +131,15 @@ impl<'a> InlineRunner<'a> {
         let permit = ready!(next_turn.as_mut().poll(context));
         self.next_turn = None;
         Poll::Ready(permit)
+    }
+}
+
+/// Drops the lookups of a connection that has ended. Each of them refers to the list that contains
+/// it, so they would otherwise keep their admission permits forever.
+impl Drop for InlineRunner<'_> {
+    fn drop(&mut self) {
+        let calls = take(&mut *self.lookups.calls.lock());
+        drop(calls);
     }
 }
 

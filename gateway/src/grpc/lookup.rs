@@ -19,7 +19,8 @@ use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use proto::limits::MESSAGE_BYTES;
-use std::{convert::Infallible, future::ready, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc};
+use tokio::task::yield_now;
 use tonic::{Status, body::Body};
 use wire::{codec, packed};
 
@@ -50,16 +51,22 @@ async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Bo
         false => None,
     };
     let is_large = small_request.as_ref().is_none_or(has_many_rows);
-    if is_large && head.extensions.get::<InlineOffer>().is_some() {
-        // The lookup gets a task of its own, and waits for its turn like any other call.
-        gateway.admission().start_limiter().run(ready(())).await;
-    }
-    let request = small_request.map_or_else(|| codec::decode_request(message), Ok)?;
-    let _pending = count_request(gateway, ApiMethod::Lookup, &request).map_err(to_status)?;
-    let caller = Caller::from_extensions(&head.extensions);
-    let timeout = parse_timeout(&head.headers);
-    let response = gateway.lookup(&caller, &request, timeout).await;
-    let frame = response.map_err(to_status)?.into_frame();
+    let mut answer = pin!(async {
+        let request = small_request.map_or_else(|| codec::decode_request(message), Ok)?;
+        let _pending = count_request(gateway, ApiMethod::Lookup, &request).map_err(to_status)?;
+        let caller = Caller::from_extensions(&head.extensions);
+        let timeout = parse_timeout(&head.headers);
+        let response = gateway.lookup(&caller, &request, timeout).await;
+        response.map_err(to_status)
+    });
+    let response = if is_large && head.extensions.get::<InlineOffer>().is_some() {
+        // The lookup gets a task of its own, and then waits for its turn like any other call.
+        yield_now().await;
+        gateway.admission().start_limiter().run(&mut answer).await
+    } else {
+        answer.await
+    };
+    let frame = response?.into_frame();
     let size = ResponseSize(frame.len());
     let mut response = Response::new(new_body(frame));
     response

@@ -261,13 +261,13 @@ fn share_chunks(body: Body, chunks: ResponseChunks) -> Body {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{grpc::lookup, open_timeout::OPEN_TIMEOUT};
+    use crate::{admission::InlineOffer, grpc::lookup, open_timeout::OPEN_TIMEOUT};
     use axum::http::StatusCode;
     use h2::client::{self, SendRequest};
     use std::io;
     use tokio::{
         io::{AsyncReadExt as _, DuplexStream, duplex},
-        sync::Notify,
+        sync::{Notify, mpsc, oneshot},
         task::JoinHandle,
     };
     use tokio_stream::iter;
@@ -346,6 +346,34 @@ mod tests {
             drop(calls);
             server.server_task.await.unwrap();
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lookup_that_waits_for_its_turn_ends_with_its_connection() {
+        let (connection, theirs) = duplex(1 << 20);
+        let (permit_sender, mut permits) = mpsc::unbounded_channel();
+        let service = service_fn(move |request: Request<Body>| {
+            request.extensions().get::<InlineOffer>().unwrap().accept();
+            let (permit, released) = oneshot::channel::<()>();
+            permit_sender.send(released).unwrap();
+            async move {
+                let _permit = permit;
+                std::future::pending().await
+            }
+        });
+        let limiter = StartLimiter::default();
+        limiter.permits().acquire().await.unwrap().forget();
+        let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
+        let (pending, never) = (PendingRequests::default(), std::future::pending());
+        tokio::spawn(serve(service, connections, 1, pending, limiter, never));
+
+        let (mut calls, connection) = client::handshake(connection).await.unwrap();
+        let client_task = tokio::spawn(connection);
+        let _response = call(&mut calls, lookup::PATH);
+        let released = permits.recv().await.unwrap();
+        client_task.abort();
+        let released = timeout(Duration::from_secs(5), released).await;
+        assert!(released.is_ok(), "the call must be dropped");
     }
 
     #[tokio::test(start_paused = true)]

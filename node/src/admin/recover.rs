@@ -25,7 +25,7 @@ use wire::v1;
 
 /// How long to wait until a quorum accepts the change of one shard.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a voter may take to show that it is there.
+/// How long a voter may take to answer.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A shard without a usable in-sync replica, and the replica with which it would continue.

@@ -220,7 +220,7 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// Calls the voters and returns those that answer in time, with this node if it votes. Gossip
-    /// cannot tell this: it reports a node as alive for seconds after its end.
+    /// cannot tell this: it reports a node as alive for seconds after it has stopped.
     pub async fn find_answering_voters(&self, timeout: Duration) -> BTreeSet<NodeId> {
         let calls = self.voters().into_keys().map(|voter| async move {
             let answers = voter == self.0.me

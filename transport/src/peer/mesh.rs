@@ -42,8 +42,8 @@ pub trait PeerHandler: Send + Sync {
     /// initialize one on this node.
     fn accepts_non_member(&self, non_member: NonMember, method: u8) -> bool;
 
-    /// Whether a call of `method` with a small payload needs less time than a change of threads is
-    /// worth. The task of the connection then starts it itself.
+    /// Whether a call of `method` with a small payload is so short that moving it to another thread
+    /// would add much to its cost. The task of the connection then starts it itself.
     fn is_short_call(&self, _method: u8) -> bool {
         false
     }

@@ -33,9 +33,9 @@ const SHARED: [u8; 3] = [0x88, 0x01, 0x01];
 const SMALL_FIELDS_BYTES: usize = 24;
 /// The space for the fields after the columns.
 const OTHER_FIELDS_BYTES: usize = 1 << 10;
-/// The size of the rows that are copied together, so that they stay in the L1 cache while the
-/// columns are filled.
-const TILE_BYTES: usize = 16 << 10;
+/// The number of rows that are copied together. A column reads one cache line of each, and these
+/// stay in the L1 cache for the next columns.
+const TILE_ROWS: usize = 64;
 
 /// The rows of one view with their final values.
 pub struct ResolvedView<'a> {
@@ -390,9 +390,8 @@ fn copy_rows(
     if row_bytes == 0 {
         return;
     }
-    let tile_rows = (TILE_BYTES / row_bytes).max(1);
-    let tiles = staging.fixed_bytes().chunks(tile_rows * row_bytes);
-    for (tile, rows) in tiles.zip(rows.chunks(tile_rows)) {
+    let tiles = staging.fixed_bytes().chunks(TILE_ROWS * row_bytes);
+    for (tile, rows) in tiles.zip(rows.chunks(TILE_ROWS)) {
         for column in &view.copied_columns {
             let values = &mut out[offsets[column.index]..];
             match column.width {
@@ -413,13 +412,13 @@ fn copy_tile<const WIDTH: usize>(
     values: &mut [u8],
 ) {
     let (cells, _) = values.as_chunks_mut::<WIDTH>();
-    let tile_values = tile.chunks_exact(row_bytes).map(|bytes| {
-        *bytes[offset..]
+    let tile_values = (0..rows.len()).map(|row| {
+        *tile[row * row_bytes + offset..]
             .first_chunk::<WIDTH>()
             .expect("a column lies within its row")
     });
     match rows {
-        // The indexes are ascending, so these have no gaps. It is the case if one node has all rows.
+        // The indexes ascend, so this proves that they have no gaps, as when one node has all rows.
         [first, .., last] if (last - first) as usize == rows.len() - 1 => {
             let cells = cells[*first as usize..].iter_mut();
             cells
