@@ -79,6 +79,15 @@ pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
             let cpu = node.read_cpu()?.saturating_sub(before);
             let client_cpu = own_process_cpu().saturating_sub(client_cpu_before);
             let client_cpu_share = client_cpu.as_secs_f64() / started.elapsed().as_secs_f64();
+            let mut errors = responses
+                .iter()
+                .filter_map(|(response, _)| response.as_ref().err());
+            if let Some(error) = errors.find(|error| error.code() != Code::ResourceExhausted) {
+                println!(
+                    "the first failure at {offered_rate} calls/s: {}",
+                    error.message()
+                );
+            }
             let mut counts = OverloadCounts::default();
             for (response, elapsed) in responses {
                 counts.record(response.err().map(|status| status.code()), elapsed);

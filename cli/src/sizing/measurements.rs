@@ -3,13 +3,13 @@
 /// The page that has all numbers, and describes the machine.
 pub(super) const REPORT: &str = "benches/results/2026-12-26-report.md";
 /// CPU time of a lookup with 50 candidates on one node.
-const LOOKUP_OF_50_SECONDS: f64 = 138e-6;
+const LOOKUP_OF_50_SECONDS: f64 = 116e-6;
 /// The same with 500 candidates.
-const LOOKUP_OF_500_SECONDS: f64 = 675e-6;
+const LOOKUP_OF_500_SECONDS: f64 = 585e-6;
 /// How many times more a lookup costs if its rows are on other nodes than its gateway.
-pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 334e-6 / LOOKUP_OF_50_SECONDS;
+pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 276e-6 / LOOKUP_OF_50_SECONDS;
 /// CPU time to write one row durably on one node, from the request to the disk.
-pub(super) const UPSERT_SECONDS: f64 = 28.1e-6;
+pub(super) const UPSERT_SECONDS: f64 = 19.6e-6;
 
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.
