@@ -52,7 +52,7 @@ fn node_count_follows_the_scarcest_resource_plus_one_spare() {
     let machine = MachineSpec {
         memory_bytes: Some(64.0 * GIB),
         disk_bytes: Some(1_000.0 * GIB),
-        cores: Some(16.0),
+        cores: Some(12.0),
     };
     let needs = estimate_requirements(&load(), &machine).unwrap();
     let nodes = needs.iter().find(|need| need.name == "nodes").unwrap();

@@ -5,7 +5,7 @@
 //! When thousands of calls are rejected, the system calls for each of them cost more than everything
 //! else.
 
-use super::inline_lookup::InlineRunner;
+use super::{inline_lookup::InlineRunner, server::PING_INTERVAL};
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -31,6 +31,9 @@ use tokio::{
 const BUFFER_BYTES: usize = 128 << 10;
 /// How long a connection is not read after one of its calls was rejected.
 const READ_PAUSE: Duration = Duration::from_millis(1);
+/// How long a client whose socket was full may send nothing. By then it has missed a ping, and the
+/// HTTP/2 library wants to close the connection, but only after the client has read all data.
+const SILENCE_LIMIT: Duration = Duration::from_secs(2 * PING_INTERVAL.as_secs() + 5);
 /// How many slices one system call can write.
 const MAX_SLICES: usize = 32;
 /// Smaller parts of a response are copied to the buffer.
@@ -51,6 +54,7 @@ pub(super) fn coalesce<C>(
         last_piece: BytesMut::new(),
         length: 0,
         chunks: chunks.clone(),
+        silence_timer: None,
         read_pause: ReadPause {
             flag: flag.clone(),
             until: None,
@@ -78,6 +82,8 @@ struct ConnectionBuffer<C> {
     /// The size of all pieces.
     length: usize,
     chunks: ResponseChunks,
+    /// Runs from when the socket is full until the client sends something.
+    silence_timer: Option<Pin<Box<Sleep>>>,
     read_pause: ReadPause,
 }
 
@@ -164,10 +170,12 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
             inline_lookups.wake_for_next(context);
             let mut buffer = self.0.lock();
             buffer.chunks.clear();
-            match buffer.poll_send(context) {
-                Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-                Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
+            if buffer.poll_send(context)?.is_pending() && buffer.silence_timer.is_none() {
+                buffer.silence_timer = Some(Box::pin(sleep(SILENCE_LIMIT)));
             }
+            let timer = buffer.silence_timer.as_mut();
+            let silence = timer.map_or(Poll::Pending, |timer| timer.as_mut().poll(context));
+            silence.map(|()| Err(io::ErrorKind::TimedOut.into()))
         })
         .await
     }
@@ -255,7 +263,9 @@ impl<C: AsyncRead + Unpin> AsyncRead for CoalescingConnection<C> {
     ) -> Poll<io::Result<()>> {
         let mut connection_buffer = self.0.lock();
         ready!(connection_buffer.read_pause.poll_end(context));
-        Pin::new(&mut connection_buffer.connection).poll_read(context, buffer)
+        let result = ready!(Pin::new(&mut connection_buffer.connection).poll_read(context, buffer));
+        connection_buffer.silence_timer = None;
+        Poll::Ready(result)
     }
 }
 
@@ -437,6 +447,34 @@ mod tests {
         let (sent, read) = tokio::join!(drive(sender, sleep(Duration::from_secs(2))), reading);
         sent.unwrap();
         read.expect("all data is sent").unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_reads_slowly_is_disconnected_unless_it_sends_something() {
+        for answers_pings in [false, true] {
+            let (ours, mut theirs) = duplex(100);
+            let (mut connection, sender) = wrap(ours);
+            let connection_future = async move {
+                connection.write_all(&[7; 100_000]).await.unwrap();
+                while connection.read_u8().await.is_ok() {}
+            };
+            let reading = async move {
+                for _ in 0..10 {
+                    theirs.read_u8().await.unwrap();
+                    if answers_pings {
+                        theirs.write_u8(1).await.unwrap();
+                    }
+                    sleep(PING_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                result = drive(sender, connection_future) => {
+                    assert!(!answers_pings, "{result:?}");
+                    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::TimedOut);
+                }
+                () = reading => assert!(answers_pings, "the connection is still open"),
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -45,7 +45,7 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of concurrent calls on one connection; client libraries delay further calls.
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
 /// The interval of pings on an idle connection, and the time that the client has to answer one.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a client that does not speak HTTP/2 has to read its response and close the connection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
