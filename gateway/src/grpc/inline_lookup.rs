@@ -1,8 +1,8 @@
 //! Lets the task of a connection answer a few lookups itself.
 //!
 //! A connection starts all calls that have arrived, so that admission control sees them before any
-//! of them runs. Then it answers the first lookups, and sends their responses together. Moving a
-//! lookup to another thread would add a third to its cost. All other calls continue on tasks of
+//! of them runs. Then it answers the first lookups, and sends their responses together. This
+//! saves changes of thread and system calls. All other calls continue on tasks of
 //! their own, so a busy connection still uses all threads.
 
 use super::lookup;
