@@ -208,8 +208,10 @@ async fn wait_for_target_state(
     }
     let deadline = Instant::now() + timeout;
     loop {
-        // If no gateway answers, the next round tries again.
-        let response = load_regions(context).await.ok();
+        // If no gateway answers, the next round tries again, as it does if the answer is older than
+        // the operation: another gateway may not know of it yet.
+        let is_current = |response: &ListRegionsResponse| response.revision >= operation.revision;
+        let response = load_regions(context).await.ok().filter(is_current);
         let regions = response.iter().flat_map(|response| &response.regions);
         let region = regions
             .into_iter()

@@ -59,12 +59,7 @@ pub struct Machines {
 impl Drop for Machines {
     fn drop(&mut self) {
         for machine in self.ports.keys() {
-            let pid = fs::read_to_string(self.file(machine, "pid")).unwrap_or_default();
-            // The id of a process that has ended may belong to another one now.
-            let folder = fs::canonicalize(format!("/proc/{}/cwd", pid.trim()));
-            if folder.ok() == fs::canonicalize(self.file(machine, "")).ok() {
-                let _ = Command::new("kill").args(["-KILL", pid.trim()]).output();
-            }
+            self.kill(&[machine]);
             if std::thread::panicking() {
                 let log = fs::read_to_string(self.file(machine, "log")).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
@@ -105,6 +100,18 @@ impl Machines {
             machines.write_settings(name);
         }
         machines
+    }
+
+    /// Ends the processes of these machines without warning.
+    pub fn kill(&self, machines: &[&str]) {
+        for machine in machines {
+            let pid = fs::read_to_string(self.file(machine, "pid")).unwrap_or_default();
+            // The id of a process that has ended may belong to another one now.
+            let folder = fs::canonicalize(format!("/proc/{}/cwd", pid.trim()));
+            if folder.ok() == fs::canonicalize(self.file(machine, "")).ok() {
+                let _ = Command::new("kill").args(["-KILL", pid.trim()]).output();
+            }
+        }
     }
 
     fn write_settings(&self, name: &str) {

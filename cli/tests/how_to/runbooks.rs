@@ -250,9 +250,13 @@ fn operate_regions(runbook: &mut Runbook) {
     );
     runbook.gateways = runbook.machines.gateways(&["us-1"]);
     runbook.run_block("add-or-remove-a-region", "atoll region drain eu", &[]);
-    runbook.run_block(
-        "add-or-remove-a-region",
-        "atoll region decommission eu",
-        &[],
-    );
+    let removal = "atoll region decommission eu";
+    let output = runbook.run_block("add-or-remove-a-region", removal, &[]);
+    assert!(output.contains("voters of the global group"), "{output}");
+    // The machines of eu are gone with their votes. The cluster must still accept changes.
+    runbook.machines.kill(&["eu-1", "eu-2", "eu-3"]);
+    wait_for("a change without region eu", || {
+        let change = "atoll quota set shop --rows-per-second 1000";
+        (runbook.machines.run(&runbook.gateways, change).status == Some(0)).then_some(())
+    });
 }

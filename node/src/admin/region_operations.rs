@@ -20,7 +20,7 @@ use raft::{
     regions::{RegionOperation, RegionOperationPlan},
     registry::{
         Registry, RegistryRequest,
-        region::{Durability, LinkTransport, Region},
+        region::{Durability, LinkTransport, Region, RegionState},
     },
 };
 use std::sync::Arc;
@@ -149,8 +149,16 @@ impl AdminHandler {
         let RegionOperationPlan {
             change,
             steps,
-            notes,
+            mut notes,
         } = planned;
+        let (voters, all_voters) = self.count_global_voters(name);
+        if change.target_state == RegionState::Evacuated && voters > 0 && 2 * voters >= all_voters {
+            notes.push(format!(
+                "{name} has {voters} of the {all_voters} voters of the global group: while its \
+                 nodes are stopped, definitions, tokens and regions cannot change; to remove \
+                 {name}, decommission it before you stop them"
+            ));
+        }
         let is_confirmed = operation != RegionOperation::DeclareLost
             || !operate_region_request.accept_loss_of.is_empty();
         let mut response = v1::RegionOperation {

@@ -29,6 +29,20 @@ impl AdminHandler {
         let catalog = self.global.catalog();
         for status in &mut response.regions {
             let region = catalog.registry().region(&status.name);
+            if region.is_some_and(|region| region.state == RegionState::Removed) {
+                let blocker = match self.count_global_voters(&status.name) {
+                    (_, 0) => {
+                        Some("this gateway does not know the voters of the global group".into())
+                    }
+                    (0, _) => None,
+                    (voters, _) => Some(format!(
+                        "the global group still has {voters} of its voters in region {}: keep \
+                         these nodes running until voters of other regions have replaced them",
+                        status.name
+                    )),
+                };
+                status.waiting_for.extend(blocker);
+            }
             let is_finished = |region: &Region| {
                 use RegionState::{Evacuated, Removed};
                 matches!(region.state, Evacuated | Removed)
@@ -46,6 +60,13 @@ impl AdminHandler {
             status.waiting_for = blockers.iter().map(ToString::to_string).collect();
         }
         response
+    }
+
+    /// How many voters of the global group are in a region, and how many there are in all.
+    pub(super) fn count_global_voters(&self, region: &str) -> (usize, usize) {
+        let voters = self.global.group().voters();
+        let in_region = voters.values().filter(|peer| peer.location == region);
+        (in_region.count(), voters.len())
     }
 
     fn region_status(&self, region: &Region) -> v1::RegionStatus {

@@ -460,6 +460,17 @@ pub async fn change_voters<S: StateMachine>(
         group.transfer_leadership().await;
         return;
     }
+    set_voters(group, voters).await;
+}
+
+/// Like [`change_voters`], but a leader that is not among the voters removes itself.
+pub async fn set_voters<S: StateMachine>(
+    group: &MetadataGroup<S>,
+    voters: BTreeMap<NodeId, PeerAddress>,
+) {
+    let Some(member) = group.member() else {
+        return;
+    };
     let voter_ids = voters
         .keys()
         .map(ToString::to_string)

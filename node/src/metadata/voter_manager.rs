@@ -9,7 +9,7 @@ mod other_regions;
 
 use super::{
     group::MetadataGroup,
-    placement_driver::{change_voters, maintain_voters},
+    placement_driver::{change_voters, maintain_voters, set_voters},
     region_directory::RegionDirectory,
 };
 use crate::membership::gossip::liveness::Liveness;
@@ -119,9 +119,20 @@ impl VoterManager {
         }
     }
 
+    /// Whether this node's own region is lost or decommissioned. Its nodes may be stopped for good
+    /// at any time, so the group must leave them, even though one of them leads it.
+    fn is_own_region_removed(&self) -> bool {
+        let registry = self.global.latest();
+        let region = registry.region(&self.region);
+        region.is_some_and(|region| region.state.is_lost_or_removed())
+    }
+
     /// The nodes that may vote: those of this region with the role voter, some of each other
     /// region, and the current voters of regions whose nodes are unknown.
     fn candidates(&self, unresponsive: &BTreeSet<NodeId>) -> BTreeMap<NodeId, PeerAddress> {
+        if self.is_own_region_removed() {
+            return self.remote_candidates(unresponsive);
+        }
         let placement = self.regional.latest();
         let members = placement
             .nodes
@@ -194,14 +205,17 @@ impl VoterManager {
         // A removed node stops voting even if no other node can replace it.
         let placement = self.regional.latest();
         let voters = self.global.voters();
+        let is_own_region_removed = self.is_own_region_removed();
         let is_removed = |node: &&NodeId| match voters.get(*node) {
-            Some(peer) if peer.location == self.region => !placement.nodes.contains_key(*node),
+            Some(peer) if peer.location == self.region => {
+                is_own_region_removed || !placement.nodes.contains_key(*node)
+            }
             Some(peer) => self.is_removed_remote_node(**node, peer, replaceable),
             None => false,
         };
         let removed: BTreeSet<NodeId> = current.iter().filter(is_removed).copied().collect();
         let remaining: BTreeSet<NodeId> = current.difference(&removed).copied().collect();
-        if remaining.is_empty() {
+        if remaining.is_empty() && !is_own_region_removed {
             // The first node of the cluster has not registered yet.
             return;
         }
@@ -213,7 +227,7 @@ impl VoterManager {
         );
         let leader = self.mesh.local_node().node;
         let selected = retain_leader(selected, &voter_candidates, leader);
-        if selected == *current {
+        if selected == *current || selected.is_empty() {
             return;
         }
         let known_addresses = self.global.voters();
@@ -223,6 +237,13 @@ impl VoterManager {
                 candidates.get(node).or(known_addresses.get(node))?.clone(),
             ))
         };
-        change_voters(&self.global, selected.iter().filter_map(peer).collect()).await;
+        let new_voters = selected.iter().filter_map(peer).collect();
+        if !is_own_region_removed {
+            change_voters(&self.global, new_voters).await;
+        } else if selected.intersection(responsive).count() > selected.len() / 2 {
+            // A transfer of the leadership could go back and forth within this region, and the
+            // other regions may have no voter yet. So the leader removes itself.
+            set_voters(&self.global, new_voters).await;
+        }
     }
 }
