@@ -7,7 +7,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use raft::placement::{
-    Placement, PlacementCommand, RegisteredNode, ShardChange,
+    Placement, PlacementCommand, RegisteredNode, ShardChange, ShardUpdate,
     command::PlacementError,
     dry_run::{DryRunReport, DryRunStep, dry_run},
 };
@@ -45,6 +45,8 @@ pub struct RegionSnapshot<'a> {
 /// The command for the Raft group and the steps that it leads to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeActionPlan {
+    /// The command to propose first, if there is one. Only the outcome of `command` matters.
+    pub preparation: Option<PlacementCommand>,
     /// The command to propose to the region's group.
     pub command: PlacementCommand,
     /// The steps that follow, for the operator.
@@ -124,6 +126,7 @@ impl RegionSnapshot<'_> {
         notes.extend(self.warn_of_fewer_copies(&report.final_placement));
         steps.push(format!("{name} is drained: you can stop its process"));
         Ok(NodeActionPlan {
+            preparation: None,
             command,
             steps,
             notes,
@@ -140,6 +143,7 @@ impl RegionSnapshot<'_> {
             false => format!("nothing changes: {name} is not draining"),
         };
         NodeActionPlan {
+            preparation: None,
             command: PlacementCommand::Drain {
                 node,
                 draining: false,
@@ -153,7 +157,12 @@ impl RegionSnapshot<'_> {
     fn plan_removal(&self, node: NodeId) -> Result<NodeActionPlan, RequestError> {
         let name = self.name(node);
         let is_alive = self.alive.contains(&node);
-        if is_alive && !self.placement.is_drained(node) {
+        let preparation = self.remove_joiners(node);
+        let mut prepared = self.placement.clone();
+        if let Some(preparation) = &preparation {
+            prepared.apply(preparation.clone());
+        }
+        if is_alive && !prepared.is_drained(node) {
             return Err(still_needed_error(
                 match self.placement.shards_of(node).count() {
                     0 => format!(
@@ -166,12 +175,12 @@ impl RegionSnapshot<'_> {
             ));
         }
         let command = PlacementCommand::Remove { node };
-        let report = match self.dry_run(command.clone()) {
-            Err(_) if self.placement.shards_of(node).next().is_some() => {
-                return Err(still_needed_error(self.explain_refused_removal(node)));
-            }
-            report => report?,
-        };
+        if prepared.shards_of(node).next().is_some() {
+            let message = self.explain_refused_removal(node, &prepared);
+            return Err(still_needed_error(message));
+        }
+        let report = dry_run(&prepared, &self.voters, &self.alive, command.clone())
+            .map_err(|error| to_request_error(&error))?;
         let mut steps = self.voter_steps(&report);
         if self.global_voters.contains(&node) {
             steps.push(format!("{name} is no longer a voter of the global group"));
@@ -191,10 +200,27 @@ impl RegionSnapshot<'_> {
             .into_iter()
             .collect();
         Ok(NodeActionPlan {
+            preparation,
             command,
             steps,
             notes,
         })
+    }
+
+    /// The command that gives up the replicas that were still being copied to a node. No write
+    /// depends on them, but the controller keeps them for a while in case the node returns, and a
+    /// move that was proposed just before a drain may begin after the drain.
+    fn remove_joiners(&self, node: NodeId) -> Option<PlacementCommand> {
+        let mut changes = Vec::new();
+        for (shard, config) in &self.placement.shards {
+            let joiners = config.joining.iter().filter(|joiner| joiner.node == node);
+            changes.extend(joiners.map(|joiner| ShardUpdate {
+                shard: *shard,
+                expected: Some((config.incarnation, config.epoch)),
+                change: ShardChange::RemoveJoiner { joiner: *joiner },
+            }));
+        }
+        (!changes.is_empty()).then_some(PlacementCommand::ChangeMany { changes })
     }
 
     fn dry_run(&self, command: PlacementCommand) -> Result<DryRunReport, RequestError> {
@@ -227,9 +253,9 @@ impl RegionSnapshot<'_> {
     }
 
     /// Explains why a node that is unreachable or drained cannot be removed.
-    fn explain_refused_removal(&self, node: NodeId) -> String {
+    fn explain_refused_removal(&self, node: NodeId, placement: &Placement) -> String {
         let name = self.name(node);
-        let configs = self.placement.shards.iter();
+        let configs = placement.shards.iter();
         let sole_copies: Vec<ShardId> = configs
             .filter(|(_, config)| config.in_sync.iter().all(|member| member.node == node))
             .map(|(shard, _)| *shard)
@@ -240,7 +266,7 @@ impl RegionSnapshot<'_> {
                 format_shards(&sole_copies)
             );
         }
-        let replicated_shards: Vec<ShardId> = self.placement.shards_of(node).collect();
+        let replicated_shards: Vec<ShardId> = placement.shards_of(node).collect();
         format!(
             "{name} still counts as a replica of {}; each shard drops it within seconds if enough other replicas are in \
              sync; otherwise start another node; then try again",

@@ -103,6 +103,7 @@ impl AdminHandler {
         }
         let node = found.map_err(to_grpc_status)?;
         let NodeActionPlan {
+            preparation,
             command,
             steps,
             notes,
@@ -111,6 +112,10 @@ impl AdminHandler {
             ExecutionMode::DryRun => placement.revision,
             ExecutionMode::Execute => {
                 tracing::info!(%node, ?action, "carrying out an operator's command");
+                if let Some(preparation) = preparation {
+                    // If this fails, the command is refused and says why.
+                    let _ = self.propose(preparation, None).await;
+                }
                 self.propose(command, key).await.map_err(to_status)?
             }
         };

@@ -1,7 +1,7 @@
 //! Plans node commands on small regions and checks the steps and errors that the operator reads.
 
 use super::*;
-use crate::admin::test_fixtures::region as placement;
+use crate::admin::test_fixtures::{region as placement, replica};
 use proto::id::StoreId;
 use std::sync::Arc;
 
@@ -102,6 +102,25 @@ fn removing_a_lost_node_removes_its_vote_and_retires_its_store() {
             "eu-3 is no longer a member of the region".to_owned(),
         ]
     );
+}
+
+#[test]
+fn lost_or_drained_node_is_removed_although_a_replica_was_being_copied_to_it() {
+    let mut region = placement(3, &[&[1, 2], &[2, 1]]);
+    let config = Arc::make_mut(region.shards.get_mut(&ShardId(1)).unwrap());
+    config.joining.insert(replica(3));
+    check_refused(
+        plan(&region, &[1, 2, 3], 3, NodeAction::Remove),
+        "drain it first",
+    );
+    let planned = plan(&region, &[1, 2], 3, NodeAction::Remove).unwrap();
+    Arc::make_mut(region.nodes.get_mut(&NodeId(3)).unwrap()).draining = true;
+    let drained = plan(&region, &[1, 2, 3], 3, NodeAction::Remove).unwrap();
+    assert_eq!(drained.preparation, planned.preparation);
+    region.apply(planned.preparation.unwrap());
+    region.apply(planned.command);
+    assert!(!region.nodes.contains_key(&NodeId(3)));
+    assert_eq!(region.shards[&ShardId(1)].in_sync.len(), 2);
 }
 
 #[test]
