@@ -5,7 +5,7 @@
 //! records. It retries transient failures indefinitely, and never skips a record.
 
 use super::{
-    assignment::{PartitionAssignment, SourceReadPlan, StartPosition},
+    assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
     batch::{
         AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
         RecordResult, RefusalMap,
@@ -20,7 +20,7 @@ use gateway::{
     write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
 };
 use proto::{
-    id::SourcePartition,
+    id::{Revision, SourcePartition},
     reason::{ErrorReason, RequestError},
     request::RequestId,
     time::EventTime,
@@ -29,7 +29,7 @@ use raft::{group::BlockingExecutor, registry::Catalog};
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use transport::components::{Clock, Entropy};
 use transport::source_topic::{
@@ -82,7 +82,7 @@ pub struct PartitionReader {
 /// Why a reader ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReaderExit {
-    /// It was asked to stop.
+    /// It was asked to stop, or its plan is outdated.
     Stopped,
     /// Another node reads the partition now.
     Fenced,
@@ -119,12 +119,18 @@ impl PartitionReader {
             stream: None,
         };
         let mut rejections = ConsecutiveRejections::default();
+        let mut checked_revision = None;
         loop {
             let mut batch = tokio::select! {
                 biased;
                 () = &mut stopped => return ReaderExit::Stopped,
                 batch = self.read_batch(&mut position) => batch,
             };
+            if !self.is_plan_current(&mut checked_revision) {
+                // Until the supervisor has the new plan, it would start this reader again.
+                let _ = timeout(RETRY_BACKOFF, &mut stopped).await;
+                return ReaderExit::Stopped;
+            }
             if let Err(end) = self.write(&mut batch, &stop).await {
                 return end;
             }
@@ -138,6 +144,18 @@ impl PartitionReader {
                 Err(end) => return end,
             }
         }
+    }
+
+    /// Whether the newest definitions still lead to this reader's plan. The supervisor may be
+    /// waiting for a broker when they change, and the records that follow may need the new ones.
+    fn is_plan_current(&self, checked_revision: &mut Option<Revision>) -> bool {
+        let catalog = Arc::clone(&self.environment.catalogs.borrow());
+        let revision = catalog.definitions_revision();
+        if checked_revision.replace(revision) == Some(revision) {
+            return true;
+        }
+        let source = catalog.registry().sources.get(&self.plan.source.id);
+        source.is_some_and(|source| plan_source(&catalog, source) == *self.plan)
     }
 
     /// Reads and decodes the next records. Repeats what fails.
@@ -190,6 +208,11 @@ impl PartitionReader {
             }
             // Beyond the end, other records have taken the place of those that were read.
             StartPosition::Offset(offset) => {
+                if self.topic.describe().await?.identity != self.assignment.topic {
+                    // Nothing is missing: the next reader starts at the beginning of the new topic.
+                    let message = "the topic was deleted and created again";
+                    return Err(SourceTopicError(message.into()));
+                }
                 let message = format!(
                     "the topic no longer has this offset, because its retention is too short or it lost data; \
                      reading continued at offset {}; load the missing rows with `atoll load`",

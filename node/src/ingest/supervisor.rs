@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use transport::source_topic::{SourceTopic, TopicDescription};
 
@@ -280,8 +280,8 @@ impl SourceSupervisor {
         }
     }
 
-    /// Stops the source in the whole region. Returns once the placement shows the source as
-    /// stopped, or the partition as reassigned.
+    /// Stops the source in the whole region. Then waits a few seconds at most until the placement
+    /// shows the source as stopped, or the partition as reassigned.
     async fn stop_source(
         &self,
         partition: SourcePartition,
@@ -299,19 +299,21 @@ impl SourceSupervisor {
             },
         };
         self.service.save_checkpoints().await;
-        loop {
-            let proposed = self.service.proposer.propose(&command).await;
-            let placement = self.service.placement();
+        let has_ended = |placement: &Arc<Placement>| {
             let state = placement.sources.get(&source);
-            let is_stopped = state.is_some_and(|state| state.pause.is_some());
-            if is_stopped || !is_current(&placement, source, partition, assignment) {
+            state.is_some_and(|state| state.pause.is_some())
+                || !is_current(placement, source, partition, assignment)
+        };
+        let mut placements = self.service.placements.clone();
+        // Repeating a successful proposal could undo an operator's `resume`.
+        while let Err(error) = self.service.proposer.propose(&command).await {
+            let has_ended = placements.wait_for(has_ended);
+            if timeout(RETRY_BACKOFF, has_ended).await.is_ok() {
                 return;
             }
-            if let Err(error) = proposed {
-                self.service.report_error(&self.progress, &error);
-            }
-            sleep(RETRY_BACKOFF).await;
+            self.service.report_error(&self.progress, &error);
         }
+        let _ = timeout(TOPIC_CHECK_INTERVAL, placements.wait_for(has_ended)).await;
     }
 }
 
