@@ -240,6 +240,7 @@ impl MultiRegionCluster {
 
     /// Accepts that rows of a region are lost, because no replica has them any more.
     pub fn accept_loss(&self, region: usize) {
+        let mut has_recovered = false;
         wait_for("the loss to be accepted", || {
             let mut command = atoll();
             command.args(["recover", "--region", REGIONS[region], "--accept-loss"]);
@@ -247,8 +248,8 @@ impl MultiRegionCluster {
             let output = command.output().unwrap();
             let text = String::from_utf8(output.stdout).unwrap();
             // The region may not have noticed yet that the node is unreachable.
-            let is_accepted = output.status.success() && !text.contains("nothing to recover");
-            is_accepted.then_some(())
+            has_recovered |= text.contains("done: incarnation");
+            (has_recovered && output.status.success()).then_some(())
         });
     }
 

@@ -92,20 +92,29 @@ pub async fn create(
     folder: ObjectLocation,
     gateways: &GatewayClient,
     rows_per_second: Option<f64>,
-    progress: impl FnMut(usize, usize, u64),
+    mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<BackupSummary, BackupError> {
-    let registry = load_definitions(gateways).await?;
+    let mut registry = load_definitions(gateways).await?;
     let run = BackupRun {
         folder,
         gateways,
         cluster: registry.cluster_id.clone(),
         rate_limiter: Mutex::new(RowRateLimiter::new(rows_per_second, Instant::now())),
     };
-    let finished = run.finished_parts().await?;
-    let resumed_parts = finished.len();
-    let mut parts = run.read_parts(&registry, finished, progress).await?;
+    let mut parts = run.finished_parts().await?;
+    let resumed_parts = parts.len();
+    loop {
+        parts = run.read_parts(&registry, parts, &mut progress).await?;
+        // The backup stores the newest definitions. If they have a residency whose rows were not
+        // read, for example because the gateway received them late, read those rows too.
+        let previous = std::mem::replace(&mut registry, load_definitions(gateways).await?);
+        let was_read = |residency| previous.residencies.contains(residency);
+        if registry.residencies.iter().all(was_read) {
+            break;
+        }
+    }
     parts.sort_by_key(|part| (part.shard, part.residency));
-    let manifest = run.complete(parts).await?;
+    let manifest = run.complete(parts, registry).await?;
     Ok(BackupSummary {
         manifest,
         resumed_parts,
@@ -265,9 +274,12 @@ impl BackupRun<'_> {
     }
 
     /// Writes the definitions and the manifest, and deletes the records of finished parts.
-    async fn complete(&self, parts: Vec<BackupPart>) -> Result<BackupManifest, BackupError> {
+    async fn complete(
+        &self,
+        parts: Vec<BackupPart>,
+        registry: v1::BackUpRegistryResponse,
+    ) -> Result<BackupManifest, BackupError> {
         let now = now_us();
-        let registry = load_definitions(self.gateways).await?;
         let name = format!("registry-{:010}", registry.revision);
         let first_start = parts.iter().map(|part| part.began_at_us).min();
         let manifest = BackupManifest {

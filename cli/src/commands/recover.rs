@@ -63,10 +63,20 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
             "Entries that are missing from these logs will be lost permanently.",
         )?,
     };
+    // The confirmation covers only the shards that were shown.
+    request.shards = planned.shards.iter().map(|shard| shard.shard).collect();
     let response = context.gateways.recover(request, CHANGE_DEADLINE).await?;
     print_shards(context, &response)?;
     if response.shards.iter().any(|shard| !shard.error.is_empty()) {
         return Err(PartialFailureError.into());
+    }
+    let is_recovered = |shard| response.shards.iter().any(|other| other.shard == shard);
+    let skipped = planned.shards.iter().filter(|it| !is_recovered(it.shard));
+    if let skipped @ 1.. = skipped.count() {
+        bail!(
+            "{skipped} of the shards were not changed, because one of their replicas has answered \
+             in the meantime; run the command again to see whether they still need it"
+        );
     }
     Ok(())
 }

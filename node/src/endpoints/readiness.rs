@@ -50,6 +50,7 @@ pub fn watch(
     let (sender, readiness) = watch::channel(sources.check());
     background.spawn(async move {
         let mut is_stopping = sources.is_stopping.clone();
+        let mut catalogs = sources.catalogs.clone();
         loop {
             let current = sources.check();
             let interval = match current {
@@ -61,11 +62,12 @@ pub fn watch(
                 *published = current;
                 changed
             });
-            // Load balancers must learn at once that the node stops.
+            // Load balancers must learn at once that the node stops, or that its region is evacuated.
             let stops = is_stopping.wait_for(|is_stopping| *is_stopping);
             let is_stopping = tokio::select! {
                 biased;
                 _ = stops => true,
+                Ok(()) = catalogs.changed() => false,
                 () = wait_for_next_period(interval) => false,
             };
             if is_stopping {
