@@ -10,11 +10,12 @@ use crate::{
     row::{Cell, Row},
     version::CellVersion,
 };
+use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 use std::time::Duration;
 
 /// The watermarks that a shard's log records about its tombstones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TombstoneWatermarks {
     /// The log has everything from all streams with a timestamp at or below this one.
     pub complete: Hlc,

@@ -7,10 +7,14 @@ use crate::{
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
     },
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{self, bytes_field},
+        methods::PeerCall,
+    },
 };
 use async_trait::async_trait;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use gateway::{
     environment::Deadline,
     error::ApiError,
@@ -21,13 +25,13 @@ use gateway::{
     },
 };
 use proto::{
-    codec::{ByteReader, DecodeError},
     id::{NodeId, ProjectId, RegionId},
     reason::ErrorReason,
     request::RequestId,
 };
 use raft::registry::{Catalog, restore::RestoreProgress};
 use row_routing::{RoutedRows, route_rows};
+use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use transport::{
     components::{Clock, Entropy},
@@ -38,7 +42,14 @@ use transport::{
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a call to another region may take; slightly longer than a write there.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
-const VERSION: u8 = 1;
+
+/// Records for another region. Its response is the number of their rows.
+#[derive(Serialize, Deserialize)]
+struct ForwardedRecords {
+    backup: String,
+    #[serde(with = "bytes_field")]
+    records: Bytes,
+}
 
 /// Writes rows of a backup. Clones share their state.
 #[derive(Clone)]
@@ -84,7 +95,8 @@ impl RestoreWriter {
         backup: &str,
         records: Bytes,
     ) -> Result<u64, ApiError> {
-        let payload = encode_request(backup, &records);
+        let backup = backup.to_owned();
+        let payload = encoding::encode(&ForwardedRecords { backup, records });
         let region_members = self.region_directory.members_of(region);
         let members = region_members
             .iter()
@@ -103,10 +115,8 @@ impl RestoreWriter {
             );
             match response.await {
                 Ok(response) => {
-                    let rows = response.first_chunk().copied().map(u64::from_le_bytes);
-                    return rows.ok_or_else(|| {
-                        ApiError::internal("the response of another region is truncated")
-                    });
+                    let rows = encoding::decode(&response);
+                    return rows.map_err(|error| ApiError::internal(error.to_string()));
                 }
                 Err(error) => last_error = error.to_string(),
             }
@@ -192,8 +202,7 @@ pub struct RestoreHandler(pub RestoreWriter);
 impl PeerCallHandler for RestoreHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let to_peer_error = |error: ApiError| PeerHandlerError(error.message);
-        let (backup, records) =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        let ForwardedRecords { backup, records } = encoding::decode(&payload)?;
         let routed_rows = self
             .0
             .route_records(&backup, &records)
@@ -205,41 +214,6 @@ impl PeerCallHandler for RestoreHandler {
         }
         let written = self.0.write_rows(routed_rows.own_region).await;
         let rows = written.map_err(to_peer_error)? + routed_rows.skipped;
-        Ok(Bytes::copy_from_slice(&rows.to_le_bytes()))
-    }
-}
-
-fn encode_request(backup: &str, records: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(3 + backup.len() + records.len());
-    out.put_u8(VERSION);
-    out.put_u16_le(backup.len() as u16);
-    out.extend_from_slice(backup.as_bytes());
-    out.extend_from_slice(records);
-    out.freeze()
-}
-
-fn decode_request(payload: &Bytes) -> Result<(String, Bytes), DecodeError> {
-    let mut reader = ByteReader::new(payload, "rows to restore");
-    if reader.u8()? != VERSION {
-        return Err(reader.malformed("unknown version"));
-    }
-    let length = usize::from(reader.u16()?);
-    let backup = String::from_utf8_lossy(reader.take(length)?).into_owned();
-    Ok((backup, payload.slice_ref(reader.rest())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::mutations;
-
-    #[test]
-    fn message_survives_a_round_trip_and_a_damaged_one_does_not_panic() {
-        let payload = encode_request("a1b2", b"records");
-        let expected = ("a1b2".to_owned(), Bytes::from_static(b"records"));
-        assert_eq!(decode_request(&payload), Ok(expected));
-        mutations::check(1_000, &[&payload], |damaged| {
-            drop(decode_request(&Bytes::copy_from_slice(damaged)));
-        });
+        Ok(encoding::encode(&rows))
     }
 }

@@ -1,5 +1,5 @@
-//! Encodes the messages of small or infrequent calls between nodes: a version byte, and then the
-//! message in the format of the crate `postcard`. These messages are never stored.
+//! Encodes the messages of calls between nodes that are on no hot path: a version byte, and then
+//! the message in the format of the crate `postcard`. These messages are never stored.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};

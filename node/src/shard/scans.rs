@@ -4,15 +4,6 @@
 //! A scan of another node's shard is a session on that node. The caller opens it and reads it page
 //! by page. The session ends with the last page, or when it is idle for too long. Until then, the
 //! log segments that it reads stay on disk.
-//!
-//! ```text
-//! request:  version 1 | kind 1 | open, open a copy: view 4, shard 2 · open a residency: residency 2, shard 2
-//!           · next, close: session 8 · watermarks: shard 2
-//! response: version 1 | kind 1 | opened: session 8, applied 8 · page: records · end · failed: text
-//!           · watermarks: revision 8, applied 8, count 4, each stream: origin 2, residency 2,
-//!             incarnation 4, sequence 8, HLC 8, length 4, start; then: complete HLC 8, collected HLC 8,
-//!             each stream: transport position 8
-//! ```
 
 mod backup_reader;
 mod codec;
@@ -22,7 +13,9 @@ mod snapshot_uploader;
 mod stored_snapshot;
 
 use crate::{
-    lookup::fetch::LocalShardReader, metadata::region_view::RegionView, peer::methods::PeerCall,
+    lookup::fetch::LocalShardReader,
+    metadata::region_view::RegionView,
+    peer::{encoding, methods::PeerCall},
 };
 use async_trait::async_trait;
 pub use backup_reader::{BackupPartReader, BackupReader};
@@ -211,7 +204,7 @@ impl RemoteScan {
     }
 
     async fn send_request(&self, request: ShardScanRequest) -> Result<ShardScanResponse, ApiError> {
-        let (call, payload) = (PeerCall::Scan as u8, codec::encode_request(&request));
+        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
         let response = self.mesh.call(
             self.node,
             TrafficClass::Request,
@@ -222,7 +215,7 @@ impl RemoteScan {
         let response = response
             .await
             .map_err(|error| scan_error(&error.to_string()))?;
-        codec::decode_response(&response).map_err(|error| scan_error(&error.to_string()))
+        encoding::decode(&response).map_err(|error| scan_error(&error.to_string()))
     }
 }
 

@@ -6,13 +6,13 @@
 
 use super::{
     PAGE_TIMEOUT, ScanHandler,
-    codec::{self, ReplicaWatermarks, ShardScanRequest, ShardScanResponse},
+    codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse},
 };
 use crate::{
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
     },
-    peer::methods::PeerCall,
+    peer::{encoding, methods::PeerCall},
 };
 use bytes::Bytes;
 use gateway::error::ApiError;
@@ -163,12 +163,12 @@ impl BackupReader {
         if node == self.region.node_id() {
             return Ok(self.handler.handle(node, request).await);
         }
-        let (call, payload) = (PeerCall::Scan as u8, codec::encode_request(&request));
+        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
         let response = self
             .mesh
             .call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string())?;
-        codec::decode_response(&response).map_err(|error| error.to_string())
+        encoding::decode(&response).map_err(|error| error.to_string())
     }
 }
 

@@ -1,6 +1,13 @@
-//! The encoding of scan requests and responses between nodes.
+//! The messages of scans between nodes, and the stored form of a replica's watermarks:
+//!
+//! ```text
+//! 0x01 0x05 | revision 8 | applied 8 | count 4
+//! each stream: origin 2 | residency 2 | incarnation 4 | sequence 8 | HLC 8 | length 4 | start
+//! complete HLC 8 | collected HLC 8 | each stream: transport position 8
+//! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::peer::encoding::bytes_field;
+use bytes::{BufMut, Bytes};
 use proto::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
@@ -8,11 +15,12 @@ use proto::{
     token::StreamPosition,
     tombstone,
 };
+use serde::{Deserialize, Serialize};
 
-const VERSION: u8 = 1;
+const STORED_PREFIX: [u8; 2] = [1, 5];
 
 /// A request to the node that scans one of its shards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardScanRequest {
     /// Opens a session that returns the rows of a view without tombstones.
     Open { view: ViewId, shard: ShardId },
@@ -35,7 +43,7 @@ pub enum ShardScanRequest {
 }
 
 /// The response to a scan request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardScanResponse {
     /// A session was opened.
     Opened {
@@ -44,7 +52,7 @@ pub enum ShardScanResponse {
         applied: Position,
     },
     /// The next records, end to end.
-    Page(Bytes),
+    Page(#[serde(with = "bytes_field")] Bytes),
     /// The response to [`ShardScanRequest::Watermarks`].
     Watermarks(ReplicaWatermarks),
     /// There are no more records, and the session has ended.
@@ -54,7 +62,7 @@ pub enum ShardScanResponse {
 }
 
 /// How far each stream of a shard is applied on a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaWatermarks {
     /// The revision of the node's definitions. A receiver with older definitions may not know all
     /// views that the watermarks cover.
@@ -67,7 +75,7 @@ pub struct ReplicaWatermarks {
 }
 
 /// How far one stream is applied on a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamWatermark {
     /// The region that the stream comes from.
     pub origin: RegionId,
@@ -77,130 +85,14 @@ pub struct StreamWatermark {
     /// The highest HLC timestamp in the stream so far.
     pub hlc: Hlc,
     /// The extra data of the stream's last *start* record.
+    #[serde(with = "bytes_field")]
     pub start: Bytes,
     /// The position in the stream's transport from which reading continues; 0 if it is not known.
     pub transport_position: u64,
 }
 
-pub fn encode_request(request: &ShardScanRequest) -> Bytes {
-    let mut out = BytesMut::new();
-    out.put_u8(VERSION);
-    match request {
-        ShardScanRequest::Open { view, shard } => {
-            out.put_u8(1);
-            out.put_u32_le(view.0);
-            out.put_u16_le(shard.0);
-        }
-        ShardScanRequest::OpenCopy { view, shard } => {
-            out.put_u8(3);
-            out.put_u32_le(view.0);
-            out.put_u16_le(shard.0);
-        }
-        ShardScanRequest::OpenResidency { residency, shard } => {
-            out.put_u8(5);
-            out.put_u16_le(residency.0);
-            out.put_u16_le(shard.0);
-        }
-        ShardScanRequest::Watermarks { shard } => {
-            out.put_u8(4);
-            out.put_u16_le(shard.0);
-        }
-        ShardScanRequest::Next { session } => {
-            out.put_u8(2);
-            out.put_u64_le(*session);
-        }
-        ShardScanRequest::Close { session } => {
-            out.put_u8(6);
-            out.put_u64_le(*session);
-        }
-    }
-    out.freeze()
-}
-
-pub fn decode_request(bytes: &[u8]) -> Result<ShardScanRequest, DecodeError> {
-    let mut reader = ByteReader::new(bytes, "scan request");
-    check_version(&mut reader)?;
-    let request = match reader.u8()? {
-        1 => ShardScanRequest::Open {
-            view: ViewId(reader.u32()?),
-            shard: ShardId(reader.u16()?),
-        },
-        2 => ShardScanRequest::Next {
-            session: reader.u64()?,
-        },
-        6 => ShardScanRequest::Close {
-            session: reader.u64()?,
-        },
-        3 => ShardScanRequest::OpenCopy {
-            view: ViewId(reader.u32()?),
-            shard: ShardId(reader.u16()?),
-        },
-        5 => ShardScanRequest::OpenResidency {
-            residency: ResidencyId(reader.u16()?),
-            shard: ShardId(reader.u16()?),
-        },
-        4 => ShardScanRequest::Watermarks {
-            shard: ShardId(reader.u16()?),
-        },
-        _ => return Err(reader.malformed("unknown kind; run the same release on all nodes")),
-    };
-    reader.finish()?;
-    Ok(request)
-}
-
-pub fn encode_response(response: &ShardScanResponse) -> Bytes {
-    let mut out = BytesMut::new();
-    out.put_u8(VERSION);
-    match response {
-        ShardScanResponse::Opened { session, applied } => {
-            out.put_u8(1);
-            out.put_u64_le(*session);
-            out.put_u64_le(applied.0);
-        }
-        ShardScanResponse::Page(records) => {
-            out.put_u8(2);
-            out.extend_from_slice(records);
-        }
-        ShardScanResponse::Watermarks(watermarks) => {
-            out.put_u8(5);
-            encode_watermarks(&mut out, watermarks);
-        }
-        ShardScanResponse::End => out.put_u8(3),
-        ShardScanResponse::Failed(reason) => {
-            out.put_u8(4);
-            out.extend_from_slice(reason.as_bytes());
-        }
-    }
-    out.freeze()
-}
-
-pub fn decode_response(bytes: &Bytes) -> Result<ShardScanResponse, DecodeError> {
-    let mut reader = ByteReader::new(bytes, "scan response");
-    check_version(&mut reader)?;
-    match reader.u8()? {
-        1 => {
-            let (session, applied) = (reader.u64()?, Position(reader.u64()?));
-            reader.finish()?;
-            Ok(ShardScanResponse::Opened { session, applied })
-        }
-        2 => Ok(ShardScanResponse::Page(bytes.slice(2..))),
-        3 => {
-            reader.finish()?;
-            Ok(ShardScanResponse::End)
-        }
-        5 => {
-            let watermarks = decode_watermarks(&mut reader)?;
-            reader.finish()?;
-            Ok(ShardScanResponse::Watermarks(watermarks))
-        }
-        4 => Ok(ShardScanResponse::Failed(
-            String::from_utf8_lossy(reader.rest()).into_owned(),
-        )),
-        _ => Err(reader.malformed("unknown kind; run the same release on all nodes")),
-    }
-}
-
-fn encode_watermarks(out: &mut BytesMut, watermarks: &ReplicaWatermarks) {
+pub fn encode_watermarks(watermarks: &ReplicaWatermarks) -> Vec<u8> {
+    let mut out = STORED_PREFIX.to_vec();
     out.put_u64_le(watermarks.revision.0);
     out.put_u64_le(watermarks.applied.0);
     out.put_u32_le(watermarks.streams.len() as u32);
@@ -219,9 +111,14 @@ fn encode_watermarks(out: &mut BytesMut, watermarks: &ReplicaWatermarks) {
     for watermark in &watermarks.streams {
         out.put_u64_le(watermark.transport_position);
     }
+    out
 }
 
-fn decode_watermarks(reader: &mut ByteReader<'_>) -> Result<ReplicaWatermarks, DecodeError> {
+pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError> {
+    let mut reader = ByteReader::new(bytes, "watermarks of a snapshot");
+    if reader.take(STORED_PREFIX.len())? != STORED_PREFIX {
+        return Err(reader.malformed("unknown version; run the same release on all nodes"));
+    }
     let (revision, applied) = (Revision(reader.u64()?), Position(reader.u64()?));
     let count = reader.u32()?;
     let mut streams = Vec::new();
@@ -242,7 +139,7 @@ fn decode_watermarks(reader: &mut ByteReader<'_>) -> Result<ReplicaWatermarks, D
         });
     }
     let mut deletions = tombstone::TombstoneWatermarks::default();
-    // The first release does not send these fields. It never collected a tombstone, so the defaults
+    // The first release did not write these fields. It never collected a tombstone, so the defaults
     // are right.
     if !reader.rest().is_empty() {
         deletions.complete = Hlc(reader.u64()?);
@@ -251,6 +148,7 @@ fn decode_watermarks(reader: &mut ByteReader<'_>) -> Result<ReplicaWatermarks, D
             watermark.transport_position = reader.u64()?;
         }
     }
+    reader.finish()?;
     Ok(ReplicaWatermarks {
         revision,
         applied,
@@ -259,98 +157,43 @@ fn decode_watermarks(reader: &mut ByteReader<'_>) -> Result<ReplicaWatermarks, D
     })
 }
 
-fn check_version(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-    if reader.u8()? == VERSION {
-        Ok(())
-    } else {
-        Err(reader.malformed("unknown version; run the same release on all nodes"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::mutations;
 
     #[test]
-    fn requests_round_trip_and_truncated_ones_are_refused() {
-        let open = ShardScanRequest::Open {
-            view: ViewId(7),
-            shard: ShardId(900),
-        };
-        let copy = ShardScanRequest::OpenCopy {
-            view: ViewId(7),
-            shard: ShardId(900),
-        };
-        let watermarks = ShardScanRequest::Watermarks { shard: ShardId(9) };
-        let open_residency = ShardScanRequest::OpenResidency {
-            residency: ResidencyId(3),
-            shard: ShardId(900),
-        };
-        for request in [
-            open,
-            copy,
-            open_residency,
-            watermarks,
-            ShardScanRequest::Next { session: u64::MAX },
-        ] {
-            let bytes = encode_request(&request);
-            assert_eq!(decode_request(&bytes), Ok(request));
-            for length in 0..bytes.len() {
-                assert!(decode_request(&bytes[..length]).is_err(), "{length}");
-            }
-        }
-        let samples = [encode_request(&open), Bytes::from_static(&[1; 13])];
-        let sample_bytes: Vec<&[u8]> = samples.iter().map(AsRef::as_ref).collect();
-        mutations::check(10_000, &sample_bytes, |damaged| {
-            let _ = decode_request(damaged);
-            drop(decode_response(&Bytes::copy_from_slice(damaged)));
-        });
-    }
-
-    #[test]
-    fn responses_round_trip_and_first_release_is_understood() {
-        let opened = ShardScanResponse::Opened {
-            session: 3,
-            applied: Position(9),
-        };
-        let page = ShardScanResponse::Page(Bytes::from_static(b"records"));
-        let watermark = StreamWatermark {
-            origin: RegionId(2),
-            residency: ResidencyId(0),
-            stream_position: StreamPosition::default(),
-            hlc: Hlc(5),
-            start: Bytes::from_static(b"start"),
-            transport_position: 77,
-        };
-        let watermarks = ReplicaWatermarks {
+    fn stored_watermarks_keep_their_format_and_damaged_ones_do_not_panic() {
+        let mut watermarks = ReplicaWatermarks {
             revision: Revision(4),
             applied: Position(8),
-            streams: vec![watermark.clone(), watermark],
+            streams: vec![StreamWatermark {
+                origin: RegionId(2),
+                residency: ResidencyId(3),
+                stream_position: StreamPosition {
+                    incarnation: Incarnation(1),
+                    sequence: Sequence(6),
+                },
+                hlc: Hlc(5),
+                start: Bytes::from_static(b"go"),
+                transport_position: 10,
+            }],
             deletions: tombstone::TombstoneWatermarks {
                 complete: Hlc(9),
                 collected: Hlc(7),
             },
         };
-        let encoded = encode_response(&ShardScanResponse::Watermarks(watermarks.clone()));
-        let first_release = encoded.slice(..encoded.len() - 32);
-        let Ok(ShardScanResponse::Watermarks(decoded)) = decode_response(&first_release) else {
-            panic!("a response of the first release must decode");
-        };
-        assert_eq!(decoded.deletions, tombstone::TombstoneWatermarks::default());
-        assert_eq!(decoded.streams.len(), 2);
-        let watermarks = ShardScanResponse::Watermarks(watermarks);
-        for response in [
-            opened,
-            page,
-            watermarks,
-            ShardScanResponse::End,
-            ShardScanResponse::Failed("why".into()),
-        ] {
-            assert_eq!(decode_response(&encode_response(&response)), Ok(response));
-        }
-        assert!(decode_response(&Bytes::from_static(&[1])).is_err());
-        assert!(decode_response(&Bytes::from_static(&[2, 3])).is_err());
-        assert!(decode_response(&Bytes::from_static(&[1, 9])).is_err());
+        let first_release: &[u8] = b"\x01\x05\x04\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x01\0\0\0\
+            \x02\0\x03\0\x01\0\0\0\x06\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x02\0\0\0go";
+        let later_fields = [9, 7, 10].map(u64::to_le_bytes).concat();
+        let stored = [first_release, &later_fields].concat();
+        assert_eq!(encode_watermarks(&watermarks), stored);
+        assert_eq!(decode_watermarks(&stored).as_ref(), Ok(&watermarks));
+        watermarks.deletions = tombstone::TombstoneWatermarks::default();
+        watermarks.streams[0].transport_position = 0;
+        assert_eq!(decode_watermarks(first_release), Ok(watermarks));
+        mutations::check(10_000, &[&stored], |damaged| {
+            drop(decode_watermarks(damaged));
+        });
     }
 }

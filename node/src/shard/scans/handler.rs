@@ -2,12 +2,12 @@
 
 use super::{
     PAGE_BYTES,
-    codec::{
-        ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark, decode_request,
-        encode_response,
-    },
+    codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
-use crate::{lookup::fetch::LocalShardReader, peer::dispatcher::PeerCallHandler};
+use crate::{
+    lookup::fetch::LocalShardReader,
+    peer::{dispatcher::PeerCallHandler, encoding},
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -270,8 +270,7 @@ fn unreadable(shard: ShardId) -> ShardScanResponse {
 #[async_trait]
 impl PeerCallHandler for ScanHandler {
     async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request =
-            decode_request(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(encode_response(&self.handle(from, request).await))
+        let request = encoding::decode(&payload)?;
+        Ok(encoding::encode(&self.handle(from, request).await))
     }
 }

@@ -7,12 +7,12 @@ mod from_object_store;
 
 use super::{
     PAGE_BYTES, PAGE_TIMEOUT,
-    codec::{self, ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
+    codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
     stored_snapshot::StoredSnapshot,
 };
 use crate::{
     metadata::region_directory::RegionDirectory,
-    peer::methods::PeerCall,
+    peer::{encoding, methods::PeerCall},
     region_link::kafka_region_logs::KafkaRegionLogs,
     shard::{
         CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
@@ -459,12 +459,12 @@ impl RegionCopyFetcher {
         node: NodeId,
         request: &ShardScanRequest,
     ) -> Result<ShardScanResponse, String> {
-        let (call, payload) = (PeerCall::Scan as u8, codec::encode_request(request));
+        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(request));
         let response = self
             .mesh
             .call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string())?;
-        codec::decode_response(&response).map_err(|error| error.to_string())
+        encoding::decode(&response).map_err(|error| error.to_string())
     }
 
     /// Passes an event to the shard and waits until it is processed, so that only one page at a

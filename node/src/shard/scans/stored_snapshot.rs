@@ -11,9 +11,7 @@
 //! never change after they are written. Manifests are sealed, and rows are stored, in the same way
 //! as in a backup.
 
-use super::codec::{
-    ReplicaWatermarks, ShardScanResponse, StreamWatermark, decode_response, encode_response,
-};
+use super::codec::{self, ReplicaWatermarks, StreamWatermark};
 use crate::backup::{
     manifest::{BackupObject, FORMAT, open_sealed, seal},
     objects::parse_checked_record,
@@ -35,8 +33,7 @@ pub type SnapshotSource = (ShardId, ResidencyId);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SnapshotManifest {
     format: u32,
-    /// The [`ReplicaWatermarks`] before the first row was read, in the encoding of scan responses,
-    /// as base64.
+    /// The [`ReplicaWatermarks`] before the first row was read, in their stored form, as base64.
     before: String,
     /// The same after the last row was read.
     after: String,
@@ -121,20 +118,12 @@ pub async fn write_manifest(
 }
 
 fn encode_watermarks(watermarks: &ReplicaWatermarks) -> String {
-    BASE64.encode(encode_response(&ShardScanResponse::Watermarks(
-        watermarks.clone(),
-    )))
+    BASE64.encode(codec::encode_watermarks(watermarks))
 }
 
 fn decode_watermarks(text: &str) -> Result<ReplicaWatermarks, String> {
     let bytes = BASE64.decode(text).map_err(|error| error.to_string())?;
-    match decode_response(&bytes.into()).map_err(|error| error.to_string())? {
-        ShardScanResponse::Watermarks(watermarks) => Ok(watermarks),
-        ShardScanResponse::Opened { .. }
-        | ShardScanResponse::Page(_)
-        | ShardScanResponse::End
-        | ShardScanResponse::Failed(_) => Err("it has no watermarks".into()),
-    }
+    codec::decode_watermarks(&bytes).map_err(|error| error.to_string())
 }
 
 impl StoredSnapshot {
