@@ -20,6 +20,7 @@ const POLL: Duration = Duration::from_millis(10);
 pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + DEADLINE;
     loop {
+        let start = Instant::now();
         if let Some(value) = condition() {
             return value;
         }
@@ -27,7 +28,8 @@ pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) 
             Instant::now() < end,
             "waited {DEADLINE:?} for {description}"
         );
-        thread::sleep(POLL);
+        // A condition that runs a command would otherwise take a core from the servers.
+        thread::sleep((2 * start.elapsed()).clamp(POLL, 10 * POLL));
     }
 }
 

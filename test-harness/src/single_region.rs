@@ -16,6 +16,8 @@ use std::{
 use tempfile::TempDir;
 
 const NODES: usize = 3;
+/// The number of additional shards for entities with `copies: every_node`.
+const REFERENCE_SHARDS: u64 = 4;
 const CLOCK_LIBRARY_NAME: &str = "clock_offset.so";
 /// Settings that a test adds to those of each node.
 const MORE_SETTINGS: &str = "more.toml";
@@ -107,8 +109,31 @@ impl SingleRegionCluster {
             dir,
         };
         cluster.init_cluster();
-        cluster.wait_until_fully_replicated();
+        cluster.wait_until_balanced();
         cluster
+    }
+
+    /// Waits until the cluster is fully replicated and every node is a voter with its share of the
+    /// shards. A node that starts late receives them only after some seconds.
+    pub fn wait_until_balanced(&self) {
+        wait_for(
+            "every node to vote and have its share of the shards",
+            || {
+                let status = self.run_command(0, &["status"]);
+                let nodes = status["nodes"].as_array()?;
+                let count = |node: &Json, name: &str| node[name].as_u64().unwrap();
+                let replicas = |node| count(node, "primaries") + count(node, "secondaries");
+                let most_replicas = nodes.iter().map(replicas).max()?;
+                let has_share = |node| {
+                    replicas(node) + 1 >= most_replicas
+                        && count(node, "primaries") > REFERENCE_SHARDS
+                        && count(node, "joining_replicas") == 0
+                        && node["is_voter"] == true
+                };
+                (nodes.len() == NODES && nodes.iter().all(has_share)).then_some(())
+            },
+        );
+        self.wait_until_fully_replicated();
     }
 
     /// Waits until every gateway is ready and reports two in-sync replicas of each shard.

@@ -100,9 +100,6 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
     }
     write_and_read(&nodes, [first, others[0], others[1]], &admin_token);
     check_plain_text_is_refused(&nodes, first, &admin_token);
-    for file in fs::read_dir(nodes.secret_path(others[0], ".")).unwrap() {
-        assert!(is_private(&file.as_ref().unwrap().path()), "{file:?}");
-    }
     // Every voter receives the authority's key, so nodes can still join after the first node is
     // lost.
     for other in others {
@@ -112,6 +109,9 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
                 .exists()
                 .then_some(())
         });
+    }
+    for file in fs::read_dir(nodes.secret_path(others[0], ".")).unwrap() {
+        assert!(is_private(&file.as_ref().unwrap().path()), "{file:?}");
     }
     nodes.kill(first);
     let next_token = nodes.create_join_token(others[0], &admin_token);
@@ -184,6 +184,15 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
     let token = written["token"].as_str().unwrap();
     let ids: Vec<String> = (0..40).map(|id| id.to_string()).collect();
     let rows = format!("id={}", ids.join(","));
+    wait_for("the third node to know the view", || {
+        let output = nodes.atoll(
+            third,
+            first,
+            admin_token,
+            &["registry", "list", "--project", "lab"],
+        );
+        output.stdout.contains("state").then_some(())
+    });
     let get = [
         "get",
         "--project",

@@ -1,10 +1,11 @@
 //! Nodes that join a secured cluster. Each token admits one node, and a refused node reports the
 //! reason.
 
-use super::secured_node::{SecuredNode, free_port, with_token};
+use super::secured_node::{SecuredNode, with_token};
 use client::tls::TlsOptions;
 use node::{RunningNode, StartError, config::NodeConfig, single};
 use std::{path::Path, time::Duration};
+use test_harness::ports::free_ports;
 use tonic::transport::Endpoint;
 use transport::components::Components;
 use wire::v1::{self, admin_service_client::AdminServiceClient};
@@ -21,7 +22,7 @@ async fn create_join_token(node: &SecuredNode) -> String {
 
 /// Returns the settings of a second node of the cluster. Writes `token` to the node's token file.
 fn second_node_config(node: &SecuredNode, folder: &Path, token: Option<&str>) -> NodeConfig {
-    let (mut node_config, _) = single::config(&folder.join("data"), free_port());
+    let (mut node_config, _) = single::config(&folder.join("data"), free_ports());
     let seed = (node.node.grpc.ip(), node.node.grpc.port() + 2);
     node_config.node.name = "local-2".into();
     node_config.cluster.seeds = vec![format!("{}:{}", seed.0, seed.1)];
@@ -129,7 +130,7 @@ async fn node_without_valid_token_does_not_join_and_reports_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut node_config, mut cluster_config) = single::config(dir.path(), free_port());
+    let (mut node_config, mut cluster_config) = single::config(dir.path(), free_ports());
     let port = node_config.listen.grpc.port();
     node_config.listen.grpc = ([0, 0, 0, 0], port).into();
     let components = Components::for_this_machine;

@@ -2,8 +2,9 @@
 
 use node::{RunningNode, single};
 use proto::name::Name;
-use std::{net::TcpListener, time::Duration};
+use std::time::Duration;
 use tempfile::TempDir;
+use test_harness::ports::free_ports;
 use tonic::{
     Request, Status,
     transport::{Channel, Endpoint},
@@ -27,36 +28,14 @@ pub struct SecuredNode {
     dir: TempDir,
 }
 
-pub fn free_port() -> u16 {
-    let mut ports = (0..1_000).map(|_| {
-        let probe = TcpListener::bind("127.0.0.1:0").unwrap();
-        probe.local_addr().unwrap().port()
-    });
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let has_five_ports = |port: &u16| *port < 65_000 && (*port..*port + 5).all(is_free);
-    ports
-        .find(has_five_ports)
-        .expect("five free ports in a row")
-}
-
 impl SecuredNode {
     pub async fn start() -> Self {
-        // Another process may take the port before the node binds it. Each attempt uses a new data
-        // directory, since a failed one may have created the cluster already.
-        let mut attempts = 0;
-        let (dir, node) = loop {
-            let dir = tempfile::tempdir().unwrap();
-            let (mut settings, mut config) = single::config(&dir.path().join("data"), free_port());
-            settings.feast.project = Some(Name::new("shop").unwrap());
-            config.cluster.secure = Some(true);
-            let components = Components::for_this_machine();
-            match node::start_single(settings, config, components).await {
-                Ok(node) => break (dir, node),
-                Err(error) if attempts < 20 => eprintln!("{error}"),
-                Err(error) => panic!("{error}"),
-            }
-            attempts += 1;
-        };
+        let dir = tempfile::tempdir().unwrap();
+        let (mut settings, mut config) = single::config(&dir.path().join("data"), free_ports());
+        settings.feast.project = Some(Name::new("shop").unwrap());
+        config.cluster.secure = Some(true);
+        let node = node::start_single(settings, config, Components::for_this_machine());
+        let node = node.await.unwrap();
         while node.not_ready_reason().is_some() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -57,12 +57,11 @@ fn page_about_kafka_topics_is_right() {
     let applied = run(&node, apply);
     assert!(applied.starts_with("applied 4 changes"), "{applied}");
     topic.send([(1, record.clone())]);
-    let output = wait_for("the row of the record", || {
+    let output = wait_for("the record and its row", || {
         let output = run(&node, check);
-        output.contains(" 5").then_some(output)
+        (output.contains(" 5") && output.contains("partition 1, offset 0")).then_some(output)
     });
     assert!(output.contains("shop.activity"), "{output}");
-    assert!(output.contains("partition 1, offset 0"), "{output}");
 
     topic.send([(0, json!({ "ts": 1 }))]);
     let dead_letters = &topic.dead_letters("activity", 1)[0];

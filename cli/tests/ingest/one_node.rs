@@ -116,6 +116,11 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);
     topic.send((RECORDS..2 * RECORDS + KEYS).map(record));
     wait_for_last_records(&node, 2 * RECORDS + KEYS);
+    // The readers of the old topic may have written these records before they were replaced.
+    let offsets = vec![Some((RECORDS + KEYS) / i64::from(PARTITIONS)); PARTITIONS as usize];
+    wait_for("the committed offsets of the new topic", || {
+        (topic.committed_offsets("counts", PARTITIONS) == offsets).then_some(())
+    });
     let status = wait_for("a source without lag", || {
         let status = status(&node);
         (status["lag_records"] == 0).then_some(status)

@@ -8,7 +8,7 @@ use rdkafka::{
     producer::{BaseProducer, BaseRecord, Producer as _},
 };
 use std::{collections::BTreeMap, time::Duration};
-use test_harness::broker::KafkaBroker;
+use test_harness::{broker::KafkaBroker, process::wait_for};
 use transport::region_log::kafka::{BrokerConfig, KafkaWriter, TopicConfig};
 
 /// The requests of another user of the broker.
@@ -39,6 +39,13 @@ impl OtherUser {
             .runtime
             .block_on(self.admin.create_topics(&topics, &options));
         results.unwrap().remove(0).unwrap();
+        // The broker lists a partition before it has opened its log.
+        wait_for("the offsets of the new topic", || {
+            let client = self.admin.inner();
+            client
+                .fetch_watermarks(name, 0, Duration::from_secs(5))
+                .ok()
+        });
     }
 
     fn topic_settings(&self, name: &str) -> BTreeMap<String, String> {

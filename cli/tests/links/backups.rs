@@ -55,6 +55,10 @@ pub fn check_backup_and_restore(
     let folder = tempfile::tempdir().unwrap();
     let (backup, settings) = (folder.path().join("backup"), folder.path().join("one.toml"));
     let (backup, file) = (backup.to_str().unwrap(), settings.to_str().unwrap());
+    wait_for("region c to know the view", || {
+        let (_, output) = cluster.run(2, &["registry", "list", "--project", "home"]);
+        output.contains("secrets").then_some(())
+    });
     // Region `c` does not store the view `secrets`, so its gateway reads the rows from region `a`.
     run_command(&[
         "backup",

@@ -331,6 +331,7 @@ fn check_failover_to_a_fresher_region(cluster: &MultiRegionCluster) {
 /// A primary of region `a` is killed. Rows that are written after this must still reach all
 /// regions.
 fn write_after_primary_kill(cluster: &mut MultiRegionCluster) {
+    cluster.wait_until_fully_replicated(0);
     cluster.kill(0, 0);
     let row = |id: i64| json!({ "a": -id, "event_time": "2026-11-20T15:00:00Z" });
     write_rows(cluster, 0, "state", build_rows(0..30, row));
@@ -439,7 +440,7 @@ fn rows_reach_all_regions_over_kafka() {
     // The write cannot reach other regions. It is durable in this region, and the response lists
     // only this region as confirmed.
     assert_eq!(
-        write_and_get_confirming_regions(&cluster, "one_other", "2s"),
+        write_and_get_confirming_regions(&cluster, "one_other", "8s"),
         ["a"]
     );
     let row = |id: i64| json!({ "a": id, "event_time": "2026-11-20T14:00:00Z" });

@@ -1,5 +1,6 @@
 //! All nodes of a region change their addresses at once, as after a move to another subnet.
 
+use super::reads::parse_seconds;
 use serde_json::{Value as Json, json};
 use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 
@@ -26,6 +27,11 @@ fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
         cluster.lookup(node, &ids, token)["features"][0]["values"].clone()
     };
     for node in SingleRegionCluster::nodes() {
+        // Without a token, a lookup may miss rows until its staleness is known.
+        wait_for("a known staleness", || {
+            let response = cluster.lookup(node, &ids, &Json::Null);
+            parse_seconds(&response["staleness"]["worst"])
+        });
         assert_eq!(lookup(node, &Json::Null), json!(ids), "node {node}");
     }
     let token = cluster.write_rows(1, "state", &rows(-1));

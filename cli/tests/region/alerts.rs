@@ -276,7 +276,7 @@ fn check_values(test: &mut AlertTest) {
 fn check_processes(test: &mut AlertTest) {
     let initial = test.scrape();
     test.cluster.restart(2);
-    test.cluster.wait_until_fully_replicated();
+    test.cluster.wait_until_balanced();
     let restarted = test.scrape();
 
     test.cluster.restart_with_max_bytes(2, FULL_STORE_BYTES);
@@ -297,7 +297,7 @@ fn check_processes(test: &mut AlertTest) {
     test.check(&[repeated(&full, &refused, 5)], &["AtollNearlyFull"]);
 
     test.cluster.restart(2);
-    test.cluster.wait_until_fully_replicated();
+    test.cluster.wait_until_balanced();
     wait_for("a write to all shards", || {
         let (_, response) = test.cluster.try_post(0, "/v1/write", &write_body("5s"))?;
         (response["accepted"] == IDS).then_some(())

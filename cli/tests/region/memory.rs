@@ -2,7 +2,7 @@
 //! memory. A killed node rejoins as a new replica, without its old data. If all nodes are killed,
 //! the region reports the loss, and it works again when an operator accepts the loss.
 
-use super::writes::{create_request, read_outcome, write_until_stopped};
+use super::writes::{StopOnDrop, create_request, read_outcome, write_until_stopped};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use std::{
@@ -30,6 +30,7 @@ fn restart_each_node_during_writes(cluster: &mut SingleRegionCluster) -> Vec<(Js
                     &response_count,
                 )
             });
+            let _stop_on_drop = StopOnDrop(&stop);
             let wait_for_responses = |count: usize| {
                 let target = response_count.load(Ordering::Relaxed) + count;
                 wait_for("writes", || {
@@ -37,6 +38,8 @@ fn restart_each_node_during_writes(cluster: &mut SingleRegionCluster) -> Vec<(Js
                 });
             };
             wait_for_responses(30);
+            // On a busy machine, the node may have the only in-sync replica of a shard by now.
+            cluster.wait_until_fully_replicated();
             cluster.signal(killed_node, Signal::KILL);
             wait_for_responses(30);
             stop.store(true, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use test_harness::single_region::SingleRegionCluster;
 
 const ROWS: i64 = 200;
 
-fn parse_seconds(staleness: &Json) -> Option<f64> {
+pub fn parse_seconds(staleness: &Json) -> Option<f64> {
     let text = staleness.as_str()?;
     text.strip_suffix('s').map(|number| number.parse().unwrap())
 }

@@ -65,7 +65,7 @@ fn read_status(cluster: &SingleRegionCluster, node: usize) -> Json {
 }
 
 /// Stops the writers when the scope ends, also after a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -6,11 +6,11 @@ use std::{
 };
 use test_harness::process::{CommandOutput, atoll};
 
-/// No other test uses ports from this one on.
+/// The blocks of ports end where those of [`test_harness::ports`] begin.
 const PORTS_BEGIN: u16 = 10_000;
 /// The number of ports that a demo uses.
 const PORTS_PER_DEMO: u16 = 400;
-const PORT_BLOCKS: u32 = 10;
+const PORT_BLOCKS: u32 = 5;
 
 /// Returns the first port of a block in which all ports are free.
 fn find_free_ports() -> u16 {

@@ -218,9 +218,13 @@ fn regions_share_definitions_and_serve_without_each_other() {
 
     // The region's own group needs no other region. A slow replica may be out of sync at this
     // point.
-    cluster.wait_until_fully_replicated(c);
     let killed_node = "c-0".to_owned();
-    assert!(list_primaries(&cluster, c).contains(&killed_node));
+    wait_for("a primary on the node that is killed", || {
+        cluster.wait_until_fully_replicated(c);
+        list_primaries(&cluster, c)
+            .contains(&killed_node)
+            .then_some(())
+    });
     cluster.kill(c, 0);
     wait_for("another primary in region c", || {
         (!list_primaries(&cluster, c).contains(&killed_node)).then_some(())
