@@ -21,6 +21,7 @@ const SIMULATED_PACKAGES: [&str; 2] = ["sim", "replication"];
 const LONG_TESTS: &[(&str, &[&str])] = &[
     ("chaos one_way", &[""]),
     ("chaos operations", &[""]),
+    ("chaos regions", &[""]),
     ("chaos slow_clients", &[""]),
     ("chaos slow_disk", &[""]),
     ("cli ingest", &["failures::", "regions::"]),
@@ -35,9 +36,22 @@ const LONG_TESTS: &[(&str, &[&str])] = &[
             "snapshots::",
         ],
     ),
-    ("sim region", &["no_seed_violates", "every_injected_bug"]),
-    ("sim regions", &["every_injected_bug"]),
+    // These search for a seed that exposes an injected bug.
+    (
+        "replication links",
+        &["timestamps_are_closed_before", "rows_are_merged_before"],
+    ),
+    ("replication model", &["acknowledgement_of_old_epoch"]),
+    (
+        "sim region",
+        &["no_seed_violates", "every_injected_bug", "equal_seeds"],
+    ),
+    ("sim regions", &["every_injected_bug", "equal_seeds"]),
 ];
+
+/// How much of each panic message the summary repeats.
+const PANIC_LINES: usize = 12;
+const PANIC_LINE_CHARACTERS: usize = 300;
 
 /// Which tests run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,8 +85,9 @@ impl TestBinary {
         })
     }
 
-    /// Runs the tests and prints the lines of their output that matter. Returns true if all passed.
-    fn run(&self, scope: TestScope) -> Result<bool> {
+    /// Runs the tests and prints the lines of their output that matter. If any failed, returns a
+    /// summary of the reasons.
+    fn run(&self, scope: TestScope) -> Result<Option<String>> {
         let mut command = if self.is_simulated {
             let mut command = Command::new("nice");
             command.args(["-n", "19"]).arg(&self.executable);
@@ -102,12 +117,12 @@ impl TestBinary {
                 text.push('\n');
             }
         }
-        if !output.status.success() {
-            text.push_str(&format!("{} ended with {}\n", self.name, output.status));
-        }
         // One call, so that the lines of the two lanes do not mix.
         print!("{text}");
-        Ok(output.status.success())
+        Ok((!output.status.success()).then(|| {
+            let panics = extract_panics(&text);
+            format!("{} ended with {}\n{panics}", self.name, output.status)
+        }))
     }
 }
 
@@ -120,12 +135,9 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
     }
     let (simulated, real): (Vec<_>, Vec<_>) =
         binaries.iter().partition(|binary| binary.is_simulated);
-    let run_lane = |binaries: Vec<&TestBinary>| -> Result<bool> {
-        let mut all_passed = true;
-        for binary in binaries {
-            all_passed &= binary.run(scope)?;
-        }
-        Ok(all_passed)
+    let run_lane = |binaries: Vec<&TestBinary>| -> Result<Vec<String>> {
+        let results = binaries.iter().map(|binary| binary.run(scope));
+        results.filter_map(Result::transpose).collect()
     };
     let (simulated, real) = thread::scope(|scope| {
         let simulated = scope.spawn(|| run_lane(simulated));
@@ -139,7 +151,10 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
     if scope == TestScope::Short {
         println!("The tests that are filtered out take minutes each; --full runs them too.");
     }
-    Ok(simulated? & real? & documentation.success())
+    // A test of real processes prints hundreds of lines, so its reason is repeated at the end.
+    let failures = [real?, simulated?].concat();
+    print!("{}", failures.concat());
+    Ok(failures.is_empty() && documentation.success())
 }
 
 /// Builds the tests and returns the programs that contain them.
@@ -175,9 +190,44 @@ fn is_shown(line: &str) -> bool {
     !line.is_empty() && !is_pass && !is_start
 }
 
+/// The first lines of each panic message in the output of tests.
+fn extract_panics(output: &str) -> String {
+    let mut text = String::new();
+    let mut remaining_lines = 0;
+    for line in output.lines() {
+        if line.starts_with("thread '") && line.contains(" panicked at ") {
+            remaining_lines = PANIC_LINES;
+        } else if ["---- ", "failures:", "note: run with"]
+            .iter()
+            .any(|end| line.starts_with(end))
+        {
+            remaining_lines = 0;
+        }
+        if remaining_lines > 0 {
+            remaining_lines -= 1;
+            text.extend(line.chars().take(PANIC_LINE_CHARACTERS));
+            text.push('\n');
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_has_the_panics_without_the_other_output() {
+        let first = "thread 'a' panicked at a.rs:1:1:\nno leader\n";
+        let second = "thread 'b' (7) panicked at b.rs:2:1:\n";
+        let long = "x\n".repeat(100);
+        let output = format!("$ atoll status\n{first}---- b stdout ----\nlog\n{second}{long}");
+        let shortened = "x\n".repeat(PANIC_LINES - 1);
+        assert_eq!(
+            extract_panics(&output),
+            format!("{first}{second}{shortened}")
+        );
+    }
 
     #[test]
     fn only_lines_of_passed_tests_are_hidden() {
