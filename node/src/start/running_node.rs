@@ -5,7 +5,7 @@ use crate::{
     metadata::MetadataGroups,
     shard::{ShardDriverEvent, ShardStatusTable},
 };
-use futures::future::join;
+use futures::future::{BoxFuture, join};
 use gateway::Readiness;
 use proto::id::NodeId;
 use raft::group::BlockingExecutor;
@@ -186,14 +186,19 @@ impl Default for BackgroundTasks {
     }
 }
 
+/// Tokio's task machinery is compiled again for each type of future. This makes it one type.
+fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    tokio::spawn(task)
+}
+
 impl BackgroundTasks {
     pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.push(tokio::spawn(task));
+        self.tasks.push(spawn_boxed(Box::pin(task)));
     }
 
     /// Runs a server. When the node stops, the server has to complete its running calls and return.
     pub fn serve(&mut self, server: impl Future<Output = ()> + Send + 'static) {
-        self.servers.push(tokio::spawn(server));
+        self.servers.push(spawn_boxed(Box::pin(server)));
     }
 
     pub fn wait_for_stop(&self) -> impl Future<Output = ()> + Send + 'static {

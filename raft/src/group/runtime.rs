@@ -8,7 +8,7 @@
 
 use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use rand::RngCore;
-use std::{cell::Cell, future::Future, time::Duration};
+use std::{any::Any, cell::Cell, future::Future, time::Duration};
 
 /// How much later than configured openraft's ticks come.
 const TICK_DELAY: Duration = Duration::from_millis(1_400);
@@ -42,15 +42,25 @@ impl BlockingExecutor {
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
             Self::Inline => work(),
-            Self::Threads => match tokio::task::spawn_blocking(work).await {
-                Ok(result) => result,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                // The runtime shuts down, and nothing waits for the result.
-                Err(_) => std::future::pending().await,
-            },
+            Self::Threads => {
+                let result = run_on_thread(Box::new(move || Box::new(work()))).await;
+                *result.downcast().expect("it is the result of `work`")
+            }
         }
     }
 }
+
+/// Not generic, because tokio's task machinery is compiled again for each type of work.
+async fn run_on_thread(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime shuts down, and nothing waits for the result.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+type AnyResult = Box<dyn Any + Send>;
 
 /// tokio's runtime, with a random number generator that can be seeded.
 #[derive(Debug, Default, PartialEq, Eq)]
