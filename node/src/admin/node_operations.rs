@@ -17,11 +17,15 @@ use raft::{
     placement::{PlacementCommand, PlacementOutcome},
 };
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use wire::v1;
 
 /// How long to wait until a quorum accepts a command.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the removal of a draining node waits for its last shards to leave it.
+const DRAIN_WAIT: Duration = Duration::from_secs(10);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Whether a command is carried out or only planned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,8 +70,24 @@ impl AdminHandler {
             idempotency_key(&request.request_id, &request).map_err(to_status)?,
             request.dry_run.into(),
         );
-        self.run_action(&request.node, NodeAction::Remove, mode, key)
-            .await
+        // A move that was proposed just before a drain can give shards to a node that was reported
+        // as drained. The controller takes them away again within moments.
+        let deadline = Instant::now() + DRAIN_WAIT;
+        loop {
+            let removal = self.run_action(&request.node, NodeAction::Remove, mode, key);
+            let result = removal.await;
+            if result.is_ok() || !self.is_draining(&request.node) || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(DRAIN_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether the node with this name or id is being drained.
+    fn is_draining(&self, node: &str) -> bool {
+        let placement = self.region.placement();
+        let mut draining = placement.nodes.values().filter(|member| member.draining);
+        draining.any(|member| member.name == node || member.node.to_string() == node)
     }
 
     async fn run_action(
