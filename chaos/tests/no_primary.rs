@@ -4,23 +4,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use chaos::{
-    atoll_binary::AtollBinary,
-    clock::RunClock,
-    cluster::{Cluster, ClusterShape},
-};
+mod settings;
+
+use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster};
 use serde_json::{Value as Json, json};
+use settings::THREE_NODES;
 use std::{
     thread,
     time::{Duration, Instant},
 };
 use test_harness::http;
 
-const SHAPE: ClusterShape = ClusterShape {
-    node_count: 3,
-    replicas_per_shard: 2,
-    shard_count: 16,
-};
 const DEFINITIONS: &str = "
 project: lab
 entities:
@@ -85,7 +79,7 @@ fn check_unwritten_response(cluster: &Cluster, condition: &str) {
 #[test]
 fn write_without_a_primary_is_answered_by_its_deadline() {
     let mut cluster =
-        Cluster::create(AtollBinary::find().unwrap(), SHAPE, RunClock::start()).unwrap();
+        Cluster::create(AtollBinary::find().unwrap(), THREE_NODES, RunClock::start()).unwrap();
     cluster.apply_definitions(0, DEFINITIONS).unwrap();
     let (_, status, response) = write(&cluster);
     assert_eq!(

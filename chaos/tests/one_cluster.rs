@@ -3,25 +3,20 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod settings;
+
 use chaos::{
-    atoll_binary::AtollBinary,
-    clock::RunClock,
-    cluster::{Cluster, ClusterShape},
-    requests, schema_change,
+    atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster, requests, schema_change,
 };
+use settings::THREE_NODES;
 use std::time::Duration;
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn repeated_requests_get_the_first_response_and_old_rows_survive_a_schema_change() {
-    let shape = ClusterShape {
-        node_count: 3,
-        replicas_per_shard: 2,
-        shard_count: 16,
-    };
     let mut cluster =
-        Cluster::create(AtollBinary::find().unwrap(), shape, RunClock::start()).unwrap();
+        Cluster::create(AtollBinary::find().unwrap(), THREE_NODES, RunClock::start()).unwrap();
     let deduplication_report = requests::run(&mut cluster, 1, RECOVERY_TIMEOUT).unwrap();
     assert!(deduplication_report.is_clean(), "{deduplication_report}");
     let schema_report = schema_change::run(&mut cluster, RECOVERY_TIMEOUT).unwrap();

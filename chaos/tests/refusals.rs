@@ -3,11 +3,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod settings;
+
 use chaos::{
     atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
     clock::RunClock,
-    cluster::{Cluster, ClusterShape, NodeHost, NodeProcess, config_files},
+    cluster::{Cluster, NodeHost, NodeProcess, config_files},
 };
+use settings::SINGLE_NODE;
 use std::{
     fs,
     net::TcpListener,
@@ -18,11 +21,6 @@ use std::{
 };
 use test_harness::process::CommandOutput;
 
-const SINGLE_NODE: ClusterShape = ClusterShape {
-    node_count: 1,
-    replicas_per_shard: 1,
-    shard_count: 4,
-};
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DEFINITIONS: &str = "
 project: lab

@@ -3,25 +3,19 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use chaos::{cluster::ClusterShape, load::LoadConfig, rounds};
+mod settings;
+
+use chaos::{load::LoadConfig, rounds};
+use settings::{LOAD, THREE_NODES};
 use std::time::Duration;
 
 #[test]
 fn region_that_loses_nodes_loses_no_data() {
     let report = rounds::run(&rounds::RoundsOptions {
-        shape: ClusterShape {
-            node_count: 3,
-            replicas_per_shard: 2,
-            shard_count: 16,
-        },
+        shape: THREE_NODES,
         load: LoadConfig {
-            seed: 1,
-            mixed_clients_per_gateway: 1,
-            persistent_writers_per_gateway: 1,
-            key_count: 100,
-            max_pause: Duration::from_millis(60),
             bulk_row_count: 5_000,
-            bulk_readers_per_gateway: 1,
+            ..LOAD
         },
         round_count: 2,
         freeze_duration: Duration::from_secs(6),

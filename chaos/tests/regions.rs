@@ -7,16 +7,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod settings;
+
 use chaos::{
     availability_checker::MAX_WRITE_GAP,
     regions::{self, ConflictWorkloadConfig, RegionFault, RegionsOptions, TransportArgument},
     virtual_network,
 };
+use settings::WITHOUT_NAMESPACES;
 use std::time::Duration;
-
-/// If this environment variable is set, no region is isolated, because that needs network
-/// namespaces.
-const WITHOUT_NAMESPACES: &str = "ATOLL_TESTS_WITHOUT_NAMESPACES";
 
 #[test]
 fn regions_converge_after_node_network_and_clock_faults() {

@@ -3,13 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use chaos::{
-    atoll_binary::AtollBinary,
-    clock::RunClock,
-    cluster::{Cluster, ClusterShape},
-    preload,
-};
+mod settings;
+
+use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster, preload};
 use serde_json::json;
+use settings::SINGLE_NODE;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -17,11 +15,6 @@ use std::{
 };
 use test_harness::http;
 
-const SHAPE: ClusterShape = ClusterShape {
-    node_count: 1,
-    replicas_per_shard: 1,
-    shard_count: 4,
-};
 const DEFINITIONS: &str = "
 project: lab
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
@@ -42,7 +35,7 @@ fn find_entries(folder: &Path) -> Vec<PathBuf> {
 #[test]
 fn backup_and_export_sync_all_files_and_folders() {
     let atoll = AtollBinary::find().unwrap();
-    let cluster = Cluster::create(atoll.clone(), SHAPE, RunClock::start()).unwrap();
+    let cluster = Cluster::create(atoll.clone(), SINGLE_NODE, RunClock::start()).unwrap();
     cluster.apply_definitions(0, DEFINITIONS).unwrap();
     let rows: Vec<_> = (0..20).map(|id| json!({ "id": id, "a": id })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows });

@@ -3,7 +3,6 @@
 //! A complete client library needs several times as much CPU per call. In an overload benchmark it
 //! would use up its CPU before the server does.
 
-use super::bytes_codec::LOOKUP_PATH;
 use anyhow::Context as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::{self, SendRequest};
@@ -12,6 +11,8 @@ use std::net::SocketAddr;
 use tokio::{io::BufWriter, net::TcpStream, spawn};
 use tonic::{Code, Status};
 
+/// The path of the lookup method.
+pub const LOOKUP_PATH: &str = "/atoll.v1.FeatureService/Lookup";
 /// The timeout that a usual client sends. The server parses it and starts a timer.
 const DEADLINE: &str = "5S";
 /// Size of the header of each message: a compression flag and the length.

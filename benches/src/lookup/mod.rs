@@ -6,7 +6,6 @@
 //! sends the same requests to all of them. Each round measures all servers, so other load on the
 //! machine affects them equally.
 
-mod bytes_codec;
 mod client;
 mod dataset;
 mod grpc_connection;

@@ -1,6 +1,6 @@
 //! The server processes of the lookup benchmarks.
 
-use super::bytes_codec::{BytesCodec, LOOKUP_PATH};
+use super::grpc_connection::LOOKUP_PATH;
 use crate::{
     machine::{own_process_cpu, pin_to_core},
     server_process::{ServerProcess, run_control_loop},
@@ -17,7 +17,10 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use test_harness::ports::{PORTS_PER_NODE, find_free_ports};
+use test_harness::{
+    bytes_codec::BytesCodec,
+    ports::{PORTS_PER_NODE, find_free_ports},
+};
 use tokio::{runtime::Runtime, time::sleep};
 use tonic::{
     Request, Response, Status,

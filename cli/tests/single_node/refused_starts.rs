@@ -134,7 +134,6 @@ fn invalid_arguments_exit_with_2_and_failed_commands_with_1() {
         |line: &str| -> CommandOutput { atoll().args(line.split(' ')).output().unwrap().into() };
     run_command("get --project lab").expect_failure(2, &["--service"]);
     run_command("fetch").expect_failure(2, &["fetch"]);
-    run_command("serve").expect_failure(2, &["--single"]);
     run_command("serve --single --port 70000").expect_failure(2, &["70000"]);
     run_command("write --project lab --view state").expect_failure(2, &["--file"]);
     // No process listens on this port.

@@ -6,9 +6,6 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-/// The path of the lookup method.
-pub const LOOKUP_PATH: &str = "/atoll.v1.FeatureService/Lookup";
-
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BytesCodec;
 
