@@ -89,6 +89,10 @@ impl AtollBinary {
 }
 
 fn find_or_build() -> Result<PathBuf> {
+    // `cargo xtask test` has just built this binary, and other tests are using it.
+    if let Some(binary) = std::env::var_os("CARGO_BIN_EXE_atoll") {
+        return Ok(binary.into());
+    }
     let binary = atoll_path()?;
     if is_stale(&binary) {
         build_binary(binary.parent().context("find the folder of the binary")?)?;

@@ -46,6 +46,15 @@ fn run(seed: u64, bug: DeleteSimulationBug) -> Result<EventCounts, String> {
     Ok(simulation.counts)
 }
 
+/// The short form of the next test. So few seeds do not reach all rare events.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    for seed in 0..SEEDS / 8 {
+        let error = run(seed, DeleteSimulationBug::Nothing).err();
+        assert_eq!(error, None, "DELETE_SEED={seed}");
+    }
+}
+
 #[test]
 fn collected_tombstones_do_not_change_reads() {
     let chosen_seed = std::env::var("DELETE_SEED").ok();

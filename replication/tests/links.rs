@@ -81,6 +81,15 @@ fn focus_of(seed: u64) -> RunFocus {
     }
 }
 
+/// The short form of the next test. So few seeds do not reach all rare states.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    for seed in 0..SEEDS / 8 {
+        let outcome = run(seed, LinkSimulationBug::Nothing, focus_of(seed));
+        assert_eq!(outcome.violation, None, "LINK_SEED={seed}");
+    }
+}
+
 #[test]
 fn no_entry_is_skipped_staleness_is_sound_and_regions_converge() {
     let mut states: BTreeMap<&str, u64> = BTreeMap::new();

@@ -64,6 +64,15 @@ fn seeds() -> std::ops::Range<u64> {
     )
 }
 
+/// The short form of the next test. So few seeds do not reach all rare states.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    for seed in 0..SEEDS / 8 {
+        let outcome = run(seed, ReplicaSimulationBug::Nothing);
+        assert_eq!(outcome.violation, None, "REPLICATION_SEED={seed}");
+    }
+}
+
 #[test]
 fn no_claim_is_wrong_and_all_replicas_recover() {
     let mut states: BTreeMap<&str, u64> = BTreeMap::new();

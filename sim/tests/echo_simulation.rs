@@ -194,10 +194,9 @@ fn simulate_cluster(seed: u64, trace: RunTrace) {
         .unwrap_or_else(|error| panic!("seed {seed}: {error}\n{schedule}"));
 }
 
-#[test]
-fn equal_seeds_have_equal_traces_and_different_seeds_do_not() {
+fn check_traces(seed_count: usize) {
     let mut hashes = BTreeSet::new();
-    for seed in 0..50 {
+    for seed in (0..).take(seed_count) {
         let hash = check_determinism(seed, simulate_cluster)
             .unwrap_or_else(|mismatch| panic!("{mismatch}"));
         assert!(
@@ -206,7 +205,18 @@ fn equal_seeds_have_equal_traces_and_different_seeds_do_not() {
         );
         hashes.insert(hash);
     }
-    assert_eq!(hashes.len(), 50, "every seed has a different trace");
+    assert_eq!(hashes.len(), seed_count, "every seed has a different trace");
+}
+
+/// The short form of the next test.
+#[test]
+fn first_seeds_have_repeatable_and_different_traces() {
+    check_traces(5);
+}
+
+#[test]
+fn equal_seeds_have_equal_traces_and_different_seeds_do_not() {
+    check_traces(50);
 }
 
 #[test]

@@ -18,21 +18,33 @@ const PORTS: Range<u16> = 12_000..32_000;
 /// whole range.
 static TRIED_PORTS: AtomicU32 = AtomicU32::new(0);
 
+/// The ports of this process. `cargo xtask test` runs two test processes at a time and numbers them
+/// in `TEST_SLOT`. Each gets half of the ports, so neither takes those of a stopped node of the other.
+fn own_ports() -> Range<u16> {
+    let middle = PORTS.start.midpoint(PORTS.end);
+    match std::env::var("TEST_SLOT").as_deref() {
+        Ok("0") => PORTS.start..middle,
+        Ok("1") => middle..PORTS.end,
+        _ => PORTS,
+    }
+}
+
 /// Finds `count` consecutive free ports, and returns the first one.
 pub fn find_free_ports(count: u16) -> Result<u16> {
-    let span = u32::from(PORTS.end - PORTS.start - count);
+    let ports = own_ports();
+    let span = u32::from(ports.end - ports.start - count);
     // Processes that run at the same time start their search at distant ports.
-    let start = std::process::id().wrapping_mul(0x9e37_79b1) % PORTS.len() as u32;
+    let start = std::process::id().wrapping_mul(0x9e37_79b1) % ports.len() as u32;
     let mut candidates = (0..span / u32::from(count)).filter_map(|_| {
         let tried = TRIED_PORTS.fetch_add(count.into(), Ordering::Relaxed);
-        let offset = (start + tried) % PORTS.len() as u32;
-        (offset <= span).then(|| PORTS.start + offset as u16)
+        let offset = (start + tried) % ports.len() as u32;
+        (offset <= span).then(|| ports.start + offset as u16)
     });
     candidates
         .find(|first| (*first..first + count).all(is_free))
         .with_context(|| {
             format!(
-                "no {count} consecutive free ports in {PORTS:?}; stop the processes that use them"
+                "no {count} consecutive free ports in {ports:?}; stop the processes that use them"
             )
         })
 }

@@ -10,6 +10,7 @@ mod check;
 mod deps;
 mod finding;
 mod fix;
+mod test_lists;
 mod test_run;
 mod tidy;
 mod tree;
@@ -27,7 +28,7 @@ usage: cargo xtask <command>
 
   check   run all checks: tidy, deps, fmt, clippy, tests, docs; writes nothing to the tree
   test    run the tests
-          both leave out the long simulations and fault scenarios, unless --full follows
+          both leave out the long tests of xtask/src/test_lists.rs, unless --full follows
   fix     apply the corrections of rustfmt and clippy
   tidy    check file headers, file and function lengths, unfinished code, links, lint exceptions
   deps    check dependencies between crates, licences, duplicate versions, banned crates

@@ -1,54 +1,29 @@
-//! Runs the tests of the workspace in two lanes at once. Tests of real processes mostly wait, and
-//! many of them fail if a process gets no processor for seconds. Simulations only compute, and time
-//! means nothing to them: they run at the lowest priority and use what the other lane leaves.
+//! Runs the tests of the workspace in two lanes at once. Tests that depend on real time mostly wait,
+//! and many of them fail if a process gets no processor for seconds: two of them run at a time.
+//! Simulations and most unit tests only compute: they run in the background, at the lowest
+//! priority, and use what the other lane leaves.
 
+use std::collections::VecDeque;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message};
 
 use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
+use crate::test_lists::{
+    BACKGROUND_PACKAGES, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS, find_unused_entries, includes,
+};
 
-/// The packages whose tests do not depend on real time.
-const SIMULATED_PACKAGES: [&str; 2] = ["sim", "replication"];
+/// The packages whose integration tests start `atoll` processes.
+const PROCESS_PACKAGES: [&str; 2] = ["chaos", "cli"];
 
-/// The tests that take minutes and run only with `--full`: the name of a program, and a part of the
-/// names of its tests. The empty text is part of every name.
-const LONG_TESTS: &[(&str, &[&str])] = &[
-    ("chaos one_way", &[""]),
-    ("chaos operations", &[""]),
-    ("chaos regions", &[""]),
-    ("chaos slow_clients", &[""]),
-    ("chaos slow_disk", &[""]),
-    ("cli ingest", &["failures::", "regions::"]),
-    (
-        "cli links",
-        &[
-            "concurrent_faults::",
-            "consistency_check::",
-            "deletions::",
-            "failpoints::",
-            "operations::",
-            "snapshots::",
-        ],
-    ),
-    // These search for a seed that exposes an injected bug.
-    (
-        "replication links",
-        &["timestamps_are_closed_before", "rows_are_merged_before"],
-    ),
-    ("replication model", &["acknowledgement_of_old_epoch"]),
-    (
-        "sim region",
-        &["no_seed_violates", "every_injected_bug", "equal_seeds"],
-    ),
-    ("sim regions", &["every_injected_bug", "equal_seeds"]),
-];
-
+/// Jobs that pass in less time are not printed, since hundreds of them would hide the slow ones.
+const MIN_PRINTED_TIME: Duration = Duration::from_secs(3);
 /// How much of each panic message the summary repeats.
 const PANIC_LINES: usize = 12;
 const PANIC_LINE_CHARACTERS: usize = 300;
@@ -63,102 +38,128 @@ pub enum TestScope {
 
 /// A program with the tests of one cargo target.
 struct TestBinary {
+    package: String,
     /// The package and the target.
     name: String,
     executable: PathBuf,
     /// The working directory of the tests, as with `cargo test`.
     package_dir: PathBuf,
-    is_simulated: bool,
+    starts_processes: bool,
+    tests: Vec<String>,
 }
 
 impl TestBinary {
-    /// Returns `None` for artifacts that contain no tests.
-    fn from_artifact(artifact: Artifact) -> Option<Self> {
-        let executable = artifact.executable.filter(|_| artifact.profile.test)?;
-        let package_dir = artifact.manifest_path.parent()?.to_path_buf();
-        let package = package_dir.file_name()?;
-        Some(Self {
-            name: format!("{package} {}", artifact.target.name),
-            executable: executable.into(),
-            is_simulated: SIMULATED_PACKAGES.contains(&package),
+    /// Asks the program of an artifact for its tests.
+    fn from_artifact(artifact: &Artifact, executable: PathBuf) -> Result<Self> {
+        let package_dir = artifact.manifest_path.parent();
+        let package_dir = package_dir.expect("a manifest is in a folder");
+        let package = package_dir.file_name().expect("the folder has a name");
+        let name = format!("{package} {}", artifact.target.name);
+        let list = Command::new(&executable)
+            .args(["--list", "--format=terse"])
+            .output()
+            .with_context(|| format!("list the tests of {name}"))?;
+        ensure!(list.status.success(), "{name} cannot list its tests");
+        let list = String::from_utf8_lossy(&list.stdout);
+        let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
+        Ok(Self {
+            package: package.to_owned(),
+            name,
+            executable,
             package_dir: package_dir.into(),
+            starts_processes: PROCESS_PACKAGES.contains(&package) && artifact.target.is_test(),
+            tests: tests.map(str::to_owned).collect(),
         })
     }
 
-    /// Runs the tests and prints the lines of their output that matter. If any failed, returns a
-    /// summary of the reasons.
-    fn run(&self, scope: TestScope) -> Result<Option<String>> {
-        let mut command = if self.is_simulated {
-            let mut command = Command::new("nice");
-            command.args(["-n", "19"]).arg(&self.executable);
-            command
+    fn lane_of(&self, test: &str) -> TestLane {
+        if self.package == "chaos" && includes(LONG_TESTS, &self.name, test) {
+            TestLane::Exclusive
+        } else if BACKGROUND_PACKAGES.contains(&self.package.as_str())
+            && !includes(REAL_TIME_TESTS, &self.name, test)
+        {
+            TestLane::Background
         } else {
-            Command::new(&self.executable)
-        };
-        let long_tests = LONG_TESTS.iter().find(|(name, _)| *name == self.name);
-        if let Some((_, names)) = long_tests.filter(|_| scope == TestScope::Short) {
-            command.args(names.iter().flat_map(|name| ["--skip", name]));
+            TestLane::RealTime
         }
-        command.current_dir(&self.package_dir);
-        remove_package_variables(&mut command);
-        let start = Instant::now();
-        let output = command
-            .output()
-            .with_context(|| format!("start the tests of {}", self.name))?;
-        let mut text = format!(
-            "     Running {} ({:.1} s)\n",
-            self.name,
-            start.elapsed().as_secs_f64()
-        );
-        for stream in [&output.stdout, &output.stderr] {
-            let stream = String::from_utf8_lossy(stream);
-            for line in stream.lines().filter(|line| is_shown(line)) {
-                text.push_str(line);
-                text.push('\n');
-            }
-        }
-        // One call, so that the lines of the two lanes do not mix.
-        print!("{text}");
-        Ok((!output.status.success()).then(|| {
-            let panics = extract_panics(&text);
-            format!("{} ended with {}\n{panics}", self.name, output.status)
-        }))
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TestLane {
+    Background,
+    RealTime,
+    /// The fault scenarios under load. They check response times, so they run one after the other,
+    /// before the tests of [`Self::RealTime`].
+    Exclusive,
+}
+
+/// The tests that one process runs.
+struct TestJob<'a> {
+    binary: &'a TestBinary,
+    tests: Vec<&'a str>,
+}
+
+/// Where a job runs.
+#[derive(Debug, Clone, Copy)]
+enum TestSlot {
+    Background,
+    First,
+    Second,
+}
+
+/// The results of the build.
+struct TestBuild {
+    binaries: Vec<TestBinary>,
+    atoll: PathBuf,
 }
 
 /// Builds and runs all tests. Returns true if all passed.
 pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
-    let binaries = build(root)?;
-    for (name, _) in LONG_TESTS {
-        let exists = binaries.iter().any(|binary| binary.name == *name);
-        ensure!(exists, "LONG_TESTS names {name}, which does not exist");
+    let build = build(root)?;
+    let mut tests = Vec::new();
+    for binary in &build.binaries {
+        tests.extend(binary.tests.iter().map(|test| (&*binary.name, &**test)));
     }
-    let (simulated, real): (Vec<_>, Vec<_>) =
-        binaries.iter().partition(|binary| binary.is_simulated);
-    let run_lane = |binaries: Vec<&TestBinary>| -> Result<Vec<String>> {
-        let results = binaries.iter().map(|binary| binary.run(scope));
-        results.filter_map(Result::transpose).collect()
-    };
-    let (simulated, real) = thread::scope(|scope| {
-        let simulated = scope.spawn(|| run_lane(simulated));
-        let real = run_lane(real);
-        (simulated.join().expect("the lane does not panic"), real)
+    let unused = find_unused_entries(&tests);
+    ensure!(
+        unused.is_empty(),
+        "these entries of xtask/src/test_lists.rs match no test; correct or remove them: {}",
+        unused.join(", ")
+    );
+    let jobs = |lane| plan_jobs(&build.binaries, scope, lane);
+    let (background, real_time) = thread::scope(|threads| {
+        let background = threads.spawn(|| {
+            let jobs = jobs(TestLane::Background);
+            run_jobs(jobs, TestSlot::Background, &build.atoll)
+        });
+        let exclusive = run_jobs(jobs(TestLane::Exclusive), TestSlot::First, &build.atoll);
+        let shared = run_in_two_slots(jobs(TestLane::RealTime), &build.atoll);
+        let background = background.join().expect("the lane does not panic");
+        (background, [exclusive, shared].concat())
     });
     let documentation = cargo(root, &["test", "--doc", "--quiet"])
         .args(workspace_arguments())
         .status()
         .context("run the tests in the documentation")?;
-    if scope == TestScope::Short {
-        println!("The tests that are filtered out take minutes each; --full runs them too.");
+    let long_tests = tests
+        .iter()
+        .filter(|(program, test)| includes(LONG_TESTS, program, test));
+    match (scope, long_tests.count()) {
+        (TestScope::Full, _) => println!("{} tests ran.", tests.len()),
+        (TestScope::Short, long_count) => println!(
+            "{} tests ran; --full also runs {long_count} long ones.",
+            tests.len() - long_count
+        ),
     }
     // A test of real processes prints hundreds of lines, so its reason is repeated at the end.
-    let failures = [real?, simulated?].concat();
+    let failures = [real_time, background].concat();
     print!("{}", failures.concat());
     Ok(failures.is_empty() && documentation.success())
 }
 
-/// Builds the tests and returns the programs that contain them.
-fn build(root: &Path) -> Result<Vec<TestBinary>> {
+/// Builds the tests and returns the programs that contain them, with [`LARGE_PROGRAMS`] first.
+fn build(root: &Path) -> Result<TestBuild> {
     let arguments = [
         "test",
         "--no-run",
@@ -170,17 +171,145 @@ fn build(root: &Path) -> Result<Vec<TestBinary>> {
         .spawn()
         .context("start the build of the tests")?;
     let stdout = build.stdout.take().expect("standard output is piped");
-    let mut binaries = Vec::new();
+    let mut artifacts = Vec::new();
     for message in Message::parse_stream(BufReader::new(stdout)) {
         if let Message::CompilerArtifact(artifact) = message.context("read the output of cargo")? {
-            binaries.extend(TestBinary::from_artifact(artifact));
+            artifacts.push(artifact);
         }
     }
     let status = build.wait().context("wait for the build of the tests")?;
     ensure!(status.success(), "the tests do not compile");
-    ensure!(!binaries.is_empty(), "the workspace contains no tests");
-    binaries.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(binaries)
+    let (mut binaries, mut atoll) = (Vec::new(), None);
+    for artifact in &artifacts {
+        let Some(executable) = artifact.executable.clone() else {
+            continue;
+        };
+        if artifact.profile.test {
+            binaries.push(TestBinary::from_artifact(artifact, executable.into())?);
+        } else if artifact.target.name == "atoll" {
+            atoll = Some(executable.into());
+        }
+    }
+    binaries.sort_by_key(|binary| {
+        let rank = LARGE_PROGRAMS.iter().position(|name| *name == binary.name);
+        (rank.unwrap_or(usize::MAX), binary.name.clone())
+    });
+    let atoll = atoll.context("cargo did not build the program atoll with the tests")?;
+    Ok(TestBuild { binaries, atoll })
+}
+
+/// Returns the jobs of a lane. Each test of real processes is a job of its own, so that no slot
+/// waits for the last test of a program.
+fn plan_jobs(binaries: &[TestBinary], scope: TestScope, lane: TestLane) -> Vec<TestJob<'_>> {
+    let mut jobs = Vec::new();
+    for binary in binaries {
+        let tests: Vec<&str> = binary
+            .tests
+            .iter()
+            .map(String::as_str)
+            .filter(|test| scope == TestScope::Full || !includes(LONG_TESTS, &binary.name, test))
+            .filter(|test| binary.lane_of(test) == lane)
+            .collect();
+        let tests_per_job = if binary.starts_processes {
+            1
+        } else {
+            usize::MAX
+        };
+        jobs.extend(tests.chunks(tests_per_job).map(|tests| TestJob {
+            binary,
+            tests: tests.to_vec(),
+        }));
+    }
+    jobs
+}
+
+/// Runs two jobs at a time, and returns the summaries of the failed ones. The slots take jobs from
+/// opposite ends of the queue, so a large cluster usually shares the processors with a small test.
+fn run_in_two_slots(jobs: Vec<TestJob>, atoll: &Path) -> Vec<String> {
+    let queue = Mutex::new(VecDeque::from(jobs));
+    let lock = || queue.lock().expect("no thread panics with the lock");
+    let from_front = std::iter::from_fn(|| lock().pop_front());
+    let from_back = std::iter::from_fn(|| lock().pop_back());
+    thread::scope(|threads| {
+        let second = threads.spawn(|| run_jobs(from_back, TestSlot::Second, atoll));
+        let first = run_jobs(from_front, TestSlot::First, atoll);
+        [first, second.join().expect("the slot does not panic")].concat()
+    })
+}
+
+/// Runs the jobs one after the other, and returns the summaries of the failed ones.
+fn run_jobs<'a>(
+    jobs: impl IntoIterator<Item = TestJob<'a>>,
+    slot: TestSlot,
+    atoll: &Path,
+) -> Vec<String> {
+    let start = Instant::now();
+    let failures = jobs.into_iter().filter_map(|job| job.run(slot, atoll));
+    let failures = failures.collect();
+    if start.elapsed() >= MIN_PRINTED_TIME {
+        let seconds = start.elapsed().as_secs_f64();
+        println!("{seconds:>7.1} s  all jobs of the slot {slot:?}");
+    }
+    failures
+}
+
+impl TestJob<'_> {
+    /// Runs the tests. If any failed, prints their output and returns a summary of the reasons.
+    fn run(&self, slot: TestSlot, atoll: &Path) -> Option<String> {
+        let name = match self.tests[..] {
+            [test] => format!("{} {test}", self.binary.name),
+            _ => format!("{} ({} tests)", self.binary.name, self.tests.len()),
+        };
+        let start = Instant::now();
+        let output = match self.command(slot, atoll).output() {
+            Ok(output) => output,
+            Err(error) => return Some(format!("{name} cannot be started: {error}\n")),
+        };
+        let elapsed = start.elapsed();
+        let mut text = format!("{:>7.1} s  {name}\n", elapsed.as_secs_f64());
+        if output.status.success() {
+            if elapsed >= MIN_PRINTED_TIME {
+                print!("{text}");
+            }
+            return None;
+        }
+        for stream in [&output.stdout, &output.stderr] {
+            let stream = String::from_utf8_lossy(stream);
+            for line in stream.lines().filter(|line| is_shown(line)) {
+                text.push_str(line);
+                text.push('\n');
+            }
+        }
+        // One call, so that the lines of the slots do not mix.
+        print!("{text}");
+        let panics = extract_panics(&text);
+        Some(format!("{name} ended with {}\n{panics}", output.status))
+    }
+
+    fn command(&self, slot: TestSlot, atoll: &Path) -> Command {
+        let executable = &self.binary.executable;
+        // `test_harness::ports` gives each of the two slots its own ports.
+        let in_slot = |index| {
+            let mut command = Command::new(executable);
+            command.arg("--test-threads=1").env("TEST_SLOT", index);
+            command
+        };
+        let mut command = match slot {
+            TestSlot::First => in_slot("0"),
+            TestSlot::Second => in_slot("1"),
+            TestSlot::Background => {
+                let mut command = Command::new("nice");
+                command.args(["-n", "19"]).arg(executable);
+                command
+            }
+        };
+        command.arg("--exact").args(&self.tests);
+        command.current_dir(&self.binary.package_dir);
+        remove_package_variables(&mut command);
+        // Otherwise a test of `chaos` may build the program again while another test uses it.
+        command.env("CARGO_BIN_EXE_atoll", atoll);
+        command
+    }
 }
 
 /// Hides the lines of passed tests, since thousands of them would hide the failed ones.
@@ -215,6 +344,44 @@ fn extract_panics(output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn binary(name: &str, tests: &[&str]) -> TestBinary {
+        let package = name.split(' ').next().unwrap();
+        TestBinary {
+            package: package.to_owned(),
+            name: name.to_owned(),
+            executable: PathBuf::new(),
+            package_dir: PathBuf::new(),
+            starts_processes: PROCESS_PACKAGES.contains(&package),
+            tests: tests.iter().map(|test| (*test).to_owned()).collect(),
+        }
+    }
+
+    #[test]
+    fn each_test_of_the_scope_is_in_one_job() {
+        let binaries = [
+            binary("chaos regions", &["faults"]),
+            binary("cli links", &["streams::a", "streams::b", "snapshots::c"]),
+            binary("raft raft", &["group::d", "registry::e", "registry::f"]),
+        ];
+        let plan = |scope| {
+            let lanes = [
+                TestLane::Exclusive,
+                TestLane::RealTime,
+                TestLane::Background,
+            ];
+            lanes.map(|lane| {
+                let jobs = plan_jobs(&binaries, scope, lane);
+                let jobs: Vec<_> = jobs.iter().map(|job| job.tests.join(" ")).collect();
+                jobs.join(", ")
+            })
+        };
+        let background = "registry::e registry::f";
+        let real_time = "streams::a, streams::b, group::d";
+        assert_eq!(plan(TestScope::Short), ["", real_time, background]);
+        let real_time = "streams::a, streams::b, snapshots::c, group::d";
+        assert_eq!(plan(TestScope::Full), ["faults", real_time, background]);
+    }
 
     #[test]
     fn summary_has_the_panics_without_the_other_output() {

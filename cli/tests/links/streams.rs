@@ -419,19 +419,34 @@ fn check_replicas(cluster: &MultiRegionCluster) {
     assert_eq!(regions, ["a", "a"]);
 }
 
-#[test]
-fn rows_reach_all_regions_over_kafka() {
-    let regions = REGIONS.iter();
-    let Some(mut brokers): Option<Vec<KafkaBroker>> =
-        regions.map(|region| KafkaBroker::start(region)).collect()
-    else {
-        return;
-    };
+/// Starts a broker for each region. Returns `None` if Kafka is not installed.
+fn start_brokers() -> Option<Vec<KafkaBroker>> {
+    let brokers = REGIONS.iter().map(|region| KafkaBroker::start(region));
+    let brokers: Vec<KafkaBroker> = brokers.collect::<Option<_>>()?;
     // Something has asked the brokers of two regions for their topics before Atoll needs them.
     for (region, broker) in REGIONS.iter().zip(&brokers[..2]) {
         broker.create_topic_by_lookup(&topic_name("lab", region, None));
     }
+    Some(brokers)
+}
+
+#[test]
+fn rows_reach_all_regions_over_kafka() {
+    let Some(brokers) = start_brokers() else {
+        return;
+    };
+    let cluster = start_cluster(&kafka_settings(&brokers));
+    check_streams(&cluster);
+    check_local_rows_stay_in_their_region(&cluster, &brokers);
+}
+
+#[test]
+fn replication_over_kafka_recovers_from_lost_brokers_and_records() {
+    let Some(mut brokers) = start_brokers() else {
+        return;
+    };
     let mut cluster = start_cluster(&kafka_settings(&brokers));
+    // The steps below need the rows that these two write.
     check_streams(&cluster);
     check_local_rows_stay_in_their_region(&cluster, &brokers);
     deletions::check_old_records_restore_no_rows(&cluster, &brokers[0]);

@@ -111,6 +111,15 @@ fn replica_with_different_data_is_detected() {
     );
 }
 
+/// The short form of the next test.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    for seed in 0..20 {
+        let report = check_run(&Model::run(seed));
+        assert!(report.is_clean(), "seed {seed}: {report}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(250))]
 

@@ -49,6 +49,14 @@ fn equal_seeds_have_equal_traces() {
     }
 }
 
+/// The short form of the next test. So few seeds do not reach all rare states.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    for seed in 100..102 {
+        assert_no_violation(&run(&OneNodeScenario::from_seed(seed)));
+    }
+}
+
 #[test]
 fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
     let seeds = std::env::var("ATOLL_SIM_SEEDS");

@@ -71,6 +71,13 @@ fn run_processes(runs: &[(u64, Vec<&str>)]) -> Vec<String> {
     outputs
 }
 
+/// The short form of the next test. So few seeds do not reach all rare states.
+#[test]
+fn first_seeds_violate_no_guarantee() {
+    let arguments = ["--output-failed", &failure_dir()];
+    wait_for_output(start_sim("region", FIRST_SEED, 2, &arguments));
+}
+
 #[test]
 fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
     let seeds = std::env::var("ATOLL_SIM_SEEDS");

@@ -39,6 +39,13 @@ fn every_injected_bug_is_detected() {
     }
 }
 
+/// The short form of the next test. One seed does not reach all required states.
+#[test]
+fn first_seed_violates_no_guarantee() {
+    let arguments = ["--output-failed", &failure_dir()];
+    wait_for_output(start_sim("regions", 1, 1, &arguments));
+}
+
 #[test]
 fn no_seed_violates_a_guarantee_and_all_together_reach_the_required_states() {
     let seeds = std::env::var("ATOLL_SIM_REGIONS_SEEDS");
