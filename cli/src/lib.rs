@@ -3,6 +3,6 @@
 pub mod backup;
 pub mod commands;
 pub mod demo;
-pub mod import;
+pub mod feast_import;
 pub mod inspect;
 pub mod sizing;

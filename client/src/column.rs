@@ -1,7 +1,7 @@
 //! Converts typed values to the columns of a write, and the columns of a lookup's response to typed
 //! values.
 
-use super::cell_input::CellInput;
+use super::rows::CellInput;
 use bytes::{Bytes, BytesMut};
 use half::f16;
 use proto::{

@@ -4,7 +4,6 @@
 //! internal and not an SDK for other programs.
 
 pub mod calls;
-pub mod cell_input;
 pub mod column;
 pub mod consistency_report;
 pub mod definition;
@@ -20,7 +19,7 @@ pub mod test_gateway;
 pub mod tls;
 
 // Records of streams are converted by the same rules.
-pub use ingest::{value_json, value_text};
+pub use ingest::{invalid_value::InvalidValueError, value_json, value_text};
 
 pub mod export;
 pub mod load;

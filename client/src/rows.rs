@@ -1,7 +1,6 @@
 //! Typed rows of one view, and their conversion to the columns of a request.
 
-use super::{
-    cell_input::CellInput,
+use crate::{
     column::ColumnBuilder,
     definition::{ClientFeature, ClientJoinKey},
     key_column::KeyColumnBuilder,
@@ -18,6 +17,16 @@ pub struct TypedRow {
     pub cells: Vec<CellInput>,
     /// Microseconds since 1970. `None` if the row has no event time.
     pub event_time: Option<i64>,
+}
+
+/// One feature in a row that is to be written.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CellInput {
+    /// The row does not name the feature, so the feature keeps its value.
+    Unchanged,
+    /// The row sets the feature to null.
+    Null,
+    Value(TypedValue),
 }
 
 /// Converts rows to the form in which a request carries them. If any row has no event time, the

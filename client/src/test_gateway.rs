@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use super::{
-    cell_input::CellInput, column, gateway_address::GatewayAddress, gateway_client::GatewayClient,
-    key_column,
+    column, gateway_address::GatewayAddress, gateway_client::GatewayClient, key_column,
+    rows::CellInput,
 };
 use bytes::Bytes;
 use futures::stream::BoxStream;

@@ -1,24 +1,488 @@
 //! Access control: identifies callers and checks their permissions. No caller reads or writes a
 //! project without permission.
 //!
-//! `secret` turns the text of a token into a hash, `guard` knows the token hashes of the cluster,
-//! and `caller` says what a caller may do. Every endpoint declares the access that it requires:
-//! gRPC methods in `endpoints`, HTTP paths where their route is defined. The handler that parses
-//! the request checks the permission for its project, because only the request names the project.
+//! `secret` turns the text of a token into a hash, [`AccessGuard`] knows the token hashes of the
+//! cluster, and [`Caller`] says what a caller may do. Every endpoint declares the access that it
+//! requires: gRPC methods in `endpoints`, HTTP paths where their route is defined. The handler that
+//! parses the request checks the permission for its project, because only the request names it.
 
 mod audit_log;
-mod caller;
 mod endpoints;
-mod guard;
-mod layer;
 mod secret;
 
 pub use audit_log::{AuditLog, AuditLogEntry, AuditNote, AuditOutcome};
-pub use caller::{Caller, Permission};
 pub use endpoints::{AccessRequirement, AuditLogging, Endpoint, grpc_endpoints};
-pub use guard::{AccessGuard, TokenSnapshot};
-pub use layer::{AccessLayer, AccessService};
 pub use secret::{InvalidTokenError, TokenSecret};
 
 pub(crate) use endpoints::find_endpoint;
-pub(crate) use guard::RejectedCall;
+
+use crate::{
+    call_log::CallRecorder, environment::GatewayClock, error::ApiError, metrics::ApiMethod,
+    trace::TraceContext,
+};
+use axum::http::{HeaderMap, header::AUTHORIZATION};
+use parking_lot::RwLock;
+use proto::{
+    id::{ClusterId, TokenId},
+    reason::ErrorReason,
+};
+use raft::registry::{
+    Registry,
+    access::{AccessRole, AccessToken, RoleGrant, TokenPurpose},
+};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+const SCHEME: &str = "Bearer ";
+
+/// The tokens of a cluster at one point in time.
+///
+/// The tokens are one immutable snapshot that is replaced as a unit, so a call holds the lock only
+/// while it copies a pointer. A gateway that loses contact with the metadata continues with its
+/// last snapshot: it still refuses tokens that expire, but does not learn of revoked ones.
+#[derive(Debug, Default)]
+pub enum TokenSnapshot {
+    /// The gateway has not loaded the tokens yet and rejects all calls.
+    #[default]
+    Unknown,
+    /// The cluster requires no tokens.
+    Open,
+    /// The cluster requires one of these tokens.
+    Tokens {
+        /// The cluster id, which is part of the token hashes.
+        cluster: ClusterId,
+        tokens: HashMap<TokenId, Arc<AccessToken>>,
+    },
+}
+
+impl TokenSnapshot {
+    /// Creates a snapshot of a registry's tokens.
+    #[must_use]
+    pub fn from_registry(registry: &Registry) -> Self {
+        let Some(record) = &registry.cluster_settings else {
+            return Self::Unknown;
+        };
+        if registry.access.authority.is_none() {
+            return Self::Open;
+        }
+        let tokens = registry.access.tokens.iter();
+        Self::Tokens {
+            cluster: record.id,
+            tokens: tokens.map(|(id, token)| (*id, Arc::clone(token))).collect(),
+        }
+    }
+}
+
+/// Authenticates and authorizes calls. Clones share their tokens.
+#[derive(Clone)]
+pub struct AccessGuard {
+    snapshot: Arc<RwLock<Arc<TokenSnapshot>>>,
+    clock: Arc<dyn GatewayClock>,
+    audit_log: Option<Arc<AuditLog>>,
+    calls: CallRecorder,
+}
+
+/// A rejected call, with its caller as far as it is known.
+pub(crate) struct RejectedCall {
+    pub(crate) caller: Caller,
+    pub(crate) failure: Box<ApiError>,
+}
+
+impl From<RejectedCall> for ApiError {
+    fn from(call: RejectedCall) -> Self {
+        *call.failure
+    }
+}
+
+impl AccessGuard {
+    /// Creates a guard that rejects all calls until it receives the first snapshot.
+    #[must_use]
+    pub fn new(clock: Arc<dyn GatewayClock>) -> Self {
+        Self {
+            snapshot: Arc::default(),
+            calls: CallRecorder::new(Arc::clone(&clock)),
+            clock,
+            audit_log: None,
+        }
+    }
+
+    /// Creates a guard for a cluster without access control.
+    #[must_use]
+    pub fn unrestricted(clock: Arc<dyn GatewayClock>) -> Self {
+        let guard = Self::new(clock);
+        guard.update_tokens(TokenSnapshot::Open);
+        guard
+    }
+
+    /// Records administrative calls in this audit log.
+    #[must_use]
+    pub fn with_audit_log(mut self, audit_log: Arc<AuditLog>) -> Self {
+        self.audit_log = Some(audit_log);
+        self
+    }
+
+    /// Replaces the snapshot of the tokens.
+    pub fn update_tokens(&self, snapshot: TokenSnapshot) {
+        *self.snapshot.write() = Arc::new(snapshot);
+    }
+
+    /// Counts all calls of the gateway.
+    pub(crate) const fn calls(&self) -> &CallRecorder {
+        &self.calls
+    }
+
+    pub(crate) fn wall_millis(&self) -> u64 {
+        self.clock.wall_micros() / 1_000
+    }
+
+    /// Identifies the caller from the headers of its call.
+    pub fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, ApiError> {
+        let snapshot = Arc::clone(&self.snapshot.read());
+        match &*snapshot {
+            TokenSnapshot::Unknown => Err(ApiError::new(
+                ErrorReason::NotReady,
+                "this node has not loaded the access tokens yet; try again",
+            )),
+            TokenSnapshot::Open => Ok(Caller::unrestricted()),
+            TokenSnapshot::Tokens { cluster, tokens } => {
+                let secret = parse_token(headers)?;
+                let token_with_id = tokens.get(&secret.id());
+                let valid_token =
+                    token_with_id.filter(|token| secret.matches(&token.hash, *cluster));
+                let token = valid_token.ok_or_else(|| {
+                    unauthenticated(
+                        "the token is unknown or revoked; ask an administrator for another one",
+                    )
+                })?;
+                self.check_expiry(token)?;
+                Ok(Caller::from_token(Arc::clone(token)))
+            }
+        }
+    }
+
+    /// Identifies the caller and checks its access to the endpoint. Records a refusal.
+    pub(crate) fn authorize(
+        &self,
+        headers: &HeaderMap,
+        endpoint: &Endpoint,
+    ) -> Result<Caller, RejectedCall> {
+        self.check_access(headers, endpoint.requirement)
+            .inspect_err(|RejectedCall { caller, failure }| {
+                let method = ApiMethod::of_endpoint(endpoint);
+                self.calls
+                    .record_refusal(method, caller, failure.reason, &failure.message);
+            })
+    }
+
+    fn check_access(
+        &self,
+        headers: &HeaderMap,
+        requirement: AccessRequirement,
+    ) -> Result<Caller, RejectedCall> {
+        if requirement == AccessRequirement::Open {
+            return Ok(Caller::unauthenticated());
+        }
+        let caller = self.authenticate(headers).map_err(|failure| RejectedCall {
+            caller: Caller::unauthenticated(),
+            failure: Box::new(failure),
+        })?;
+        match requirement.check(&caller) {
+            Ok(()) => Ok(caller.with_trace(headers)),
+            Err(failure) => Err(RejectedCall {
+                caller,
+                failure: Box::new(failure),
+            }),
+        }
+    }
+
+    /// Fails if the caller of a long-running call has lost its access: its token was revoked or has
+    /// expired.
+    pub fn recheck(&self, caller: &Caller) -> Result<(), ApiError> {
+        let Some(id) = caller.token() else {
+            return Ok(());
+        };
+        let snapshot = Arc::clone(&self.snapshot.read());
+        let token = match &*snapshot {
+            TokenSnapshot::Tokens { tokens, .. } => tokens.get(&id),
+            TokenSnapshot::Unknown | TokenSnapshot::Open => None,
+        };
+        match token {
+            Some(token) => self.check_expiry(token),
+            None => Err(unauthenticated(
+                "the token was revoked; ask an administrator for another one",
+            )),
+        }
+    }
+
+    /// Appends the call to the audit log, if there is one.
+    pub(crate) fn write_audit_log(
+        &self,
+        endpoint: &Endpoint,
+        caller: &Caller,
+        note: &AuditNote,
+        outcome: AuditOutcome,
+    ) {
+        let Some(audit_log) = &self.audit_log else {
+            return;
+        };
+        audit_log.append(AuditLogEntry {
+            at_millis: self.wall_millis(),
+            who: caller.author(),
+            token: caller.token(),
+            call: format!("{} {}", endpoint.method, endpoint.path),
+            what: note.read(),
+            outcome,
+        });
+    }
+
+    fn check_expiry(&self, token: &AccessToken) -> Result<(), ApiError> {
+        if token.is_expired(self.wall_millis()) {
+            return Err(unauthenticated(
+                "the token has expired; ask an administrator for another one",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn parse_token(headers: &HeaderMap) -> Result<TokenSecret, ApiError> {
+    let value = headers.get(AUTHORIZATION).ok_or_else(|| {
+        unauthenticated(
+            "this cluster requires a token: send the header \"authorization: Bearer TOKEN\", or use --token or ATOLL_TOKEN",
+        )
+    })?;
+    let text = value.to_str().ok().and_then(|text| {
+        let (scheme, rest) = text.split_at_checked(SCHEME.len())?;
+        scheme.eq_ignore_ascii_case(SCHEME).then_some(rest.trim())
+    });
+    let text = text.ok_or_else(|| {
+        unauthenticated("the header \"authorization\" is not of the form \"Bearer TOKEN\"")
+    })?;
+    TokenSecret::parse(text).map_err(|error| unauthenticated(&error.to_string()))
+}
+
+fn unauthenticated(message: &str) -> ApiError {
+    ApiError::new(ErrorReason::Unauthenticated, message)
+}
+
+/// An action that requires permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission {
+    /// See definitions. Every role may.
+    See,
+    /// Look up features.
+    Read,
+    /// Write and delete rows.
+    Write,
+    /// Change definitions.
+    Define,
+    /// Manage tokens; with a grant for the whole cluster, operate it.
+    Administer,
+}
+
+impl Permission {
+    /// Returns whether a role has the permission.
+    const fn is_granted_to(self, role: AccessRole) -> bool {
+        match role {
+            AccessRole::Admin => true,
+            AccessRole::Reader => matches!(self, Self::See | Self::Read),
+            AccessRole::Writer => matches!(self, Self::See | Self::Write),
+            AccessRole::Registrar => matches!(self, Self::See | Self::Define),
+        }
+    }
+
+    /// Describes the roles that have the permission, for messages.
+    const fn roles(self) -> &'static str {
+        match self {
+            Self::See => "any role",
+            Self::Read => "the role reader",
+            Self::Write => "the role writer",
+            Self::Define => "the role registrar",
+            Self::Administer => "the role admin",
+        }
+    }
+}
+
+/// The caller of a request, and the trace that the request belongs to.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    kind: CallerKind,
+    trace: Option<TraceContext>,
+    /// Whether the gateway has recorded the call; see [`Self::with_record`].
+    is_recorded: Option<Arc<AtomicBool>>,
+}
+
+#[derive(Debug, Clone)]
+enum CallerKind {
+    /// The cluster has no access control.
+    Unrestricted,
+    /// The endpoint requires no token, so the caller was not identified. It has no permissions.
+    Unauthenticated,
+    /// The caller sent this token.
+    Token(Arc<AccessToken>),
+}
+
+impl Caller {
+    /// Creates the caller in a cluster without access control, which may do everything.
+    #[must_use]
+    pub fn unrestricted() -> Self {
+        Self::untraced(CallerKind::Unrestricted)
+    }
+
+    /// Creates a caller without permissions.
+    #[must_use]
+    pub fn unauthenticated() -> Self {
+        Self::untraced(CallerKind::Unauthenticated)
+    }
+
+    fn from_token(token: Arc<AccessToken>) -> Self {
+        Self::untraced(CallerKind::Token(token))
+    }
+
+    const fn untraced(kind: CallerKind) -> Self {
+        Self {
+            kind,
+            trace: None,
+            is_recorded: None,
+        }
+    }
+
+    /// Returns the caller of a call that can be refused before it reaches the gateway. Afterwards,
+    /// [`Self::is_recorded`] says whether the gateway has counted the call.
+    pub(crate) fn with_record(mut self) -> Self {
+        self.is_recorded = Some(Arc::default());
+        self
+    }
+
+    pub(crate) fn mark_recorded(&self) {
+        if let Some(is_recorded) = &self.is_recorded {
+            is_recorded.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        let is_recorded = self.is_recorded.as_ref();
+        is_recorded.is_some_and(|is_recorded| is_recorded.load(Ordering::Relaxed))
+    }
+
+    /// Adds the trace that the headers name.
+    fn with_trace(mut self, headers: &HeaderMap) -> Self {
+        self.trace = TraceContext::from_headers(headers);
+        self
+    }
+
+    /// Returns the trace that the call belongs to.
+    #[must_use]
+    pub const fn trace(&self) -> Option<TraceContext> {
+        self.trace
+    }
+
+    /// Returns the caller that access control attached to the request. Without access control in
+    /// front of a service, the caller has no permissions.
+    #[must_use]
+    pub fn from_extensions(extensions: &axum::http::Extensions) -> Self {
+        extensions
+            .get()
+            .cloned()
+            .unwrap_or_else(Self::unauthenticated)
+    }
+
+    /// Returns the caller that access control attached to the request.
+    #[must_use]
+    pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
+        let extensions = request.extensions();
+        extensions
+            .get()
+            .cloned()
+            .unwrap_or_else(Self::unauthenticated)
+    }
+
+    /// Returns the id of the caller's token, if it has one.
+    #[must_use]
+    pub fn token(&self) -> Option<TokenId> {
+        match &self.kind {
+            CallerKind::Token(token) => Some(token.id),
+            CallerKind::Unrestricted | CallerKind::Unauthenticated => None,
+        }
+    }
+
+    /// Returns the caller's name for histories and logs. It never contains the secret.
+    #[must_use]
+    pub fn author(&self) -> String {
+        match &self.kind {
+            CallerKind::Token(token) if token.name.is_empty() => format!("token {}", token.id),
+            CallerKind::Token(token) => format!("{} (token {})", token.name, token.id),
+            CallerKind::Unrestricted | CallerKind::Unauthenticated => "anonymous".into(),
+        }
+    }
+
+    /// Fails if the caller lacks the permission in the project.
+    pub fn require_in_project(
+        &self,
+        permission: Permission,
+        project: &str,
+    ) -> Result<(), ApiError> {
+        let is_in_project = |grant: &RoleGrant| {
+            let name = grant.project.as_ref();
+            name.is_none_or(|name| name.as_str() == project)
+        };
+        self.require(permission, is_in_project, || format!("project {project:?}"))
+    }
+
+    /// Fails if the caller lacks the permission in the whole cluster.
+    pub fn require_in_cluster(&self, permission: Permission) -> Result<(), ApiError> {
+        let is_in_cluster = |grant: &RoleGrant| grant.project.is_none();
+        self.require(permission, is_in_cluster, || "the whole cluster".into())
+    }
+
+    /// Fails if the caller has the permission in no project.
+    pub fn require_in_any_project(&self, permission: Permission) -> Result<(), ApiError> {
+        self.require(permission, |_| true, || "a project".into())
+    }
+
+    /// Returns whether the caller may know that the project exists.
+    #[must_use]
+    pub fn can_see(&self, project: &str) -> bool {
+        self.require_in_project(Permission::See, project).is_ok()
+    }
+
+    fn require(
+        &self,
+        permission: Permission,
+        is_in_scope: impl Fn(&RoleGrant) -> bool,
+        describe_scope: impl Fn() -> String,
+    ) -> Result<(), ApiError> {
+        let is_permitted = match &self.kind {
+            CallerKind::Unrestricted => true,
+            CallerKind::Unauthenticated => false,
+            CallerKind::Token(token) => role_grants(token)
+                .iter()
+                .any(|grant| permission.is_granted_to(grant.role) && is_in_scope(grant)),
+        };
+        if is_permitted {
+            return Ok(());
+        }
+        let message = format!(
+            "{} does not have {} in {}; ask an administrator for a token that has it",
+            self.author(),
+            permission.roles(),
+            describe_scope()
+        );
+        Err(ApiError::new(ErrorReason::Forbidden, message))
+    }
+}
+
+fn role_grants(token: &AccessToken) -> &[RoleGrant] {
+    match &token.purpose {
+        TokenPurpose::Access(grants) => grants,
+        TokenPurpose::Join { .. } => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,33 +1,24 @@
 //! The gRPC server of the gateway: its services, health checks and reflection. The caller provides
 //! the connections.
 
-mod body_limits;
 mod coalescing;
 mod feature;
 mod health;
-mod inline_lookup;
 mod lookup;
+mod middleware;
 mod registry;
 mod server;
 mod status;
 
-pub(crate) use status::parse_timeout;
 pub use status::to_status;
 
 use crate::{
-    ClientTraffic, Gateway, Readiness,
-    access::{AccessGuard, AccessLayer},
-    admission::{AdmissionController, AdmissionLayer},
+    ClientTraffic, Gateway, Readiness, access::AccessGuard, admission::AdmissionController,
 };
-use axum::http::{Request, Response};
-use futures::future::{BoxFuture, Either};
+use axum::http::Request;
+use middleware::Middleware;
 use proto::limits::MESSAGE_BYTES;
-use std::{
-    convert::Infallible,
-    future::Future,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{convert::Infallible, future::Future, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -38,7 +29,7 @@ use tonic::{
     server::NamedService,
     service::{Routes, RoutesBuilder},
 };
-use tower::{Layer as _, Service};
+use tower::Service;
 use wire::{
     packed::feature_service_server::FeatureServiceServer,
     v1::registry_service_server::RegistryServiceServer,
@@ -107,28 +98,6 @@ impl GrpcServices {
     }
 }
 
-impl Service<Request<Body>> for GrpcServices {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<
-        BoxFuture<'static, Result<Response<Body>, Infallible>>,
-        <Routes as Service<Request<Body>>>::Future,
-    >;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<Request<Body>>::poll_ready(&mut self.routes, context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match &self.gateway {
-            Some(gateway) if request.uri().path() == lookup::PATH => {
-                Either::Left(Box::pin(lookup::handle(Arc::clone(gateway), request)))
-            }
-            Some(_) | None => Either::Right(self.routes.call(request)),
-        }
-    }
-}
-
 /// Publishes the public protobuf schema, not the variant `wire::packed` that this server decodes
 /// with.
 fn add_reflection(routes: &mut RoutesBuilder) {
@@ -157,7 +126,7 @@ pub async fn serve<Connection, Fault>(
     let pending = admission.pending_requests().clone();
     let limiter = admission.start_limiter().clone();
     services.routes = services.routes.prepare();
-    let service = AccessLayer(guard).layer(AdmissionLayer(admission).layer(services));
+    let service = Middleware::new(services, guard, admission);
     server::serve(
         service,
         connections,

@@ -28,12 +28,10 @@ mod service;
 pub use service::{ClientTraffic, Gateway, GatewayConfig, GatewayDependencies, Readiness};
 
 mod body_time_limit;
-mod connection_tasks;
-pub use connection_tasks::{ConnectionSlot, ConnectionTasks, MAX_CONNECTIONS};
+pub mod call_log;
+mod connection_limits;
+pub use connection_limits::{ConnectionSlot, ConnectionTasks, MAX_CONNECTIONS};
 pub mod grpc;
 pub mod http;
-mod open_timeout;
-mod refused_calls;
-pub mod slow_log;
 pub mod trace;
 mod write_timeout;

@@ -4,9 +4,10 @@
 use crate::{
     access::{AccessGuard, Caller, Permission},
     admission::{
-        AdmissionController, AdmissionMetrics,
+        AdmissionController, AdmissionMetrics, PendingRequest,
         quota::{QuotaLimiter, QuotaUnit},
     },
+    call_log::SlowLog,
     catalog::{CatalogProvider, GatewayCatalog},
     cluster::ClusterBackend,
     environment::{Deadline, GatewayClock, Randomness},
@@ -14,13 +15,11 @@ use crate::{
     error::ApiError,
     http::FeastConfig,
     lookup::{
-        CompletedLookup, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
-        respond::EncodedResponse,
+        CompletedLookup, EncodedResponse, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
     },
     metrics::{ApiMethod, GatewayMetrics},
     registry::RegistryBackend,
     scan::{ShardScan, ViewScanner},
-    slow_log::SlowLog,
     trace::TraceContext,
     write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
 };
@@ -269,6 +268,21 @@ impl Gateway {
     #[must_use]
     pub fn client_traffic(&self) -> ClientTraffic {
         self.settings.client_traffic
+    }
+
+    /// Counts a request as pending until the returned value is dropped.
+    pub(crate) fn count_request(
+        &self,
+        method: ApiMethod,
+        request: &impl Message,
+    ) -> Result<PendingRequest, ApiError> {
+        let mut pending = self.admission.pending_requests().start();
+        let counted = pending.add_bytes(request.encoded_len());
+        counted.inspect_err(|failure| {
+            let calls = self.guard.calls().counts();
+            calls.record_rejection(method, failure.reason);
+        })?;
+        Ok(pending)
     }
 
     /// Answers a lookup.

@@ -34,7 +34,6 @@ pub mod effect;
 pub mod event;
 pub mod message;
 pub mod remote;
-mod stream_command;
 pub mod write;
 
 mod log_receiver;
@@ -62,9 +61,8 @@ pub use configuration::{ConfigProposal, FencingToken, MemberId, PrimaryId, Repli
 pub use context::{InFlightBudget, MonotonicMicros, StepContext, StepTime};
 pub use effect::{InvariantViolation, ReplicaEffect};
 pub use entry::{LogEntry, LogPosition};
-pub use event::{ReadLogResponse, ReplicaEvent};
+pub use event::{ReadLogResponse, ReplicaEvent, StreamCommand};
 pub use log::LogWriteId;
 pub use message::{IgnoreReason, ReplicaMessage};
 pub use remote::RemoteEntry;
 pub use replica::{ReplicaProtocol, ReplicaRole, ShardReplicaId};
-pub use stream_command::StreamCommand;

@@ -6,9 +6,7 @@
 mod clock;
 mod datagrams;
 mod links;
-mod listener_errors;
 mod network;
-mod open_files;
 mod recent_log;
 mod runtime;
 mod storage;
@@ -17,7 +15,6 @@ pub use clock::{Clock, ClockReading, SystemClock};
 pub use datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket, UdpNetwork};
 pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
 pub use network::{Connection, Listener, Network, TcpNetwork, accept_next};
-pub use open_files::raise_open_file_limit;
 pub use recent_log::RecentLog;
 pub use runtime::{runtime_builder, wait_for_next_period};
 pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
@@ -25,6 +22,7 @@ pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
 use crate::source_topic::{KafkaTopics, TopicProvider};
 use raft::group::BlockingExecutor;
 use replication::injected_bug::BugInjection;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 
 /// The components that a node runs on.
@@ -89,5 +87,32 @@ impl Entropy for SystemEntropy {
     fn bits(&self) -> u128 {
         let bits = crate::security::random_bits();
         u128::from_le_bytes(*bits.first_chunk().expect("there are 256 bits"))
+    }
+}
+
+/// The highest limit that a process sets for itself. Some systems refuse higher ones.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+
+/// Raises the soft limit on open files as far as the hard limit allows. Returns the limit that is
+/// then in force. Shells and containers often start with a soft limit of 1,024, which is kept only
+/// for programs that use `select`.
+#[must_use]
+pub fn raise_open_file_limit() -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.current.unwrap_or(u64::MAX);
+    let target = limit.maximum.unwrap_or(u64::MAX).min(MAX_OPEN_FILES);
+    if current >= target {
+        return current;
+    }
+    let raised = Rlimit {
+        current: Some(target),
+        maximum: limit.maximum,
+    };
+    match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => target,
+        Err(error) => {
+            tracing::warn!(%error, current, "the limit on open files could not be raised");
+            current
+        }
     }
 }

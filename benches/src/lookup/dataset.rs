@@ -6,11 +6,11 @@ use bytes::Bytes;
 use cli::demo::{
     data,
     definitions::{self, ARTICLE_SERVICE, PROJECT},
+    embedded_cluster::RegionClient,
     history,
     load_meter::LoadMeter,
     lookups::{CANDIDATES, FastRandom},
     members::DemoRegion,
-    region_client::RegionClient,
     shop_views::ShopViews,
 };
 use client::{

@@ -9,11 +9,15 @@ use client::{
     request_id,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node::backup::{
-    manifest::BackupPart,
-    objects::{self, BackupObjectError},
+use node::{
+    backup::{
+        manifest::BackupPart,
+        objects::{self, BackupObjectError},
+    },
+    config::{ClusterConfig, ConfigDuration, LinkTransportSetting, RegionSection},
 };
 use proto::{codec::DecodeError, record::RecordView};
+use raft::registry::{Registry, region};
 use std::time::Duration;
 use tokio::time::Instant;
 use wire::v1;
@@ -180,4 +184,36 @@ async fn retry<A, F: Future<Output = Result<A, ClientError>>>(
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(MAX_PAUSE);
     }
+}
+
+/// Derives the settings of a new cluster from the backup's definitions, for a restore without a
+/// settings file. Fails if the cluster used Kafka, because its brokers have to be given in a file.
+pub fn template_from_registry(registry: &Registry) -> Result<ClusterConfig, String> {
+    let record = registry.cluster_settings.as_ref();
+    let record = record.ok_or(
+        "the backup has no settings of its cluster; give those of the new cluster with --config",
+    )?;
+    if record.transport == region::LinkTransport::Kafka {
+        return Err(
+            "the cluster in the backup used Kafka; give the new cluster's settings, with its brokers, with --config".into(),
+        );
+    }
+    let mut settings = ClusterConfig::single();
+    settings.cluster.name.clone_from(&record.name);
+    settings.cluster.shards = record.sharding.shards;
+    settings.cluster.transport = LinkTransportSetting::Direct;
+    settings.cluster.max_offset = ConfigDuration(Duration::from_millis(record.max_offset_millis));
+    settings.cluster.max_future = ConfigDuration(Duration::from_millis(record.max_future_millis));
+    let active_regions = registry.regions.values();
+    let active_regions = active_regions.filter(|region| !region.state.is_lost_or_removed());
+    settings.regions = active_regions
+        .map(|region| RegionSection {
+            name: region.settings.name.clone(),
+            copies: region.settings.copies,
+            min_in_sync: region.settings.min_in_sync,
+            kafka: None,
+            object_store: None,
+        })
+        .collect();
+    Ok(settings)
 }

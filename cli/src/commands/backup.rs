@@ -2,8 +2,10 @@
 //! checks a backup.
 
 use super::{
-    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
-    output::Output, progress::PartProgress,
+    arguments::SubcommandAccessArguments,
+    context::CommandContext,
+    exit_status::UsageError,
+    output::{Output, PartProgress},
 };
 use crate::{backup::create, backup::open::Backup};
 use clap::{Args, Subcommand};

@@ -9,9 +9,7 @@ use super::{
     write_output::WriteSummary,
 };
 use clap::Args;
-use client::{
-    calls::COMMAND_DEADLINE, cell_input::InvalidValueError, definition, request_id, value_text,
-};
+use client::{InvalidValueError, calls::COMMAND_DEADLINE, definition, request_id, value_text};
 use wire::v1::{self, delete_request::What as DeleteTarget};
 
 /// The arguments of `atoll delete`.

@@ -2,7 +2,7 @@
 
 use super::{
     arguments::AccessArguments, context::CommandContext, exit_status::UsageError,
-    progress::PartProgress,
+    output::PartProgress,
 };
 use clap::Args;
 use client::{

@@ -1,7 +1,7 @@
 //! `atoll import feast`: converts a Feast repository to a definition file on standard output.
 
 use super::context::CommandContext;
-use crate::import::feast::{FeastRepository, convert, decode};
+use crate::feast_import::{FeastRepository, convert, decode};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use std::{fs, path::PathBuf};

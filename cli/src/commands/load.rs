@@ -12,11 +12,10 @@ use client::{
     definition,
     load::{
         batch::BatchLimits,
-        column_binding::{ColumnBinding, PartitionColumn},
+        column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
         load_run::{LoadOptions, LoadSummary, load as run_load},
-        mapping::ColumnMapping,
         send::RetryLimits,
         state::{self, LoadIdentity},
     },

@@ -8,7 +8,7 @@ use super::{
 };
 use clap::Parser as _;
 use client::{
-    cell_input::CellInput,
+    rows::CellInput,
     test_gateway::{InjectedFault, TestGateway},
 };
 use proto::value::TypedValue;

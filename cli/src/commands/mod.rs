@@ -7,10 +7,8 @@ pub mod arguments;
 pub mod context;
 pub mod help;
 
-mod confirm;
 pub mod exit_status;
 pub mod output;
-mod progress;
 
 pub mod consistency_token;
 pub mod key_values;

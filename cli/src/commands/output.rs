@@ -1,9 +1,12 @@
-//! Prints results on standard output: tables for people, JSON for programs.
+//! What commands show: results on standard output, as tables for people or JSON for programs, and
+//! notes, progress and questions on standard error.
 
 use super::arguments::OutputFormat;
+use anyhow::bail;
 use comfy_table::{Table, presets};
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value as Json;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 /// How a command prints its result and its notes.
 #[derive(Debug, Clone, Copy)]
@@ -81,6 +84,73 @@ pub fn format_table<const N: usize>(
     let lines = table.to_string();
     let lines: Vec<&str> = lines.lines().map(str::trim_end).collect();
     lines.join("\n")
+}
+
+/// Shows how many parts are done, and how many rows they have: a bar on a terminal, otherwise a
+/// line for each tenth of the work.
+pub struct PartProgress {
+    part_name: &'static str,
+    bar: Option<ProgressBar>,
+    quiet: bool,
+    /// The number of tenths that were printed already.
+    printed_tenths: u64,
+}
+
+impl PartProgress {
+    /// Shows progress in parts with this name, a plural noun.
+    #[must_use]
+    pub fn new(output: Output, plural_name: &'static str) -> Self {
+        let bar = || {
+            let style = ProgressStyle::with_template("{bar:40} {pos} of {len} {msg}");
+            ProgressBar::no_length().with_style(style.expect("the template is valid"))
+        };
+        Self {
+            part_name: plural_name,
+            bar: (!output.quiet && io::stderr().is_terminal()).then(bar),
+            quiet: output.quiet,
+            printed_tenths: 0,
+        }
+    }
+
+    /// Shows how many parts are complete, and how many rows they have.
+    pub fn show(&mut self, completed: u64, total: u64, rows: u64) {
+        let noun = self.part_name;
+        let tenths = completed * 10 / total.max(1);
+        if let Some(bar) = &self.bar {
+            bar.set_length(total);
+            bar.set_position(completed);
+            bar.set_message(format!("{noun}, {rows} rows"));
+        } else if !self.quiet && tenths > self.printed_tenths {
+            self.printed_tenths = tenths;
+            eprintln!("{completed} of {total} {noun}, {rows} rows");
+        }
+    }
+
+    /// Removes the bar before the result is printed.
+    pub fn end(self) {
+        if let Some(bar) = self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+/// Prints the warning and asks the user to type the cluster's name. Fails if the user types
+/// anything else.
+pub fn confirm_cluster_name(name: &str, warning: &str) -> anyhow::Result<String> {
+    if !io::stdin().is_terminal() {
+        bail!(
+            "nothing was changed: there is no terminal to ask on; pass --cluster NAME to confirm without a prompt"
+        );
+    }
+    eprint!("{warning} To continue, type the cluster's name: ");
+    io::stderr().flush()?;
+    let mut response = String::new();
+    io::stdin().read_line(&mut response)?;
+    if response.trim() == name {
+        Ok(name.to_owned())
+    } else {
+        bail!("nothing was changed: that is not the cluster's name")
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! `atoll recover`: recovers shards without a valid replica from the longest log that is left.
 
 use super::{
-    arguments::AccessArguments, confirm, context::CommandContext, exit_status::PartialFailureError,
-    output::format_table,
+    arguments::AccessArguments,
+    context::CommandContext,
+    exit_status::PartialFailureError,
+    output::{confirm_cluster_name, format_table},
 };
 use anyhow::bail;
 use clap::Args;
@@ -58,7 +60,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
     context.output.print_note(&format_shards(&planned));
     request.accept_loss_of = match arguments.cluster {
         Some(name) => name,
-        None => confirm::confirm_cluster_name(
+        None => confirm_cluster_name(
             &planned.cluster_name,
             "Entries that are missing from these logs will be lost permanently.",
         )?,

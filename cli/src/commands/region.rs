@@ -1,8 +1,11 @@
 //! `atoll region`: lists, adds, drains and removes regions.
 
 use super::{
-    arguments::SubcommandAccessArguments, confirm, context::CommandContext,
-    exit_status::UsageError, output::format_table, region_config::AddRegionArguments,
+    arguments::SubcommandAccessArguments,
+    context::CommandContext,
+    exit_status::UsageError,
+    output::{confirm_cluster_name, format_table},
+    region_config::AddRegionArguments,
 };
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
@@ -185,7 +188,7 @@ async fn decommission_lost_region(
     // The name of the cluster confirms the loss.
     request.accept_loss_of = match cluster {
         Some(name) => name,
-        None => confirm::confirm_cluster_name(
+        None => confirm_cluster_name(
             &planned.cluster_name,
             "Data that no other region has will be lost permanently.",
         )?,

@@ -4,9 +4,9 @@
 use super::{
     arguments::{AccessArguments, GlobalArguments},
     context::{CommandContext, tls_options},
-    progress::PartProgress,
+    output::PartProgress,
 };
-use crate::{backup::cluster_template, backup::open::Backup, backup::restore};
+use crate::backup::{open::Backup, restore};
 use anyhow::anyhow;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
@@ -168,7 +168,7 @@ async fn initialize_cluster(
         Some(file) => config::load(file, std::iter::empty())?.0,
         None => {
             let (_, registry) = backup.definitions().await?;
-            cluster_template::template_from_registry(&registry).map_err(|reason| anyhow!(reason))?
+            restore::template_from_registry(&registry).map_err(|reason| anyhow!(reason))?
         }
     };
     if let Some(shards) = arguments.shards {

@@ -7,7 +7,7 @@ use super::{
     output::Output,
     write::{AckArgument, WriteArguments, run},
 };
-use client::{cell_input::CellInput, test_gateway::TestGateway};
+use client::{rows::CellInput, test_gateway::TestGateway};
 use proto::value::TypedValue;
 use std::{fs, io::Write as _};
 use tempfile::NamedTempFile;

@@ -3,7 +3,11 @@
 use super::{data, definitions, shop_views};
 use anyhow::Context as _;
 use arrow_array::RecordBatch;
-use client::{cell_input::CellInput, definition::ViewSchema, load::arrow_value, rows::TypedRow};
+use client::{
+    definition::ViewSchema,
+    load::arrow_value,
+    rows::{CellInput, TypedRow},
+};
 use jiff::{civil::Date, tz::TimeZone};
 use proto::{
     types::{FeatureType, ScalarType},

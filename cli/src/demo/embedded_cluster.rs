@@ -2,11 +2,15 @@
 //! can stop a node as a crash would, and can isolate a region from the others.
 
 use super::{
+    load_meter::LoadMeter,
     members::{ClusterLayout, DemoMember, DemoRegion},
     partition::NetworkPartitions,
 };
 use anyhow::{Context as _, anyhow};
-use client::gateway_address::GatewayAddress;
+use client::{
+    gateway_address::GatewayAddress,
+    gateway_client::{ClientSetupError, GatewayClient},
+};
 use futures::future::{join_all, try_join_all};
 use node::{
     RunningNode,
@@ -23,8 +27,10 @@ use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
-use transport::components::{Components, runtime_builder};
-use transport::source_topic::MemoryTopics;
+use transport::{
+    components::{Components, runtime_builder},
+    source_topic::MemoryTopics,
+};
 
 /// Timeout for a member to become ready. A restarted member first waits until the stopped one has
 /// released its directory and its ports.
@@ -229,4 +235,30 @@ async fn wait_until_ready(member: DemoMember, node: &RunningNode) -> anyhow::Res
         sleep(Duration::from_millis(20)).await;
     }
     Ok(())
+}
+
+/// Clients of one region's gateway, with the counts of their calls.
+pub struct RegionClient {
+    pub region: DemoRegion,
+    /// The gateway's gRPC address.
+    pub address: GatewayAddress,
+    pub gateways: Arc<GatewayClient>,
+    /// The counts of calls to this region.
+    pub meter: Arc<LoadMeter>,
+}
+
+impl RegionClient {
+    /// Creates a client for each region of a cluster.
+    pub fn connect_all(cluster: &EmbeddedCluster) -> Result<Vec<Self>, ClientSetupError> {
+        let connect = |region: &DemoRegion| {
+            let address = cluster.gateway(*region);
+            Ok(Self {
+                region: *region,
+                gateways: Arc::new(GatewayClient::new(std::slice::from_ref(&address), None)?),
+                address,
+                meter: Arc::new(LoadMeter::new(Instant::now())),
+            })
+        };
+        cluster.layout().regions().iter().map(connect).collect()
+    }
 }

@@ -3,9 +3,8 @@
 
 use super::{
     load_meter::LoadMeter,
-    purchase_topic::PurchaseTopic,
     shop::{
-        state::Shop,
+        Shop,
         transaction_line::{OrderId, TransactionLine},
     },
     shop_views::{self, ShopViews},
@@ -14,6 +13,8 @@ use client::{
     gateway_client::GatewayClient,
     load::send::{self, RetryLimits},
 };
+use proto::id::SourcePartition;
+use serde_json::json;
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -23,6 +24,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval},
 };
+use transport::source_topic::{MemoryTopics, TopicRecord};
 use wire::{codec, v1};
 
 /// How often the lines that are due are written.
@@ -174,6 +176,49 @@ pub fn now_micros() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let micros = since_epoch.expect("the clock is after 1970").as_micros();
     i64::try_from(micros).expect("the clock is before the year 292,000")
+}
+
+/// The topic in `examples/stream/purchases.yaml`.
+const TOPIC: &str = "shop.purchases";
+const PARTITIONS: u32 = 4;
+
+/// Publishes transaction lines as JSON to the topic `shop.purchases`, in the memory of this
+/// process. Region `eu` reads it as it reads topics in Kafka.
+#[derive(Debug)]
+pub struct PurchaseTopic(MemoryTopics);
+
+impl PurchaseTopic {
+    /// Creates the topic.
+    #[must_use]
+    pub fn create(topics: &MemoryTopics) -> Self {
+        topics.create(TOPIC, PARTITIONS);
+        Self(topics.clone())
+    }
+
+    /// Publishes the line of a known customer. All lines of a customer are in one partition.
+    pub fn publish(
+        &self,
+        line: &TransactionLine,
+        customer: i64,
+        micros: i64,
+    ) -> anyhow::Result<()> {
+        let record = json!({
+            "time": micros,
+            "customer": { "id": customer, "country": &*line.country },
+            "item": &*line.item,
+            "quantity": line.quantity,
+        });
+        let partition = customer.rem_euclid(i64::from(PARTITIONS));
+        let partition =
+            u32::try_from(partition).expect("a remainder is below the number of partitions");
+        let record = TopicRecord {
+            timestamp_millis: Some(micros / 1_000),
+            key: Some(customer.to_string().into()),
+            value: Some(record.to_string().into()),
+            ..TopicRecord::default()
+        };
+        Ok(self.0.publish(TOPIC, SourcePartition(partition), record)?)
+    }
 }
 
 #[cfg(test)]

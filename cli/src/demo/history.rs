@@ -4,9 +4,9 @@
 use super::{
     article,
     customer_regions::CustomerRegions,
+    embedded_cluster::RegionClient,
     members::DemoRegion,
-    region_client::RegionClient,
-    shop::{state::Shop, transaction_line::TransactionLine},
+    shop::{Shop, transaction_line::TransactionLine},
     shop_views::{self, ShopViews},
 };
 use anyhow::Context as _;

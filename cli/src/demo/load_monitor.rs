@@ -3,9 +3,9 @@
 
 use super::{
     display::{self, RegionSecond},
+    embedded_cluster::RegionClient,
     load_meter::LoadCounts,
     members::DemoRegion,
-    region_client::RegionClient,
     screen::{self, NORMAL_ACTIVITY, ScreenExample, ScreenFrame},
 };
 use futures::future::join_all;

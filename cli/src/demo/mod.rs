@@ -5,7 +5,7 @@
 //!   reads the lines.
 //! - [`customer_regions`] assigns each line to a region.
 //! - [`history`] loads the older lines, [`event_stream`] writes the newer ones as a live stream,
-//!   and [`lookups`] reads features all the time. [`purchase_topic`] is a topic that feeds a view.
+//!   and [`lookups`] reads features all the time.
 //! - [`load_meter`] counts, [`screen`] is what a terminal shows, and [`display`] formats all other
 //!   output.
 //! - [`members`] and [`embedded_cluster`] are the cluster, [`partition`] is the network between its
@@ -25,13 +25,11 @@ pub mod outage;
 
 pub mod embedded_cluster;
 pub mod partition;
-pub mod region_client;
 
 pub mod customer_regions;
 pub mod event_stream;
 pub mod history;
 pub mod lookups;
-pub mod purchase_topic;
 
 pub mod display;
 pub mod load_meter;

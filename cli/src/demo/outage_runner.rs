@@ -3,12 +3,11 @@
 
 use super::{
     display,
-    embedded_cluster::EmbeddedCluster,
+    embedded_cluster::{EmbeddedCluster, RegionClient},
     load_meter::LoadCounts,
     load_monitor::{CountsByRegion, LoadMonitor, STATUS_DEADLINE},
     members::{DemoMember, DemoRegion},
     outage::{Outage, OutageTarget},
-    region_client::RegionClient,
     verification,
 };
 use anyhow::Context as _;

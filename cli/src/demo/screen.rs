@@ -3,8 +3,8 @@
 use super::{
     definitions::{ITEM_SERVICE, PROJECT},
     display::{self, RegionSecond},
+    embedded_cluster::RegionClient,
     load_monitor::STATUS_DEADLINE,
-    region_client::RegionClient,
 };
 use crate::commands::{lookup_output, output::format_table};
 use client::{duration, key_column::KeyColumnBuilder, value_text};

@@ -6,10 +6,9 @@ use super::{
 };
 use anyhow::Context as _;
 use client::{
-    cell_input::CellInput,
     definition::ViewSchema,
     request_id,
-    rows::{TypedRow, view_rows},
+    rows::{CellInput, TypedRow, view_rows},
 };
 use proto::value::TypedValue;
 use wire::v1;

@@ -1,7 +1,7 @@
 //! The last step of the demo: after the last write it waits until the regions caught up, and
 //! compares all replicas.
 
-use super::{embedded_cluster::EmbeddedCluster, region_client::RegionClient};
+use super::embedded_cluster::{EmbeddedCluster, RegionClient};
 use anyhow::Context as _;
 use client::{calls::COMMAND_DEADLINE, consistency_report::ConsistencyReport, duration};
 use futures::future::join_all;

@@ -7,7 +7,7 @@
 //! column.
 
 use super::event_time;
-use crate::{cell_input::InvalidValueError, value_json, value_text};
+use crate::{InvalidValueError, value_json, value_text};
 use arrow_array::{
     AnyDictionaryArray, Array, ArrayRef,
     cast::AsArray,

@@ -6,9 +6,9 @@
 //! says what to do about them. A feature without a column keeps its values, so that a view can get
 //! new features before its files do.
 
-use super::{event_time::EventTimeColumn, mapping::ColumnMapping};
+use super::event_time::EventTimeColumn;
 use crate::{
-    cell_input::InvalidValueError,
+    InvalidValueError,
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
     value_text,
 };
@@ -17,6 +17,7 @@ use proto::{
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
+use std::str::FromStr;
 
 /// The columns that are the event time without `--event-time`, in any case: Atoll's name, and that
 /// of Feast.
@@ -485,6 +486,35 @@ fn join_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     match names.len().saturating_sub(MAX_NAMES) {
         0 => shown,
         more => format!("{shown} and {more} more"),
+    }
+}
+
+/// One part of `--map COLUMN=FEATURE,…`: it assigns a column to a feature of another name, or
+/// excludes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnMapping {
+    /// The column of the file, or the field of a JSON row.
+    pub column: String,
+    /// The join key or feature. `None` excludes the column.
+    pub target: Option<String>,
+}
+
+/// The text is not a mapping.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a column mapping; write COLUMN=FEATURE, or COLUMN=- to leave the column out")]
+pub struct InvalidMappingError(String);
+
+impl FromStr for ColumnMapping {
+    type Err = InvalidMappingError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.rsplit_once('=') {
+            Some((column, target)) if !column.is_empty() && !target.is_empty() => Ok(Self {
+                column: column.to_owned(),
+                target: (target != "-").then(|| target.to_owned()),
+            }),
+            _ => Err(InvalidMappingError(text.to_owned())),
+        }
     }
 }
 

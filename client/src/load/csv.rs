@@ -7,7 +7,7 @@ use super::{
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{cell_input::InvalidValueError, rows::TypedRow, value_text};
+use crate::{InvalidValueError, rows::TypedRow, value_text};
 use ::csv::{ByteRecord, Reader, ReaderBuilder, StringRecord};
 use proto::{reason::ErrorReason, value::TypedValue};
 use std::{

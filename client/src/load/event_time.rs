@@ -1,7 +1,7 @@
 //! Parses `--event-time COLUMN[:s|ms|us|ns]`: the column of the event time, and the unit if it
 //! contains integers.
 
-use crate::{cell_input::InvalidValueError, value_text};
+use crate::{InvalidValueError, value_text};
 use proto::time::TimeUnit;
 use std::str::FromStr;
 

@@ -6,7 +6,7 @@ use super::{
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{cell_input::InvalidValueError, rows::TypedRow, value_json, value_text};
+use crate::{InvalidValueError, rows::TypedRow, value_json, value_text};
 use proto::{
     limits::MESSAGE_BYTES,
     reason::ErrorReason,

@@ -9,7 +9,6 @@
 //! This module does not check event times, size limits or keys. The cluster checks them.
 
 pub mod event_time;
-pub mod mapping;
 
 pub mod column_binding;
 pub mod source_row;

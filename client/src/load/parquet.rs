@@ -8,7 +8,7 @@ use super::{
     source::FormatError,
     source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{cell_input::InvalidValueError, rows::TypedRow};
+use crate::{InvalidValueError, rows::TypedRow};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, cast::AsArray};
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use parquet::{

@@ -7,9 +7,9 @@ use super::{
     event_time,
 };
 use crate::{
-    cell_input::CellInput,
     column::ColumnBuilder,
     definition::{ClientFeature, ClientJoinKey},
+    rows::CellInput,
 };
 use arrow_array::{
     Array, RecordBatch,

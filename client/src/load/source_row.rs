@@ -2,8 +2,8 @@
 
 use super::column_binding::{ColumnBinding, RowField};
 use crate::{
-    cell_input::{CellInput, InvalidValueError},
-    rows::TypedRow,
+    InvalidValueError,
+    rows::{CellInput, TypedRow},
 };
 use arrow_array::RecordBatch;
 use proto::{reason::ErrorReason, value::TypedValue};

@@ -11,8 +11,8 @@ use super::{
     state::{LoadIdentity, RowCounts},
 };
 use crate::{
-    cell_input::CellInput,
     definition::load_view_schema,
+    rows::CellInput,
     test_gateway::{InjectedFault, TestGateway},
 };
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;

@@ -96,6 +96,12 @@ impl AuditLog {
 pub struct AuditNote(Option<Arc<Mutex<String>>>);
 
 impl AuditNote {
+    /// Returns the note of a request.
+    #[must_use]
+    pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
+        request.extensions().get().cloned().unwrap_or_default()
+    }
+
     pub(crate) fn empty() -> Self {
         Self(Some(Arc::default()))
     }

@@ -2,7 +2,7 @@
 //! refused. The build fails if the protobuf schema has a method that is missing, so none can be
 //! forgotten.
 
-use super::caller::{Caller, Permission};
+use super::{Caller, Permission};
 use crate::{admission::EndpointLoad, error::ApiError};
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! The state of admission control as metrics.
 
-use super::{class::RequestClass, controller::AdmissionController};
+use super::{AdmissionController, RequestClass};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _},

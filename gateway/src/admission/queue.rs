@@ -1,12 +1,11 @@
-//! The admission queue of one class of calls. It counts the running calls and orders the waiting
-//! ones.
+//! The admission queue of one class of calls. It counts the running calls, learns how many may run
+//! at once, and orders the waiting ones.
 //!
 //! Waiting calls are admitted by deadline, the earliest first. A call that could not start in time
 //! is rejected on arrival, not when its time is over. The queue predicts the wait from the rate at
 //! which calls complete.
 
-use super::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitConfig, LoadSample};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 /// The weight of the newest interval in the average time between two completions.
 const COMPLETION_INTERVAL_WEIGHT: f64 = 1.0 / 16.0;
@@ -19,6 +18,18 @@ const MIN_RETRY_MICROS: u64 = 50_000;
 const MAX_RETRY_MICROS: u64 = 2_000_000;
 /// The window in which requests and admissions are counted to compute retry hints.
 const DEMAND_WINDOW_MICROS: u64 = 100_000;
+
+/// The minimum number of calls in a measurement window.
+const WINDOW_CALLS: u32 = 32;
+/// The minimum duration of a window.
+const WINDOW_MICROS: u64 = 50_000;
+/// The process counts as busy all the time if it was busy for at least this fraction of a window.
+const BUSY_FRACTION: f64 = 0.9;
+/// The factor by which the limit falls after an overloaded window. Within this range, it is the
+/// factor that would have brought the calls' duration to the target.
+const DECREASE_FACTOR: RangeInclusive<f64> = 0.25..=0.9;
+/// The fraction by which the limit grows after a window in which it was reached without overload.
+const INCREASE_FRACTION: f64 = 1.0 / 16.0;
 
 /// The settings of an admission queue.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -259,147 +270,108 @@ fn round_up_retry(micros: u64) -> u64 {
     micros.next_multiple_of(step)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeSet;
+/// The settings of a concurrency limit.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct ConcurrencyLimitConfig {
+    /// The duration above which a call counts as slow.
+    pub target_latency_micros: u64,
+    /// The smallest limit.
+    pub min_calls: usize,
+    /// The largest limit, which is also the initial one, because an idle process cannot learn a
+    /// limit.
+    pub max_calls: usize,
+}
 
-    const CONFIG: AdmissionQueueConfig = AdmissionQueueConfig {
-        concurrency: ConcurrencyLimitConfig {
-            target_latency_micros: 1_000,
-            min_calls: 2,
-            max_calls: 2,
-        },
-        max_waiting: 3,
-        max_wait_micros: 10_000,
-    };
+/// The total time for which the process had been busy at a point in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LoadSample {
+    /// The time of the measurement.
+    pub at_micros: u64,
+    /// The busy time per thread since an arbitrary start, if it is known.
+    pub worker_busy_micros: Option<u64>,
+}
 
-    fn full_queue() -> AdmissionQueue<&'static str> {
-        let mut queue = AdmissionQueue::new(CONFIG);
-        for _ in 0..2 {
-            assert_eq!(
-                queue.request_admission(0, 1_000_000, || ""),
-                QueueDecision::Admitted
-            );
-        }
-        queue
-    }
+/// Learns how many calls may run at once. The limit falls when the process is busy all the time and
+/// calls are slow; it grows when calls are rejected or must wait.
+///
+/// Slow calls alone are no sign of overload: they may wait for other nodes, or for a client that
+/// sends its body slowly, and with fewer of them the process would only be idle. But in a process
+/// that is never idle, each additional call makes all others slower and none completes earlier.
+#[derive(Debug)]
+struct ConcurrencyLimit {
+    config: ConcurrencyLimitConfig,
+    calls: f64,
+    window: Window,
+}
 
-    #[test]
-    fn waiting_calls_are_admitted_by_deadline() {
-        let mut queue = full_queue();
-        for (name, deadline) in [("late", 9_000), ("early", 5_000), ("last", 1_000_000)] {
-            let decision = queue.request_admission(0, deadline, || name);
-            assert!(matches!(decision, QueueDecision::Queued(_)), "{decision:?}");
-        }
-        let decision = queue.request_admission(0, 1_000_000, || "one too many");
-        assert!(matches!(decision, QueueDecision::Full(_)), "{decision:?}");
-        for name in ["early", "late", "last"] {
-            assert_eq!(queue.release_unused(100).admitted, [name]);
-        }
-        assert_eq!((queue.running_calls(), queue.waiting_calls()), (2, 0));
-    }
+#[derive(Debug, Default)]
+struct Window {
+    start: Option<LoadSample>,
+    calls: u32,
+    slow_calls: u32,
+    total_micros: u64,
+    limit_reached: bool,
+}
 
-    #[test]
-    fn waiting_call_goes_before_new_call() {
-        let mut queue = full_queue();
-        assert!(matches!(
-            queue.request_admission(0, 9_000, || "first"),
-            QueueDecision::Queued(_)
-        ));
-        queue.running -= 1;
-        let decision = queue.request_admission(0, 9_000, || "second");
-        assert!(matches!(decision, QueueDecision::Queued(_)), "{decision:?}");
-    }
-
-    #[test]
-    fn expired_call_is_not_admitted() {
-        let mut queue = full_queue();
-        assert!(matches!(
-            queue.request_admission(0, 500, || "early"),
-            QueueDecision::Queued(_)
-        ));
-        assert!(matches!(
-            queue.request_admission(0, 9_000, || "late"),
-            QueueDecision::Queued(_)
-        ));
-        let dequeued = queue.release_unused(600);
-        assert_eq!(
-            (dequeued.expired, dequeued.admitted),
-            (vec!["early"], vec!["late"])
-        );
-    }
-
-    #[test]
-    fn call_that_would_start_too_late_is_rejected_on_arrival() {
-        let mut queue = full_queue();
-        // A call completes every two milliseconds while others wait, so the queue learns this rate.
-        for now in (0..400_000).step_by(2_000) {
-            let decision = queue.request_admission(now, now + 9_000, || "");
-            assert!(
-                matches!(decision, QueueDecision::Queued(_)),
-                "{decision:?} at {now}"
-            );
-            queue.release_unused(now + 2_000);
-        }
-        let now = 402_000;
-        assert!(matches!(
-            queue.request_admission(now, now + 9_000, || ""),
-            QueueDecision::Queued(_)
-        ));
-        let decision = queue.request_admission(now, now + 1_000, || "it has one millisecond");
-        assert!(matches!(decision, QueueDecision::Full(_)), "{decision:?}");
-        let decision = queue.request_admission(now, now + 9_000, || "it has nine");
-        assert!(matches!(decision, QueueDecision::Queued(_)), "{decision:?}");
-    }
-
-    #[test]
-    fn cancelled_call_is_not_admitted() {
-        let mut queue = full_queue();
-        let QueueDecision::Queued(ticket) = queue.request_admission(0, 9_000, || "cancelled")
-        else {
-            panic!("the call should wait")
-        };
-        assert!(queue.cancel(ticket));
-        assert!(!queue.cancel(ticket));
-        let dequeued = queue.release_unused(10);
-        assert!(dequeued.admitted.is_empty() && dequeued.expired.is_empty());
-        assert_eq!(queue.running_calls(), 1);
-    }
-
-    #[test]
-    fn retry_hints_have_few_values_and_are_never_rounded_down() {
-        let distinct_hints: BTreeSet<u64> = (40_000..120_000).map(round_up_retry).collect();
-        assert!(distinct_hints.len() <= 9, "{distinct_hints:?}");
-        for micros in 1..120_000 {
-            let hint = round_up_retry(micros);
-            assert!(
-                (micros..=micros + micros / 4 + 1).contains(&hint),
-                "{micros}: {hint}"
-            );
+impl ConcurrencyLimit {
+    /// Creates a limit at its maximum.
+    fn new(config: ConcurrencyLimitConfig) -> Self {
+        Self {
+            config,
+            calls: config.max_calls as f64,
+            window: Window::default(),
         }
     }
 
-    #[test]
-    fn retry_hints_grow_with_demand() {
-        let retry = |requests_per_completion: u64| {
-            let mut queue = full_queue();
-            let mut hints = Vec::new();
-            for step in 0..400 {
-                let now = step * 1_000;
-                for _ in 0..requests_per_completion {
-                    if let QueueDecision::Full(micros) = queue.request_admission(now, now, || "") {
-                        hints.push(micros);
-                    }
-                }
-                queue.release_unused(now);
-                queue.request_admission(now, now + 9_000, || "");
-            }
-            let later_hints = &hints[hints.len() / 2..];
-            later_hints.iter().sum::<u64>() / later_hints.len() as u64
-        };
-        let (few, many) = (retry(2), retry(10));
-        assert!(many > few * 2, "{few} and {many}");
-        assert!(many <= MAX_RETRY_MICROS);
+    /// Returns how many calls may run at once.
+    fn calls(&self) -> usize {
+        self.calls as usize
+    }
+
+    /// Records that a call had to wait or was rejected.
+    fn record_rejection(&mut self) {
+        self.window.limit_reached = true;
+    }
+
+    /// Records the duration of a completed call.
+    fn record_completion(&mut self, now: LoadSample, duration_micros: u64) {
+        let window_start = *self.window.start.get_or_insert(now);
+        self.window.calls += 1;
+        self.window.total_micros += duration_micros;
+        self.window.slow_calls += u32::from(duration_micros > self.config.target_latency_micros);
+        let window_micros = now.at_micros.saturating_sub(window_start.at_micros);
+        if self.window.calls >= WINDOW_CALLS && window_micros >= WINDOW_MICROS {
+            self.adjust(now.busy_since(window_start) >= BUSY_FRACTION * window_micros as f64);
+            self.window = Window {
+                start: Some(now),
+                ..Window::default()
+            };
+        }
+    }
+
+    fn adjust(&mut self, was_busy: bool) {
+        let are_slow = self.window.slow_calls * 2 > self.window.calls;
+        let (min_calls, max_calls) = (self.config.min_calls as f64, self.config.max_calls as f64);
+        if was_busy && are_slow {
+            let target_total = self.config.target_latency_micros * u64::from(self.window.calls);
+            let factor = target_total as f64 / self.window.total_micros.max(1) as f64;
+            self.calls = (self.calls
+                * factor.clamp(*DECREASE_FACTOR.start(), *DECREASE_FACTOR.end()))
+            .max(min_calls);
+        } else if self.window.limit_reached {
+            self.calls = (self.calls + (self.calls * INCREASE_FRACTION).max(1.0)).min(max_calls);
+        }
     }
 }
+
+impl LoadSample {
+    fn busy_since(self, earlier: Self) -> f64 {
+        match (self.worker_busy_micros, earlier.worker_busy_micros) {
+            (Some(now), Some(earlier_micros)) => now.saturating_sub(earlier_micros) as f64,
+            (None, _) | (_, None) => 0.0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

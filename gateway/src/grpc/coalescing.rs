@@ -5,7 +5,7 @@
 //! When thousands of calls are rejected, the system calls for each of them cost more than everything
 //! else.
 
-use super::{inline_lookup::InlineRunner, server::PING_INTERVAL};
+use super::server::{InlineRunner, PING_INTERVAL};
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -305,7 +305,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for CoalescingConnection<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admission::StartLimiter, grpc::inline_lookup::InlineLookups};
+    use crate::{admission::StartLimiter, grpc::server::InlineLookups};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex},
         task::yield_now,

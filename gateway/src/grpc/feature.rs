@@ -1,6 +1,9 @@
 //! The `FeatureService` of the gRPC API, except `Lookup`.
 
-use super::status::{parse_request_timeout, parse_timeout, to_grpc_code, to_status};
+use super::{
+    middleware::{parse_request_timeout, parse_timeout},
+    status::{to_grpc_code, to_status},
+};
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
@@ -27,29 +30,16 @@ impl GrpcFeatureHandler {
     }
 }
 
-/// Counts a request as pending until the returned value is dropped.
-pub(super) fn count_request(
-    gateway: &Gateway,
-    method: ApiMethod,
-    request: &impl prost::Message,
-) -> Result<PendingRequest, ApiError> {
-    let mut pending = gateway.admission().pending_requests().start();
-    let counted = pending.add_bytes(request.encoded_len());
-    counted.inspect_err(|failure| {
-        let calls = gateway.guard().calls().counts();
-        calls.record_rejection(method, failure.reason);
-    })?;
-    Ok(pending)
-}
-
 #[async_trait]
 impl FeatureService for GrpcFeatureHandler {
     async fn write(
         &self,
         request: Request<WriteRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let _pending =
-            count_request(&self.gateway, ApiMethod::Write, request.get_ref()).map_err(to_status)?;
+        let _pending = self
+            .gateway
+            .count_request(ApiMethod::Write, request.get_ref())
+            .map_err(to_status)?;
         let timeout = parse_timeout(request.metadata().as_ref());
         let caller = Caller::from_request(&request);
         let response = self
@@ -125,7 +115,9 @@ impl FeatureService for GrpcFeatureHandler {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let _pending = count_request(&self.gateway, ApiMethod::Delete, request.get_ref())
+        let _pending = self
+            .gateway
+            .count_request(ApiMethod::Delete, request.get_ref())
             .map_err(to_status)?;
         let timeout = parse_timeout(request.metadata().as_ref());
         let caller = Caller::from_request(&request);
@@ -143,7 +135,7 @@ async fn admit(
     class: RequestClass,
     batch: &WriteRequest,
 ) -> Result<(AdmissionPermit, PendingRequest), ApiError> {
-    let pending = count_request(gateway, ApiMethod::Write, batch)?;
+    let pending = gateway.count_request(ApiMethod::Write, batch)?;
     let timeout = gateway.settings().default_deadline;
     let permit = gateway.admission().admit(class, timeout).await?;
     permit.check_deadline()?;

@@ -1,17 +1,10 @@
 //! `Lookup` of the gRPC API. The gateway reads the request and writes the response itself: the
 //! layers of the generated server take as long as the lookup's own steps.
 
-use super::{
-    feature::count_request,
-    status::{parse_timeout, to_status},
-};
+use super::{middleware::parse_timeout, status::to_status};
 use crate::{
-    Gateway,
-    access::Caller,
-    admission::{InlineOffer, ResponseSize},
-    keys::count_values,
-    lookup::respond::FRAME_HEADER_BYTES,
-    metrics::ApiMethod,
+    Gateway, access::Caller, admission::ResponseSize, grpc::server::InlineOffer,
+    keys::count_values, lookup::FRAME_HEADER_BYTES, metrics::ApiMethod,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use bytes::{Bytes, BytesMut};
@@ -53,7 +46,9 @@ async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Bo
     let is_large = small_request.as_ref().is_none_or(has_many_rows);
     let mut answer = pin!(async {
         let request = small_request.map_or_else(|| codec::decode_request(message), Ok)?;
-        let _pending = count_request(gateway, ApiMethod::Lookup, &request).map_err(to_status)?;
+        let _pending = gateway
+            .count_request(ApiMethod::Lookup, &request)
+            .map_err(to_status)?;
         let caller = Caller::from_extensions(&head.extensions);
         let timeout = parse_timeout(&head.headers);
         let response = gateway.lookup(&caller, &request, timeout).await;

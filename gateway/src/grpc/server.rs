@@ -2,16 +2,21 @@
 //!
 //! It replaces tonic's own server, which does not limit idle connections or responses that HTTP/2
 //! has not sent yet.
+//!
+//! A connection starts all calls that have arrived, so that admission control sees them before any
+//! of them runs. Then it answers the first lookups, and sends their responses together. This
+//! saves changes of thread and system calls. All other calls continue on tasks of
+//! their own, so a busy connection still uses all threads.
 
 use super::{
-    body_limits::with_limits,
     coalescing::{RejectionFlag, ResponseChunks, coalesce},
-    inline_lookup::{InlineLookups, InlineRunner},
+    lookup,
+    middleware::with_limits,
 };
 use crate::{
     ConnectionSlot, ConnectionTasks,
     admission::{PendingRequests, StartLimiter},
-    open_timeout::OpenTimeoutConnection,
+    connection_limits::OpenTimeoutConnection,
     write_timeout::WriteTimeoutConnection,
 };
 use axum::http::{Request, Response};
@@ -24,10 +29,23 @@ use hyper::{
     service::Service as HyperService,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Duration};
+use parking_lot::Mutex;
+use std::{
+    convert::Infallible,
+    future::Future,
+    mem::take,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink},
-    sync::watch,
+    sync::{SemaphorePermit, watch},
+    task::yield_now,
     time::timeout,
 };
 use tokio_stream::{Stream, StreamExt as _};
@@ -48,6 +66,8 @@ const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a client that does not speak HTTP/2 has to read its response and close the connection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of lookups that a connection answers before it reads again.
+const MAX_INLINE_LOOKUPS: usize = 8;
 
 /// Serves at most `max_connections` at a time until `shutdown`, then waits for the calls in
 /// progress.
@@ -258,146 +278,146 @@ fn share_chunks(body: Body, chunks: ResponseChunks) -> Body {
     }))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{admission::InlineOffer, grpc::lookup, open_timeout::OPEN_TIMEOUT};
-    use axum::http::StatusCode;
-    use h2::client::{self, SendRequest};
-    use std::io;
-    use tokio::{
-        io::{AsyncReadExt as _, DuplexStream, duplex},
-        sync::{Notify, mpsc, oneshot},
-        task::JoinHandle,
-    };
-    use tokio_stream::iter;
-    use tower::service_fn;
+/// The lookups that wait for the connection's own task. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct InlineLookups {
+    calls: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
+    offer: InlineOffer,
+}
 
-    /// A server with one connection. It answers `/now` at once, and all other paths after `release`
-    /// is notified.
-    struct TestConnection {
-        release: Arc<Notify>,
-        stop: Arc<Notify>,
-        server_task: JoinHandle<()>,
+impl InlineLookups {
+    /// Returns the offer for the call that starts next, if it may run on the connection's task.
+    fn offer_for(&self, path: &str) -> Option<InlineOffer> {
+        let may_run = path == lookup::PATH && self.calls.lock().len() < MAX_INLINE_LOOKUPS;
+        may_run.then(|| self.offer.clone())
     }
 
-    impl TestConnection {
-        fn new() -> (Self, DuplexStream) {
-            let (ours, theirs) = duplex(1 << 20);
-            let (release, stop) = (Arc::<Notify>::default(), Arc::<Notify>::default());
-            let (released, stopped) = (Arc::clone(&release), Arc::clone(&stop));
-            let service = service_fn(move |request: Request<Body>| {
-                let (released, is_now) = (Arc::clone(&released), request.uri().path() == "/now");
-                async move {
-                    if !is_now {
-                        released.notified().await;
-                    }
-                    Ok(Response::new(Body::empty()))
-                }
-            });
-            let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
-            let server_task = tokio::spawn(async move {
-                let pending = PendingRequests::default();
-                serve(
-                    service,
-                    connections,
-                    1,
-                    pending,
-                    StartLimiter::default(),
-                    stopped.notified(),
-                )
-                .await;
-            });
-            (
-                Self {
-                    release,
-                    stop,
-                    server_task,
-                },
-                ours,
-            )
+    /// Starts a call. If it has accepted the offer, it waits for [`InlineRunner::run`]; otherwise
+    /// it gets a task of its own. Returns `false` if the call completed at once.
+    fn start(&self, mut call: BoxFuture<'static, ()>) -> bool {
+        let is_inline = self.offer.take_acceptance();
+        if !is_pending(&mut call) {
+            return false;
         }
-    }
-
-    async fn connect(connection: DuplexStream) -> SendRequest<axum::body::Bytes> {
-        let (calls, connection) = client::handshake(connection).await.unwrap();
-        tokio::spawn(async move { drop(connection.await) });
-        calls.ready().await.unwrap()
-    }
-
-    fn call(calls: &mut SendRequest<axum::body::Bytes>, path: &str) -> client::ResponseFuture {
-        let request = Request::post(format!("http://gateway{path}"));
-        let request = request.body(()).unwrap();
-        calls.send_request(request, true).unwrap().0
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_call_delays_no_other_call_and_completes_before_shutdown() {
-        for path in ["/later", lookup::PATH] {
-            let (mut server, connection) = TestConnection::new();
-            let mut calls = connect(connection).await;
-            let slow = call(&mut calls, path);
-            assert!(call(&mut calls, "/now").await.is_ok());
-            server.stop.notify_one();
-            let ends = timeout(Duration::from_secs(5), &mut server.server_task);
-            assert!(ends.await.is_err(), "a call is in flight");
-            server.release.notify_one();
-            assert_eq!(slow.await.unwrap().status(), StatusCode::OK);
-            drop(calls);
-            server.server_task.await.unwrap();
+        if is_inline {
+            self.calls.lock().push(call);
+        } else {
+            tokio::spawn(call);
         }
+        true
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn lookup_that_waits_for_its_turn_ends_with_its_connection() {
-        let (connection, theirs) = duplex(1 << 20);
-        let (permit_sender, mut permits) = mpsc::unbounded_channel();
-        let service = service_fn(move |request: Request<Body>| {
-            request.extensions().get::<InlineOffer>().unwrap().accept();
-            let (permit, released) = oneshot::channel::<()>();
-            permit_sender.send(released).unwrap();
-            async move {
-                let _permit = permit;
-                std::future::pending().await
-            }
-        });
-        let limiter = StartLimiter::default();
-        limiter.permits().acquire().await.unwrap().forget();
-        let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
-        let (pending, never) = (PendingRequests::default(), std::future::pending());
-        tokio::spawn(serve(service, connections, 1, pending, limiter, never));
-
-        let (mut calls, connection) = client::handshake(connection).await.unwrap();
-        let client_task = tokio::spawn(connection);
-        let _response = call(&mut calls, lookup::PATH);
-        let released = permits.recv().await.unwrap();
-        client_task.abort();
-        let released = timeout(Duration::from_secs(5), released).await;
-        assert!(released.is_ok(), "the call must be dropped");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn http1_request_is_answered_with_the_http_port() {
-        let (server, mut connection) = TestConnection::new();
-        let request = b"GET /healthz HTTP/1.1\r\nHost: 127.0.0.1:6570\r\n\r\n";
-        connection.write_all(request).await.unwrap();
-        let mut response = String::new();
-        connection.read_to_string(&mut response).await.unwrap();
-        assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
-        assert!(response.ends_with("HTTP is usually on port 6571\n"));
-        server.stop.notify_one();
-        server.server_task.await.unwrap();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn idle_connection_without_a_request_is_closed() {
-        let (server, mut connection) = TestConnection::new();
-        let mut output = Vec::new();
-        let early = timeout(OPEN_TIMEOUT / 2, connection.read_to_end(&mut output));
-        assert!(early.await.is_err(), "the connection is still open");
-        let late = timeout(OPEN_TIMEOUT, connection.read_to_end(&mut output));
-        late.await.expect("it is closed").unwrap();
-        server.stop.notify_one();
-        server.server_task.await.unwrap();
+    fn is_empty(&self) -> bool {
+        self.calls.lock().is_empty()
     }
 }
+
+/// Polls a call without a waker. Whoever continues the call polls it again and registers one.
+fn is_pending(call: &mut BoxFuture<'static, ()>) -> bool {
+    let mut context = Context::from_waker(Waker::noop());
+    call.as_mut().poll(&mut context).is_pending()
+}
+
+/// Runs the inline lookups of a connection when it is their turn.
+pub(super) struct InlineRunner<'a> {
+    lookups: &'a InlineLookups,
+    limiter: &'a StartLimiter,
+    /// Whether the previous poll of the connection's task answered lookups.
+    has_just_run: bool,
+    next_turn: Option<BoxFuture<'a, Option<SemaphorePermit<'a>>>>,
+}
+
+impl<'a> InlineRunner<'a> {
+    pub(super) fn new(lookups: &'a InlineLookups, limiter: &'a StartLimiter) -> Self {
+        Self {
+            lookups,
+            limiter,
+            has_just_run: false,
+            next_turn: None,
+        }
+    }
+
+    /// Runs each lookup on this task until it is answered or has to wait. In that case it gets a task
+    /// of its own. Returns whether any lookup ran.
+    pub(super) fn run(&mut self, context: &mut Context<'_>) -> bool {
+        let has_just_run = take(&mut self.has_just_run);
+        if self.lookups.is_empty() {
+            return false;
+        }
+        let Poll::Ready(_permit) = self.poll_turn(has_just_run, context) else {
+            return false;
+        };
+        let calls = take(&mut *self.lookups.calls.lock());
+        for mut call in calls {
+            if is_pending(&mut call) {
+                tokio::spawn(call);
+            }
+        }
+        self.has_just_run = true;
+        true
+    }
+
+    /// Makes the task run again if lookups have arrived since [`Self::run`] answered some.
+    pub(super) fn wake_for_next(&self, context: &Context<'_>) {
+        if self.has_just_run && !self.lookups.is_empty() {
+            context.waker().wake_by_ref();
+        }
+    }
+
+    /// Waits for a start permit. Unless the gateway is idle, it also waits until the runtime has
+    /// polled its sockets, so that other connections are read and their calls admitted or rejected.
+    fn poll_turn(
+        &mut self,
+        has_just_run: bool,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<SemaphorePermit<'a>>> {
+        let permits = self.limiter.permits();
+        if !has_just_run
+            && self.next_turn.is_none()
+            && let Ok(permit) = permits.try_acquire()
+        {
+            return Poll::Ready(Some(permit));
+        }
+        let next_turn = self.next_turn.get_or_insert_with(|| {
+            Box::pin(async move {
+                let permit = permits.acquire().await.ok();
+                // A yield ends at the next poll, and the connection's task is polled for many
+                // reasons. A separate task is polled again only after the sockets.
+                let _ = tokio::spawn(yield_now()).await;
+                permit
+            })
+        });
+        let permit = ready!(next_turn.as_mut().poll(context));
+        self.next_turn = None;
+        Poll::Ready(permit)
+    }
+}
+
+/// Drops the lookups of a connection that has ended. Each of them refers to the list that contains
+/// it, so they would otherwise keep their admission permits forever.
+impl Drop for InlineRunner<'_> {
+    fn drop(&mut self) {
+        let calls = take(&mut *self.lookups.calls.lock());
+        drop(calls);
+    }
+}
+
+/// The offer of a connection to run a call on the connection's task. The call then needs no start
+/// permit, because the connection takes one. Only a call that is admitted at once accepts the offer;
+/// from any other request it is removed.
+#[derive(Clone, Default)]
+pub(super) struct InlineOffer(Arc<AtomicBool>);
+
+impl InlineOffer {
+    pub(super) fn accept(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the offer was accepted, and resets it for the next call.
+    fn take_acceptance(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests;

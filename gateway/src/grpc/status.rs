@@ -1,9 +1,8 @@
-//! Converts errors to gRPC statuses with machine-readable details, and reads the timeout of calls.
+//! Converts errors to gRPC statuses with machine-readable details.
 
 use crate::error::ApiError;
-use axum::http::HeaderMap;
 use proto::reason::GrpcCode;
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -45,37 +44,11 @@ pub fn to_grpc_code(code: GrpcCode) -> tonic::Code {
     }
 }
 
-/// Parses the timeout in the call's `grpc-timeout` header. Returns `None` if it is missing or
-/// invalid.
-pub fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_duration(headers.get("grpc-timeout")?.to_str().ok()?)
-}
-
-/// Parses the timeout for each request of a stream. It has the format of `grpc-timeout`, which limits
-/// the whole stream.
-pub fn parse_request_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_duration(headers.get("atoll-request-timeout")?.to_str().ok()?)
-}
-
-fn parse_duration(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // The gRPC protocol allows at most 8 digits.
-    let amount: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
-    Some(match unit {
-        "H" => Duration::from_secs(amount * 3_600),
-        "M" => Duration::from_secs(amount * 60),
-        "S" => Duration::from_secs(amount),
-        "m" => Duration::from_millis(amount),
-        "u" => Duration::from_micros(amount),
-        "n" => Duration::from_nanos(amount),
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proto::reason::{ErrorReason, RequestError};
+    use std::time::Duration;
 
     #[test]
     fn status_has_reason_fields_and_retry_delay() {
@@ -100,24 +73,5 @@ mod tests {
             details.retry_info().unwrap().retry_delay,
             Some(Duration::from_secs(2))
         );
-    }
-
-    #[test]
-    fn timeouts_are_read_in_every_unit() {
-        for (text, expected) in [
-            ("20m", Some(20_000)),
-            ("3S", Some(3_000_000)),
-            ("7u", Some(7)),
-            ("x", None),
-            ("", None),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-timeout", text.parse().unwrap());
-            assert_eq!(
-                parse_timeout(&headers),
-                expected.map(Duration::from_micros),
-                "{text:?}"
-            );
-        }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     access::{Caller, Permission},
     admission::PendingRequest,
     error::ApiError,
-    lookup::{FeatureSelection, admit::check_row_count, check_feature_count},
+    lookup::{FeatureSelection, check_feature_count, plan::check_row_count},
 };
 use axum::{
     http::header,

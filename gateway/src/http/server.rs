@@ -3,7 +3,7 @@
 use super::{request_body_guard::call_router, static_responses};
 use crate::{
     ConnectionSlot, ConnectionTasks,
-    open_timeout::{OPEN_TIMEOUT, OpenTimeoutConnection},
+    connection_limits::{OPEN_TIMEOUT, OpenTimeoutConnection},
     write_timeout::WriteTimeoutConnection,
 };
 use axum::{Router, serve::Listener};

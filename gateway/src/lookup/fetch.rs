@@ -3,15 +3,7 @@
 //! The gateway says which rows it needs and which shards have them. The [`ReplicaReader`] chooses
 //! the replicas, sends hedged requests, and waits until a replica satisfies the consistency token.
 
-mod keys;
-mod node_rows;
-
-pub use keys::KeyBatch;
-pub use node_rows::{EntityRows, NodeRows};
-
-pub(super) use node_rows::{ValidatedRows, validate_rows};
-
-use super::{layout::RowLayout, profile::FetchAttemptProfile};
+use super::staging::{ExceptionalRow, RowLayout, StagedRows};
 use crate::{
     environment::{Deadline, MonotonicInstant},
     trace::TraceContext,
@@ -19,8 +11,8 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
-    id::{EntityId, ProjectId, Revision, ShardId},
-    key::KeyHash,
+    id::{EntityId, NodeId, ProjectId, Revision, ShardId},
+    key::{EntityKey, KeyHash},
     reason::RequestError,
 };
 use std::{sync::Arc, time::Duration};
@@ -89,3 +81,231 @@ pub struct FetchResponse {
     /// The requests to nodes.
     pub attempts: Vec<FetchAttemptProfile>,
 }
+
+/// One request to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FetchAttemptProfile {
+    pub node: NodeId,
+    /// The number of requested shards.
+    pub shard_count: usize,
+    /// Microseconds from the first request until this one was sent.
+    pub sent_after_micros: u64,
+    /// Microseconds until the node responded or the request failed. `None` if neither had happened
+    /// when the lookup continued.
+    pub elapsed_micros: Option<u64>,
+    /// Whether the request was sent while another one was still running.
+    pub is_hedge: bool,
+    /// The number of shards for which the lookup used this node's rows.
+    pub used_shard_count: usize,
+}
+
+/// Entity keys in their canonical encoding, concatenated.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyBatch {
+    bytes: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+/// The space for a key. Most keys are shorter: numbers, ids or URLs.
+const USUAL_KEY_BYTES: usize = 96;
+
+impl KeyBatch {
+    /// Creates an empty batch with capacity for `count` keys of usual size.
+    #[must_use]
+    pub fn with_capacity(count: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(count * USUAL_KEY_BYTES),
+            ends: Vec::with_capacity(count),
+        }
+    }
+
+    #[inline]
+    pub fn push(&mut self, key: &EntityKey) {
+        self.push_canonical(key.as_bytes());
+    }
+
+    /// Adds a key that is already in its canonical encoding.
+    #[inline]
+    pub fn push_canonical(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends
+            .push(u32::try_from(self.bytes.len()).expect("10,000 keys of 1 KiB fit"));
+    }
+
+    /// Returns the size of all keys together.
+    #[must_use]
+    pub fn total_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the number of keys.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns whether the batch is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// Returns the canonical encoding of the key with this index.
+    ///
+    /// # Panics
+    /// If there are fewer keys.
+    #[must_use]
+    #[inline]
+    pub fn get(&self, index: usize) -> &[u8] {
+        let start = index
+            .checked_sub(1)
+            .map_or(0, |previous| self.ends[previous]);
+        &self.bytes[start as usize..self.ends[index] as usize]
+    }
+
+    /// Iterates over the canonical encodings in order.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.len()).map(|index| self.get(index))
+    }
+}
+
+/// The rows from one node. They are complete for each shard that the node answered.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NodeRows {
+    /// For each group of the request, the rows that this node returned.
+    pub groups: Vec<EntityRows>,
+}
+
+/// The rows of some keys of one group, in all its views.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EntityRows {
+    /// The indexes of the keys in the group, in ascending order.
+    pub keys: Vec<u32>,
+    /// For each view of the group, one row per key.
+    pub views: Vec<StagedRows>,
+}
+
+impl NodeRows {
+    /// Removes the rows of some shards. `should_retain` receives the index of a shard in
+    /// [`FetchRequest::shards`], and returns whether its rows stay.
+    pub fn retain_shards(
+        &mut self,
+        request: &FetchRequest,
+        mut should_retain: impl FnMut(u16) -> bool,
+    ) {
+        for (rows, group) in self.groups.iter_mut().zip(&request.groups) {
+            let mut is_retained = |key: &u32| should_retain(group.shard_indexes[*key as usize]);
+            if rows.keys.iter().all(&mut is_retained) {
+                continue;
+            }
+            let flags_by_row: Vec<bool> = rows.keys.iter().map(is_retained).collect();
+            let mut remaining_flags = flags_by_row.iter();
+            rows.keys
+                .retain(|_| *remaining_flags.next().expect("one for each key"));
+            for staging in &mut rows.views {
+                staging.retain_rows(&flags_by_row);
+            }
+        }
+    }
+
+    /// Returns the indexes of the shards in which at least one row could not be read.
+    #[must_use]
+    pub fn shards_with_unavailable_rows(&self, request: &FetchRequest) -> Vec<u16> {
+        let mut shard_indexes = Vec::new();
+        for (rows, group) in self.groups.iter().zip(&request.groups) {
+            let exceptions = rows.views.iter().flat_map(StagedRows::exceptional_rows);
+            let unavailable = exceptions
+                .filter(|(_, exception)| *exception == ExceptionalRow::Unavailable)
+                .map(|(row, _)| group.shard_indexes[rows.keys[*row as usize] as usize]);
+            shard_indexes.extend(unavailable);
+        }
+        shard_indexes.sort_unstable();
+        shard_indexes.dedup();
+        shard_indexes
+    }
+
+    /// Returns whether the shape of these rows matches `request`. It does not check their content.
+    #[must_use]
+    pub fn matches_request(&self, request: &FetchRequest) -> bool {
+        self.groups.len() == request.groups.len()
+            && self
+                .groups
+                .iter()
+                .zip(&request.groups)
+                .all(|(rows, group)| rows.matches_group(group))
+    }
+}
+
+impl EntityRows {
+    fn matches_group(&self, group: &EntityRead) -> bool {
+        let is_in_group = |key: &u32| (*key as usize) < group.keys.len();
+        self.keys.is_sorted_by(|a, b| a < b)
+            && self.keys.last().is_none_or(is_in_group)
+            && self.views.len() == group.views.len()
+            && self
+                .views
+                .iter()
+                .zip(&group.views)
+                .all(|(staging, layout)| {
+                    staging.layout() == layout && staging.row_count() == self.keys.len()
+                })
+    }
+}
+
+/// The rows that match the request, and the keys without a row.
+#[derive(Debug)]
+pub struct ValidatedRows {
+    pub node_rows: Vec<NodeRows>,
+    pub missing_keys: Vec<Vec<u32>>,
+}
+
+/// Drops the rows of a node if they do not match the request or repeat a key of another node.
+/// Rows of the wrong shape must never lead to wrong values.
+pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) -> ValidatedRows {
+    let mut received: Vec<Vec<bool>> = fetch
+        .groups
+        .iter()
+        .map(|group| vec![false; group.keys.len()])
+        .collect();
+    node_rows.retain(|rows| {
+        let is_valid = rows.matches_request(fetch) && has_only_new_keys(rows, &received);
+        if is_valid {
+            mark_received(rows, &mut received);
+        } else {
+            tracing::error!("dropped the rows of a replica because they do not match the request");
+        }
+        is_valid
+    });
+    let missing_keys = received
+        .iter()
+        .map(|received_keys| find_missing(received_keys))
+        .collect();
+    ValidatedRows {
+        node_rows,
+        missing_keys,
+    }
+}
+
+fn has_only_new_keys(node_rows: &NodeRows, received: &[Vec<bool>]) -> bool {
+    let mut groups = node_rows.groups.iter().zip(received);
+    groups.all(|(rows, received_keys)| !rows.keys.iter().any(|key| received_keys[*key as usize]))
+}
+
+fn mark_received(node_rows: &NodeRows, received: &mut [Vec<bool>]) {
+    for (rows, received_keys) in node_rows.groups.iter().zip(received) {
+        rows.keys
+            .iter()
+            .for_each(|key| received_keys[*key as usize] = true);
+    }
+}
+
+fn find_missing(received: &[bool]) -> Vec<u32> {
+    let missing = received
+        .iter()
+        .zip(0..)
+        .filter(|(is_received, _)| !**is_received);
+    missing.map(|(_, key)| key).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@
 
 use super::{
     assemble::{ColumnEncoding, ValueEncoding},
-    layout::RowLayout,
+    staging::RowLayout,
 };
 use crate::{
     catalog::{

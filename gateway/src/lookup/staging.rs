@@ -5,21 +5,187 @@
 //! defaults are left to the assemble step, which applies them with a single `now` for the whole
 //! lookup.
 
+mod cells;
 mod codec;
 mod copy;
 
-use super::layout::{RowLayout, StagedColumn, VARIABLE_RANGE_BYTES};
 use proto::{
     codec::DecodeError,
+    id::{FeatureId, ViewId},
     limits::MESSAGE_BYTES,
-    record::{CellState, RecordCells, RecordView},
-    row::{Cell, CellValue, RegionalValue, Row},
+    record::RecordView,
+    row::Row,
     schema::{Combine, RowSchema},
     time::EventTime,
-    value,
+    types::FeatureType,
 };
 use smallvec::SmallVec;
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
+
+/// A column in a staged row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StagedColumn {
+    pub feature: FeatureId,
+    /// The type in the newest schema, which staged values have.
+    pub ty: FeatureType,
+    /// How regional values are combined to one value.
+    pub combine: Combine,
+    /// The offset in the row.
+    pub offset: usize,
+    /// The number of bytes in the row: the width of the value, or for variable length, of its start
+    /// and end in the variable bytes.
+    pub width: usize,
+}
+
+impl StagedColumn {
+    /// Returns whether the value has a variable length, so that the row only contains its range.
+    #[must_use]
+    pub const fn is_variable(&self) -> bool {
+        self.ty.width().is_none()
+    }
+}
+
+/// A run of bytes that can be copied unchanged from a record to a staged row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ByteRun {
+    /// Where it is in the record's fixed area.
+    pub record_range: Range<usize>,
+    /// Where it is in the staged row.
+    pub row_range: Range<usize>,
+}
+
+/// The columns of one view that a lookup reads, and their layout in staged rows.
+///
+/// The columns are in the order of their feature ids, as in a stored record. So adjacent columns of
+/// fixed width can be copied as one run of bytes. A value of variable length is not in the row
+/// itself: the row contains the start and end of the value in the [variable
+/// bytes](StagedRows::variable_bytes), which all rows share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowLayout {
+    schema: Arc<RowSchema>,
+    columns: Vec<StagedColumn>,
+    runs: Vec<ByteRun>,
+    row_bytes: usize,
+    has_regional_values: bool,
+    has_only_runs: bool,
+}
+
+/// The bytes that a value of variable length takes in a staged row: its start and end in the
+/// variable bytes.
+const VARIABLE_RANGE_BYTES: usize = 8;
+
+impl RowLayout {
+    /// Creates the layout for `features`, in any order and with or without duplicates.
+    #[must_use]
+    pub fn new(schema: Arc<RowSchema>, features: impl IntoIterator<Item = FeatureId>) -> Self {
+        let mut features: Vec<FeatureId> = features.into_iter().collect();
+        features.sort_unstable();
+        features.dedup();
+        let mut row_bytes = 0;
+        let columns: Vec<StagedColumn> = features
+            .into_iter()
+            .map(|feature| {
+                let column = schema.columns()[usize::from(feature.0)];
+                let (offset, width) =
+                    (row_bytes, column.ty.width().unwrap_or(VARIABLE_RANGE_BYTES));
+                row_bytes += width;
+                StagedColumn {
+                    feature,
+                    ty: column.ty,
+                    combine: column.combine,
+                    offset,
+                    width,
+                }
+            })
+            .collect();
+        let has_regional_values = columns
+            .iter()
+            .any(|column| column.combine != Combine::Latest);
+        let runs = find_runs(&schema, &columns);
+        let has_only_runs = !has_regional_values && !columns.iter().any(StagedColumn::is_variable);
+        Self {
+            schema,
+            columns,
+            runs,
+            row_bytes,
+            has_regional_values,
+            has_only_runs,
+        }
+    }
+
+    #[must_use]
+    pub fn view(&self) -> ViewId {
+        self.schema.view()
+    }
+
+    /// The newest schema, whose types the staged values have.
+    #[must_use]
+    pub fn schema(&self) -> &Arc<RowSchema> {
+        &self.schema
+    }
+
+    #[must_use]
+    pub fn columns(&self) -> &[StagedColumn] {
+        &self.columns
+    }
+
+    /// The runs to copy from a record of [`Self::schema`] whose columns all have values. They
+    /// exclude columns of variable length and columns with regional values.
+    #[must_use]
+    pub fn runs(&self) -> &[ByteRun] {
+        &self.runs
+    }
+
+    /// Returns the size of a staged row.
+    #[must_use]
+    pub const fn row_bytes(&self) -> usize {
+        self.row_bytes
+    }
+
+    /// Returns whether the runs fill a row completely: all columns have a fixed width, and none has
+    /// regional values.
+    #[must_use]
+    pub const fn has_only_runs(&self) -> bool {
+        self.has_only_runs
+    }
+
+    /// Returns whether a column has regional values.
+    #[must_use]
+    pub const fn has_regional_values(&self) -> bool {
+        self.has_regional_values
+    }
+
+    /// Returns the index of a feature in [`Self::columns`].
+    #[must_use]
+    pub fn column_index(&self, feature: FeatureId) -> Option<usize> {
+        self.columns
+            .binary_search_by_key(&feature, |column| column.feature)
+            .ok()
+    }
+}
+
+fn find_runs(schema: &RowSchema, columns: &[StagedColumn]) -> Vec<ByteRun> {
+    let mut runs: Vec<ByteRun> = Vec::new();
+    for column in columns {
+        if column.is_variable() || column.combine != Combine::Latest {
+            continue;
+        }
+        let record_offset = schema.offset(column.feature);
+        match runs.last_mut() {
+            Some(run)
+                if run.record_range.end == record_offset && run.row_range.end == column.offset =>
+            {
+                run.record_range.end += column.width;
+                run.row_range.end += column.width;
+            }
+            _ => runs.push(ByteRun {
+                record_range: record_offset..record_offset + column.width,
+                row_range: column.offset..column.offset + column.width,
+            }),
+        }
+    }
+    runs
+}
 
 /// Rows of one view, in the order of the requested keys.
 #[derive(Debug, Clone, PartialEq)]
@@ -144,7 +310,7 @@ impl StagedRows {
 
     /// Returns where the value of a variable-length column is in [`Self::variable_bytes`].
     #[must_use]
-    fn variable_range(&self, row: usize, column: &StagedColumn) -> std::ops::Range<usize> {
+    fn variable_range(&self, row: usize, column: &StagedColumn) -> Range<usize> {
         let start = row * self.layout.row_bytes() + column.offset;
         let read_u32 = |offset: usize| {
             u32::from_le_bytes(
@@ -160,46 +326,6 @@ impl StagedRows {
     #[must_use]
     pub const fn is_truncated(&self) -> bool {
         self.is_truncated
-    }
-
-    /// Keeps only the rows whose flag is `true`. The variable bytes stay as they are.
-    ///
-    /// # Panics
-    /// If the number of flags differs from the number of rows.
-    pub fn retain_rows(&mut self, flags: &[bool]) {
-        assert_eq!(
-            flags.len(),
-            self.row_count(),
-            "there must be one flag for each row"
-        );
-        let mut next_indexes = 0..;
-        let new_index_by_row: Vec<Option<u32>> = flags
-            .iter()
-            .map(|is_retained| is_retained.then(|| next_indexes.next()).flatten())
-            .collect();
-        let row_bytes = self.layout.row_bytes();
-        let mut retained_bytes = Vec::with_capacity(self.fixed_bytes.len());
-        for (old_index, _) in new_index_by_row
-            .iter()
-            .enumerate()
-            .filter(|(_, index)| index.is_some())
-        {
-            retained_bytes.extend_from_slice(
-                &self.fixed_bytes[old_index * row_bytes..(old_index + 1) * row_bytes],
-            );
-        }
-        self.fixed_bytes = retained_bytes;
-        let mut remaining_flags = flags.iter();
-        self.times.retain(|_| {
-            *remaining_flags
-                .next()
-                .expect("there is one flag for each row")
-        });
-        self.exceptional_rows.retain_mut(|(row, _)| {
-            let index = new_index_by_row[*row as usize];
-            *row = index.unwrap_or(*row);
-            index.is_some()
-        });
     }
 
     /// Takes the exceptional rows. From then on, their staged bytes are what is served.
@@ -361,75 +487,6 @@ impl StagedRows {
         Ok(())
     }
 
-    fn set_record_cells(
-        &mut self,
-        row: usize,
-        cells: &RecordCells<'_>,
-        schema: &RowSchema,
-    ) -> Result<(), DecodeError> {
-        let find_cell = |column: &StagedColumn| {
-            let feature = column.feature;
-            if schema.column(feature).is_none() || cells.state(feature)? == CellState::NotSet {
-                return Ok(None);
-            }
-            if column.combine != Combine::Latest {
-                return cells.regional_values(feature).map(Cell::Regional).map(Some);
-            }
-            let version = cells.version(feature)?;
-            let content = match cells.state(feature)? {
-                CellState::Null | CellState::NotSet => CellValue::Null,
-                CellState::Value => {
-                    CellValue::Value(bytes::Bytes::copy_from_slice(cells.bytes(feature)?))
-                }
-            };
-            Ok(Some(Cell::Latest { version, content }))
-        };
-        self.set_cells(row, find_cell, schema)
-    }
-
-    /// Fills a row from its cells. It is an exception unless all cells have values with the same
-    /// event time.
-    fn set_cells(
-        &mut self,
-        row: usize,
-        mut find_cell: impl FnMut(&StagedColumn) -> Result<Option<Cell>, DecodeError>,
-        schema: &RowSchema,
-    ) -> Result<(), DecodeError> {
-        let layout = Arc::clone(&self.layout);
-        let mut staged_cells = Vec::with_capacity(layout.columns().len());
-        let start = row * layout.row_bytes();
-        for column in layout.columns() {
-            let cell = match find_cell(column)? {
-                None => StagedCell::NotSet,
-                Some(Cell::Regional(regional_values)) => {
-                    StagedCell::Regional(stage_regional_values(&regional_values, column, schema)?)
-                }
-                Some(Cell::Latest {
-                    version,
-                    content: CellValue::Null,
-                }) => StagedCell::Null(version.event_time),
-                Some(Cell::Latest {
-                    version,
-                    content: CellValue::Value(bytes),
-                }) => {
-                    let widened_bytes = widen(&bytes, column, schema)?;
-                    self.write_value(start, column, widened_bytes.as_deref().unwrap_or(&bytes));
-                    StagedCell::Value(version.event_time)
-                }
-            };
-            staged_cells.push(cell);
-        }
-        match find_common_time(&staged_cells) {
-            Some(time) => self.times[row] = time,
-            None => {
-                let row = to_row_number(row);
-                self.exceptional_rows
-                    .push((row, ExceptionalRow::Cells(staged_cells)));
-            }
-        }
-        Ok(())
-    }
-
     fn add_exceptional_row(&mut self, row: usize, exception: ExceptionalRow) {
         // A malformed record may have left some values.
         let row_bytes = self.layout.row_bytes();
@@ -472,127 +529,5 @@ fn to_row_number(index: usize) -> u32 {
     u32::try_from(index).expect("rows of a lookup are limited")
 }
 
-/// Returns the event time of the cells if all are values with the same event time.
-fn find_common_time(cells: &[StagedCell]) -> Option<EventTime> {
-    let StagedCell::Value(first) = cells.first()? else {
-        return None;
-    };
-    cells
-        .iter()
-        .all(|cell| *cell == StagedCell::Value(*first))
-        .then_some(*first)
-}
-
-fn widen(
-    bytes: &[u8],
-    column: &StagedColumn,
-    schema: &RowSchema,
-) -> Result<Option<Vec<u8>>, DecodeError> {
-    let stored_type = schema.columns()[usize::from(column.feature.0)].ty;
-    let malformed = DecodeError {
-        format: "cell",
-        fault: "its type cannot be widened to the type of its feature",
-    };
-    if stored_type != column.ty {
-        return value::widen(stored_type, column.ty, bytes)
-            .map(Some)
-            .ok_or(malformed);
-    }
-    let fits = column.ty.width().is_none_or(|width| width == bytes.len());
-    if fits {
-        Ok(None)
-    } else {
-        Err(DecodeError {
-            format: "cell",
-            fault: "its length does not match its type",
-        })
-    }
-}
-
-fn stage_regional_values(
-    values: &[RegionalValue],
-    column: &StagedColumn,
-    schema: &RowSchema,
-) -> Result<SmallVec<[StagedRegionalValue; 2]>, DecodeError> {
-    values
-        .iter()
-        .map(|regional| {
-            let time = regional.version.event_time;
-            let CellValue::Value(bytes) = &regional.content else {
-                return Ok(StagedRegionalValue { time, value: None });
-            };
-            let widened_bytes = widen(bytes, column, schema)?;
-            let bytes = widened_bytes.as_deref().unwrap_or(bytes);
-            let mut value = [0; 8];
-            let target = value.get_mut(..bytes.len());
-            target
-                .ok_or(DecodeError {
-                    format: "regional value",
-                    fault: "its type cannot combine",
-                })?
-                .copy_from_slice(bytes);
-            Ok(StagedRegionalValue {
-                time,
-                value: Some(value),
-            })
-        })
-        .collect()
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proto::{
-        hlc::Hlc,
-        id::{FeatureId, RegionId, SchemaVersion, ViewId},
-        record::{RecordKind, encode},
-        schema::Column,
-        version::CellVersion,
-    };
-
-    #[test]
-    fn malformed_record_does_not_shift_the_next_rows() {
-        let columns = ["int64", "string"].map(|ty| Column::new(ty.parse().unwrap()));
-        let schema = Arc::new(RowSchema::new(
-            ViewId(1),
-            SchemaVersion(1),
-            columns.to_vec(),
-        ));
-        let layout = Arc::new(RowLayout::new(
-            Arc::clone(&schema),
-            [FeatureId(0), FeatureId(1)],
-        ));
-        let version = CellVersion {
-            event_time: EventTime::saturating(5),
-            write_time: Hlc(6),
-            origin: RegionId(1),
-        };
-        let mut row = Row::default();
-        let cell = |content: &'static [u8]| Cell::Latest {
-            version,
-            content: CellValue::Value(content.into()),
-        };
-        row.set(FeatureId(0), cell(&[7, 0, 0, 0, 0, 0, 0, 0]));
-        row.set(FeatureId(1), cell(b"text"));
-        let good = encode(&row, RecordKind::ImageAndDelta, b"key", &schema)
-            .unwrap()
-            .bytes;
-        let mut malformed = good.clone();
-        let end = RecordView::parse(&good).unwrap().fixed_area_offset() + 8;
-        malformed[end..end + 4].copy_from_slice(&u32::MAX.to_le_bytes());
-
-        let mut staging = StagedRows::with_capacity(layout, 2);
-        let malformed_record = RecordView::parse(&malformed).unwrap();
-        assert!(staging.push_record(&malformed_record, &schema).is_err());
-        staging.push_unavailable();
-        staging
-            .push_record(&RecordView::parse(&good).unwrap(), &schema)
-            .unwrap();
-        let row_bytes = staging.layout().row_bytes();
-        assert_eq!(
-            (staging.row_count(), staging.fixed_bytes().len()),
-            (2, 2 * row_bytes)
-        );
-        assert_eq!(staging.fixed_bytes()[row_bytes], 7);
-    }
-}
+mod tests;

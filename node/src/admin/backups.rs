@@ -15,8 +15,8 @@ use proto::{
     reason::ErrorReason,
 };
 use raft::{
-    idempotency::IdempotencyKey,
     registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource},
+    state_machine::IdempotencyKey,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tonic::Status;

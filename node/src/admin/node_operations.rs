@@ -13,8 +13,8 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use raft::{
-    idempotency::IdempotencyKey,
     placement::{PlacementCommand, PlacementOutcome},
+    state_machine::IdempotencyKey,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -11,10 +11,10 @@ use gateway::grpc::to_status;
 use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
 use raft::{
     group::ProposeError,
-    idempotency::IdempotencyKey,
     placement::{
         Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardConfig,
     },
+    state_machine::IdempotencyKey,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

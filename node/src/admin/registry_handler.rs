@@ -23,11 +23,11 @@ use proto::{
     suggestion,
 };
 use raft::{
-    idempotency::IdempotencyKey,
     registry::{
         self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan,
         RegistryRequest,
     },
+    state_machine::IdempotencyKey,
 };
 use std::sync::Arc;
 use wire::v1;

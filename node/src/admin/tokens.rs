@@ -15,11 +15,11 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use raft::{
-    idempotency::IdempotencyKey,
     registry::{
         RegistryRequest,
         access::{AccessRole, AccessToken, RoleGrant, TokenPurpose},
     },
+    state_machine::IdempotencyKey,
 };
 use std::{sync::Arc, time::Duration};
 use transport::security::{JoinToken, random_bits};

@@ -19,7 +19,7 @@ mod repair;
 mod scrubber;
 
 use crate::{
-    lookup::fetch::LocalShardReader,
+    lookup::LocalShardReader,
     metadata::{region_directory::RegionDirectory, region_view::RegionView},
     shard::ShardDriverEvent,
 };

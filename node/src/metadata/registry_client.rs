@@ -6,8 +6,8 @@ use gateway::{access::Caller, error::ApiError};
 use proto::{id::Revision, reason::ErrorReason, request::RequestId};
 use raft::{
     group::ProposeError,
-    idempotency::IdempotencyKey,
     registry::{Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest},
+    state_machine::IdempotencyKey,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;

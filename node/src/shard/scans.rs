@@ -13,7 +13,7 @@ mod snapshot_uploader;
 mod stored_snapshot;
 
 use crate::{
-    lookup::fetch::LocalShardReader,
+    lookup::LocalShardReader,
     metadata::region_view::RegionView,
     peer::{encoding, methods::PeerCall},
 };

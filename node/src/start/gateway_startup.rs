@@ -10,10 +10,7 @@ use crate::{
         listeners,
     },
     ingest::{IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, SourceOperator},
-    lookup::{
-        fetch::{FetchClient, HedgeMetrics},
-        replica_fetcher::{CrossRegionFetchHandler, RemoteRowCache, ReplicaFetcher},
-    },
+    lookup::{CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, ReplicaFetcher},
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     metrics,
     peer::methods::PeerCall,

@@ -12,10 +12,7 @@ use crate::{
     clock::offsets::ClockOffsets,
     endpoints::readiness::{self, ReadinessSources},
     ingest::{SourceConnector, SourceOperator, SourceProgressTable},
-    lookup::{
-        fetch::{FetchHandler, LocalShardReader},
-        store_reader::StoreReader,
-    },
+    lookup::{FetchHandler, LocalShardReader},
     maintenance::{
         consistency_check::ConsistencyChecker,
         corruption_repair::{CorruptionRepairer, RepairHandler},
@@ -462,7 +459,7 @@ fn register_read_handlers(
         environment.components.blocking,
     );
     let local_shard_reader = LocalShardReader::new(
-        StoreReader::new(Arc::clone(store)),
+        Arc::clone(store),
         table.clone(),
         global.catalogs(),
         Arc::clone(clock),

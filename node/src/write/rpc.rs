@@ -22,7 +22,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::{environment::Deadline, slow_log::SlowLog, write::writer::WriteBatch};
+use gateway::{call_log::SlowLog, environment::Deadline, write::writer::WriteBatch};
 use proto::{
     id::{NodeId, ShardId},
     reason::{ErrorReason, RequestError},

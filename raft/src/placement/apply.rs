@@ -8,7 +8,7 @@ use super::{
         ShardConfig,
     },
 };
-use crate::idempotency::IdempotencyKey;
+use crate::state_machine::IdempotencyKey;
 use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId};
 use std::{collections::BTreeSet, sync::Arc};
 

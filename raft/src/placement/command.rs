@@ -7,7 +7,7 @@ use super::{
     source::{CheckpointUpdate, SourceCommand},
     state::{PlacementPolicy, RegisteredNode, ReplicaId, ShardConfig},
 };
-use crate::{idempotency::IdempotencyKey, state_machine};
+use crate::state_machine::{self, IdempotencyKey};
 use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId, SourceId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! The state that a regional Raft group agrees on: the nodes of the region and its shard map.
 
 use super::source::SourceState;
-use crate::idempotency::IdempotencyKey;
+use crate::state_machine::IdempotencyKey;
 use proto::id::{
     Epoch, Incarnation, NodeId, ProcessRunId, RegionId, Revision, ShardId, SourceId, StoreId,
 };

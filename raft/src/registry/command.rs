@@ -12,7 +12,7 @@ use super::{
     restore::RestoreSource,
     state::Registry,
 };
-use crate::{idempotency::IdempotencyKey, state_machine};
+use crate::state_machine::{self, IdempotencyKey};
 use proto::{
     id::{NodeId, RegionId, Revision, TokenId, ViewId},
     name::Name,

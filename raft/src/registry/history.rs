@@ -10,7 +10,7 @@ use super::{
     source::Source,
     state::{Entity, Registry, Service, View},
 };
-use crate::idempotency::IdempotencyKey;
+use crate::state_machine::IdempotencyKey;
 use proto::{
     id::{EntityId, ProjectId, Revision, ServiceId, SourceId, ViewId},
     reason::{ErrorReason, RequestError},

@@ -15,7 +15,6 @@ use proto::{
     time::EventTime,
 };
 use raft::{
-    idempotency::IdempotencyKey,
     placement::{
         Placement, PlacementCommand, ReplicaId, ShardChange, ShardUpdate,
         state::{NodeAddresses, PlacementPolicy, RegisteredNode},
@@ -33,7 +32,7 @@ use raft::{
         },
         restore::RestoreSource,
     },
-    state_machine::{StateMachine, VersionedCommand},
+    state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
 };
 use std::{
     collections::BTreeSet,

@@ -9,9 +9,9 @@ use crate::{
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
+    event::StreamCommand,
     remote::RemoteEntry,
     replica_core::ReplicaCore,
-    stream_command::StreamCommand,
     streams::StreamHead,
 };
 use proto::{

@@ -5,7 +5,7 @@ use super::{
     transaction_line::{LineKind, TransactionLine, pounds},
     window::{EventSums, KeyEvent, SlidingWindows},
 };
-use client::cell_input::CellInput;
+use client::rows::CellInput;
 use proto::value::TypedValue;
 use std::{
     collections::{BTreeMap, BTreeSet},

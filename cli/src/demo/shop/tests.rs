@@ -2,14 +2,14 @@
 //! each time.
 
 use super::{
+    Shop,
     customer::{ACTIVITY, PROFILE, part_of_week},
     item::{CATALOG, SALES},
-    state::Shop,
     transaction_line::{LineKind, OrderId, TransactionLine},
     window::WINDOW_LENGTHS_MICROS,
 };
 use crate::demo::data;
-use client::cell_input::CellInput;
+use client::rows::CellInput;
 use proto::value::TypedValue;
 use std::collections::{BTreeMap, BTreeSet};
 

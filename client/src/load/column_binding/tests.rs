@@ -199,3 +199,20 @@ fn values_in_the_path_are_the_same_in_all_rows() {
         "{message}"
     );
 }
+
+#[test]
+fn column_is_mapped_or_excluded() {
+    let mapped: ColumnMapping = "LDA 00=lda_00".parse().unwrap();
+    assert_eq!(
+        (mapped.column.as_str(), mapped.target.as_deref()),
+        ("LDA 00", Some("lda_00"))
+    );
+    let left_out: ColumnMapping = "shares=-".parse().unwrap();
+    assert_eq!(left_out.target, None);
+    for bad in ["", "a", "=b", "a="] {
+        assert!(
+            bad.parse::<ColumnMapping>().is_err(),
+            "{bad:?} was accepted"
+        );
+    }
+}

@@ -1,4 +1,4 @@
-//! Copies rows from one [`StagedRows`] to another.
+//! Copies and removes staged rows.
 
 use super::{StagedRows, to_row_number};
 use std::sync::Arc;
@@ -22,6 +22,46 @@ impl StagedRows {
     pub fn append(&mut self, other: &Self) {
         assert_eq!(self.layout, other.layout, "the layouts must be the same");
         (0..other.row_count()).for_each(|at| self.push_copy(other, at));
+    }
+
+    /// Keeps only the rows whose flag is `true`. The variable bytes stay as they are.
+    ///
+    /// # Panics
+    /// If the number of flags differs from the number of rows.
+    pub fn retain_rows(&mut self, flags: &[bool]) {
+        assert_eq!(
+            flags.len(),
+            self.row_count(),
+            "there must be one flag for each row"
+        );
+        let mut next_indexes = 0..;
+        let new_index_by_row: Vec<Option<u32>> = flags
+            .iter()
+            .map(|is_retained| is_retained.then(|| next_indexes.next()).flatten())
+            .collect();
+        let row_bytes = self.layout.row_bytes();
+        let mut retained_bytes = Vec::with_capacity(self.fixed_bytes.len());
+        for (old_index, _) in new_index_by_row
+            .iter()
+            .enumerate()
+            .filter(|(_, index)| index.is_some())
+        {
+            retained_bytes.extend_from_slice(
+                &self.fixed_bytes[old_index * row_bytes..(old_index + 1) * row_bytes],
+            );
+        }
+        self.fixed_bytes = retained_bytes;
+        let mut remaining_flags = flags.iter();
+        self.times.retain(|_| {
+            *remaining_flags
+                .next()
+                .expect("there is one flag for each row")
+        });
+        self.exceptional_rows.retain_mut(|(row, _)| {
+            let index = new_index_by_row[*row as usize];
+            *row = index.unwrap_or(*row);
+            index.is_some()
+        });
     }
 
     fn push_copy(&mut self, other: &Self, source_index: usize) {
@@ -60,7 +100,8 @@ impl StagedRows {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::RowLayout, *};
+    use super::*;
+    use crate::lookup::staging::RowLayout;
     use proto::{
         hlc::Hlc,
         id::{FeatureId, RegionId, SchemaVersion, ViewId},

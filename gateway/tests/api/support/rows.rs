@@ -7,8 +7,7 @@ use gateway::{
     environment::{GatewayClock, MonotonicInstant},
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
-        layout::RowLayout,
-        staging::StagedRows,
+        staging::{RowLayout, StagedRows},
     },
     write::writer::{
         RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WritePartOutcome,

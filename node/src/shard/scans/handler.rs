@@ -5,7 +5,7 @@ use super::{
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
 use crate::{
-    lookup::fetch::LocalShardReader,
+    lookup::LocalShardReader,
     peer::{dispatcher::PeerCallHandler, encoding},
 };
 use async_trait::async_trait;

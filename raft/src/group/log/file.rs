@@ -5,7 +5,7 @@
 //! positions in it are written again first. Corruption in the middle of the log is final: a vote or
 //! an entry that this node acknowledged may be lost, so the node must not participate any more.
 
-use super::record::{LogRecord, LogRecordError, LogState};
+use super::{LogRecord, LogRecordError, LogState};
 use crate::group::{REPLACE_ADVICE, types::RaftEntry};
 use parking_lot::Mutex;
 use std::{

@@ -5,8 +5,8 @@
 //! they are reported to openraft.
 
 use super::{
+    LogRecord, LogState,
     file::{DurableSnapshotIndex, LogFile, LogFileError, SharedLogFile},
-    record::{LogRecord, LogState},
 };
 use crate::group::{
     runtime::{BlockingExecutor, RaftRuntime},

@@ -2,12 +2,11 @@
 
 use super::{apply_successfully, policy, region, registered_node, replica};
 use crate::{
-    idempotency::IdempotencyKey,
     placement::{
         Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardUpdate,
         command::PlacementError, state::OPERATOR_CHANGES,
     },
-    state_machine::{StateMachine, VersionedCommand},
+    state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
 };
 use proto::{
     id::{Epoch, Incarnation, NodeId, ProcessRunId, ShardId, StoreId},

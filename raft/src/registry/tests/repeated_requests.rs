@@ -6,12 +6,11 @@ use super::{
     command, parse_yaml,
 };
 use crate::{
-    idempotency::IdempotencyKey,
     registry::{
         BreakingChanges, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
         access::AccessRole, quota::Quota,
     },
-    state_machine::StateMachine as _,
+    state_machine::{IdempotencyKey, StateMachine as _},
 };
 use proto::{
     id::{Revision, TokenId},

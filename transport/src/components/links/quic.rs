@@ -6,7 +6,7 @@
 //! verified.
 
 use super::{Connection, LinkEndpoint, LinkNetwork};
-use crate::components::listener_errors::{PAUSE_AFTER_ERROR, log_listener_error};
+use crate::components::network::{PAUSE_AFTER_ERROR, log_listener_error};
 use crate::security::{LinkTlsConfig, PeerSecurity};
 use async_trait::async_trait;
 use parking_lot::Mutex;

@@ -1,0 +1,102 @@
+//! Tests which permissions callers have.
+
+use super::*;
+use proto::name::Name;
+use raft::registry::access::TokenHash;
+
+fn caller(grants: &[(AccessRole, Option<&str>)]) -> Caller {
+    let grant = |(role, project): &(AccessRole, Option<&str>)| RoleGrant {
+        role: *role,
+        project: project.map(|name| Name::new(name).unwrap()),
+    };
+    Caller::from_token(Arc::new(AccessToken {
+        id: TokenId(7),
+        hash: TokenHash([0; 32]),
+        name: "ci".into(),
+        purpose: TokenPurpose::Access(grants.iter().map(grant).collect()),
+        expires_at_millis: None,
+        created_at_millis: 0,
+        created_by: String::new(),
+    }))
+}
+
+const PERMISSIONS: [Permission; 5] = [
+    Permission::See,
+    Permission::Read,
+    Permission::Write,
+    Permission::Define,
+    Permission::Administer,
+];
+
+#[test]
+fn role_grants_its_permissions_only_in_its_project() {
+    let table = [
+        (AccessRole::Reader, [true, true, false, false, false]),
+        (AccessRole::Writer, [true, false, true, false, false]),
+        (AccessRole::Registrar, [true, false, false, true, false]),
+        (AccessRole::Admin, [true; 5]),
+    ];
+    for (role, expected) in table {
+        let project_caller = caller(&[(role, Some("shop"))]);
+        let cluster_caller = caller(&[(role, None)]);
+        for (permission, is_permitted) in PERMISSIONS.into_iter().zip(expected) {
+            assert_eq!(
+                project_caller
+                    .require_in_project(permission, "shop")
+                    .is_ok(),
+                is_permitted,
+                "{role} {permission:?}"
+            );
+            assert_eq!(
+                project_caller.require_in_any_project(permission).is_ok(),
+                is_permitted,
+                "{role} {permission:?}"
+            );
+            assert!(
+                project_caller
+                    .require_in_project(permission, "other")
+                    .is_err()
+                    && project_caller.require_in_project(permission, "").is_err()
+            );
+            assert!(project_caller.require_in_cluster(permission).is_err());
+            assert_eq!(
+                cluster_caller
+                    .require_in_project(permission, "other")
+                    .is_ok(),
+                is_permitted
+            );
+            assert_eq!(
+                cluster_caller.require_in_cluster(permission).is_ok(),
+                is_permitted
+            );
+        }
+    }
+}
+
+#[test]
+fn error_names_caller_role_and_project() {
+    let result =
+        caller(&[(AccessRole::Reader, Some("shop"))]).require_in_project(Permission::Write, "shop");
+    let failure = result.unwrap_err();
+    assert_eq!(failure.reason, ErrorReason::Forbidden);
+    assert_eq!(
+        failure.message,
+        "ci (token 0000000000000007) does not have the role writer in project \"shop\"; ask an administrator for a token that has it"
+    );
+}
+
+#[test]
+fn unauthenticated_has_no_permission_and_unrestricted_has_all() {
+    for permission in PERMISSIONS {
+        assert!(
+            Caller::unauthenticated()
+                .require_in_any_project(permission)
+                .is_err()
+        );
+        assert!(
+            Caller::unrestricted()
+                .require_in_cluster(permission)
+                .is_ok()
+        );
+    }
+}

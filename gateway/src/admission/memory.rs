@@ -1,0 +1,331 @@
+//! Limits the memory of calls: of requests that the gateway is receiving or working on, and of
+//! responses that clients have not read yet. A request that does not fit is refused.
+//!
+//! An HTTP/2 client that opens no flow-control window leaves its responses in this process, one for
+//! each of its calls. Their bytes are counted until they are handed to the connection. That happens
+//! in slices, so that a stalled connection holds little more than is counted. If there are too
+//! many, the oldest are dropped.
+//!
+//! A call keeps its admission permit until its response is handed over, because a process that
+//! creates responses faster than it can send them runs too many calls. If a client does not read
+//! its response for long, the call returns its permit, since a slow client says nothing about the
+//! load of the process.
+
+use super::{AdmissionController, AdmissionPermit};
+use crate::error::ApiError;
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
+use proto::reason::ErrorReason;
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+/// The limit for the memory of all large requests: four of the largest, or very many of usual size.
+pub const MAX_PENDING_REQUEST_BYTES: usize = 256 << 20;
+/// The first bytes of a request are not counted, since the limit on concurrent calls suffices for
+/// small requests.
+const FREE_BYTES: usize = 64 << 10;
+/// When a refused caller should try again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The requests of a gateway. Clones share the count.
+#[derive(Debug, Clone, Default)]
+pub struct PendingRequests(Arc<AtomicUsize>);
+
+/// The memory of one request. It counts until this value is dropped.
+#[derive(Debug)]
+pub struct PendingRequest {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl PendingRequests {
+    /// Starts to count a request.
+    #[must_use]
+    pub fn start(&self) -> PendingRequest {
+        PendingRequest {
+            total: Arc::clone(&self.0),
+            bytes: 0,
+        }
+    }
+
+    /// The bytes that count now.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl PendingRequest {
+    /// Counts more bytes, or refuses the request if there are too many.
+    pub fn add_bytes(&mut self, count: usize) -> Result<(), ApiError> {
+        self.set_bytes(self.bytes.saturating_add(count))
+    }
+
+    /// Changes the size of the request, or refuses the request if that is too large.
+    pub fn set_bytes(&mut self, bytes: usize) -> Result<(), ApiError> {
+        let counted_before = self.counted_bytes();
+        self.bytes = bytes;
+        let counted = self.counted_bytes();
+        if counted <= counted_before {
+            let released = counted_before - counted;
+            self.total.fetch_sub(released, Ordering::Relaxed);
+            return Ok(());
+        }
+        let added = counted - counted_before;
+        let total = self.total.fetch_add(added, Ordering::Relaxed) + added;
+        if total <= MAX_PENDING_REQUEST_BYTES {
+            return Ok(());
+        }
+        if counted > MAX_PENDING_REQUEST_BYTES {
+            let message = format!(
+                "the request needs more than {MAX_PENDING_REQUEST_BYTES} bytes of memory; split it"
+            );
+            return Err(ApiError::new(ErrorReason::TooLarge, message));
+        }
+        let message = "this gateway has no memory for another large request; try again later, use another gateway, or \
+                       split the request";
+        Err(ApiError::new(ErrorReason::Overloaded, message).retry_after(RETRY_DELAY))
+    }
+
+    fn counted_bytes(&self) -> usize {
+        self.bytes.saturating_sub(FREE_BYTES)
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        self.total
+            .fetch_sub(self.counted_bytes(), Ordering::Relaxed);
+    }
+}
+
+/// The limit for the bytes of unread responses: enough for a few of the largest, or for very many
+/// of usual size.
+pub const MAX_PENDING_RESPONSE_BYTES: usize = 512 << 20;
+/// The minimum time for which an unread response is kept when the limit is reached.
+const MIN_RETENTION_MICROS: u64 = 10_000_000;
+/// The maximum time for which a call keeps its permit while its response is unread.
+const MAX_PERMIT_MICROS: u64 = 100_000;
+/// The number of bytes that a connection receives at once.
+const SLICE_BYTES: usize = 64 << 10;
+
+/// The size of a response that is not encoded yet. The handler attaches it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ResponseSize(pub usize);
+
+/// The unread responses of a gateway.
+#[derive(Default)]
+pub(crate) struct PendingResponses {
+    bytes: AtomicUsize,
+    table: Mutex<PendingResponseTable>,
+}
+
+#[derive(Default)]
+struct PendingResponseTable {
+    /// By number, so the oldest is the first.
+    responses: BTreeMap<u64, PendingResponse>,
+    last_number: u64,
+    /// Responses with lower numbers have returned their permits.
+    first_with_permit: u64,
+}
+
+struct PendingResponse {
+    slot: Arc<ResponseSlot>,
+    bytes: usize,
+    created_at_micros: u64,
+    permit: Option<AdmissionPermit>,
+}
+
+/// Holds a response; empty once the response was dropped.
+struct ResponseSlot(Mutex<Option<ResponseContent>>);
+
+struct ResponseContent {
+    body: Body,
+    /// The rest of the last frame of `body`, not handed to the connection yet.
+    rest: Bytes,
+}
+
+impl PendingResponses {
+    /// Returns whether another response may be created. Makes space by dropping responses that were
+    /// unread for too long.
+    pub(crate) fn has_capacity(&self, now_micros: u64) -> bool {
+        if self.bytes.load(Ordering::Relaxed) < MAX_PENDING_RESPONSE_BYTES {
+            return true;
+        }
+        let mut table = self.table.lock();
+        while let Some(oldest) = table.responses.first_entry()
+            && now_micros.saturating_sub(oldest.get().created_at_micros) >= MIN_RETENTION_MICROS
+        {
+            let response = oldest.remove();
+            *response.slot.0.lock() = None;
+            self.bytes.fetch_sub(response.bytes, Ordering::Relaxed);
+        }
+        self.bytes.load(Ordering::Relaxed) < MAX_PENDING_RESPONSE_BYTES
+    }
+
+    /// Releases the permits of calls whose responses were unread for too long.
+    pub(crate) fn release_permits_of_slow_readers(&self, now_micros: u64) {
+        let mut table = self.table.lock();
+        let first_number = table.first_with_permit;
+        let old_responses =
+            table
+                .responses
+                .range_mut(first_number..)
+                .take_while(|(_, response)| {
+                    now_micros.saturating_sub(response.created_at_micros) >= MAX_PERMIT_MICROS
+                });
+        let mut last_number = None;
+        let mut permits = Vec::new();
+        for (number, response) in old_responses {
+            last_number = Some(*number);
+            permits.extend(response.permit.take());
+        }
+        table.first_with_permit = last_number.map_or(first_number, |number| number + 1);
+        drop(table);
+        // Dropping a permit releases it.
+        drop(permits);
+    }
+
+    /// Returns the bytes of all unread responses.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    fn insert(
+        &self,
+        slot: &Arc<ResponseSlot>,
+        bytes: usize,
+        permit: Option<AdmissionPermit>,
+        now_micros: u64,
+    ) -> u64 {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let mut table = self.table.lock();
+        table.last_number += 1;
+        let number = table.last_number;
+        let response = PendingResponse {
+            slot: Arc::clone(slot),
+            bytes,
+            created_at_micros: now_micros,
+            permit,
+        };
+        table.responses.insert(number, response);
+        number
+    }
+
+    fn remove(&self, number: u64) {
+        let response = self.table.lock().responses.remove(&number);
+        if let Some(response) = response {
+            self.bytes.fetch_sub(response.bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The body of a response that is counted until the client has read it.
+pub(crate) struct TrackedResponseBody {
+    controller: Arc<AdmissionController>,
+    number: u64,
+    slot: Arc<ResponseSlot>,
+}
+
+impl TrackedResponseBody {
+    /// Counts a response of `bytes` until it is read. It holds the call's permit until then, but
+    /// not for long.
+    pub(crate) fn new(
+        controller: &Arc<AdmissionController>,
+        bytes: usize,
+        permit: Option<AdmissionPermit>,
+        body: Body,
+    ) -> Self {
+        let content = ResponseContent {
+            body,
+            rest: Bytes::new(),
+        };
+        let slot = Arc::new(ResponseSlot(Mutex::new(Some(content))));
+        let number =
+            controller
+                .pending_responses()
+                .insert(&slot, bytes, permit, controller.now_micros());
+        Self {
+            controller: Arc::clone(controller),
+            number,
+            slot,
+        }
+    }
+}
+
+impl Drop for TrackedResponseBody {
+    fn drop(&mut self) {
+        self.controller.pending_responses().remove(self.number);
+    }
+}
+
+impl ResponseContent {
+    fn next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.rest.is_empty() {
+            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => frame,
+                other => return Poll::Ready(other),
+            };
+            match frame.into_data() {
+                Ok(data) => self.rest = data,
+                Err(frame) => return Poll::Ready(Some(Ok(frame))),
+            }
+        }
+        let slice = self.rest.split_to(self.rest.len().min(SLICE_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(slice))))
+    }
+}
+
+impl HttpBody for TrackedResponseBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        match self.slot.0.lock().as_mut() {
+            Some(content) => content.next(context),
+            None => Poll::Ready(Some(Err(axum::Error::new(
+                "the client did not read the response in time, and the gateway dropped it to free memory",
+            )))),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let slot = self.slot.0.lock();
+        slot.as_ref()
+            .is_some_and(|content| content.rest.is_empty() && content.body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let slot = self.slot.0.lock();
+        let Some(content) = slot.as_ref() else {
+            return SizeHint::default();
+        };
+        let rest = content.rest.len() as u64;
+        let body = content.body.size_hint();
+        let mut hint = SizeHint::new();
+        hint.set_lower(body.lower() + rest);
+        if let Some(upper) = body.upper() {
+            hint.set_upper(upper + rest);
+        }
+        hint
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

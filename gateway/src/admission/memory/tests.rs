@@ -1,0 +1,158 @@
+//! Tests how requests and unread responses are counted, and what happens when memory is full.
+
+use super::*;
+use crate::{admission::RequestClass, environment::GatewayClock, metrics::RejectionMetrics};
+use http_body_util::BodyExt as _;
+use std::sync::atomic::AtomicU64;
+
+#[test]
+fn large_requests_are_refused_until_others_are_done() {
+    let requests = PendingRequests::default();
+    let mut small = requests.start();
+    small.add_bytes(FREE_BYTES).unwrap();
+    assert_eq!(requests.bytes(), 0);
+    let mut large: Vec<PendingRequest> = (0..4).map(|_| requests.start()).collect();
+    for request in &mut large {
+        request
+            .add_bytes(MAX_PENDING_REQUEST_BYTES / 4 + FREE_BYTES)
+            .unwrap();
+    }
+    let mut refused = requests.start();
+    let error = refused.add_bytes(FREE_BYTES + 1).unwrap_err();
+    assert_eq!(error.reason, ErrorReason::Overloaded);
+    let error = refused
+        .set_bytes(MAX_PENDING_REQUEST_BYTES * 2)
+        .unwrap_err();
+    assert_eq!(error.reason, ErrorReason::TooLarge);
+    drop((refused, large.pop()));
+    requests.start().add_bytes(1 << 20).unwrap();
+    large[0].set_bytes(0).unwrap();
+    assert_eq!(requests.bytes(), MAX_PENDING_REQUEST_BYTES / 2);
+    drop(large);
+    assert_eq!(requests.bytes(), 0);
+}
+
+/// A clock that tests advance.
+#[derive(Default)]
+pub struct SteppedClock(pub AtomicU64);
+
+impl GatewayClock for SteppedClock {
+    fn monotonic_micros(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn wall_micros(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test]
+async fn response_is_sent_in_slices_and_counted_until_it_is_read() {
+    let controller =
+        AdmissionController::new(Arc::<SteppedClock>::default(), RejectionMetrics::default());
+    let content = vec![7; SLICE_BYTES * 2 + 1];
+    let mut body = TrackedResponseBody::new(
+        &controller,
+        content.len(),
+        None,
+        Body::from(content.clone()),
+    );
+    assert_eq!(controller.pending_responses().bytes(), content.len());
+    assert_eq!(body.size_hint().exact(), Some(content.len() as u64));
+    let mut read = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let data = frame.unwrap().into_data().unwrap();
+        assert!(data.len() <= SLICE_BYTES);
+        read.extend_from_slice(&data);
+    }
+    assert!(body.is_end_stream());
+    drop(body);
+    assert_eq!((read, controller.pending_responses().bytes()), (content, 0));
+}
+
+#[tokio::test]
+async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
+    let clock = Arc::<SteppedClock>::default();
+    let controller = AdmissionController::new(
+        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        RejectionMetrics::default(),
+    );
+    let running = || {
+        controller
+            .concurrency_status(RequestClass::Lookup)
+            .running_calls
+    };
+    let mut bodies = Vec::new();
+    for _ in 0..3 {
+        let permit = controller
+            .admit(RequestClass::Lookup, Duration::MAX)
+            .await
+            .unwrap();
+        bodies.push(TrackedResponseBody::new(
+            &controller,
+            10,
+            Some(permit),
+            Body::from("a response"),
+        ));
+    }
+    assert_eq!(running(), 3);
+    bodies.pop();
+    assert_eq!(running(), 2);
+    clock.0.store(MAX_PERMIT_MICROS - 1, Ordering::Relaxed);
+    controller
+        .pending_responses()
+        .release_permits_of_slow_readers(controller.now_micros());
+    assert_eq!(running(), 2);
+    clock.0.store(MAX_PERMIT_MICROS, Ordering::Relaxed);
+    let other = controller
+        .admit(RequestClass::Lookup, Duration::MAX)
+        .await
+        .unwrap();
+    assert_eq!(
+        running(),
+        1,
+        "a new call reclaims the permits of slow clients"
+    );
+    drop((bodies, other));
+    assert_eq!(running(), 0, "each permit was released once");
+}
+
+#[tokio::test]
+async fn old_unread_responses_are_dropped_when_memory_is_full() {
+    let clock = Arc::<SteppedClock>::default();
+    let controller = AdmissionController::new(
+        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        RejectionMetrics::default(),
+    );
+    let add_response =
+        |bytes| TrackedResponseBody::new(&controller, bytes, None, Body::from("a response"));
+    let (mut old, half) = (
+        add_response(MAX_PENDING_RESPONSE_BYTES / 2),
+        MAX_PENDING_RESPONSE_BYTES / 2,
+    );
+    clock.0.store(MIN_RETENTION_MICROS - 1, Ordering::Relaxed);
+    let mut new = add_response(half);
+    assert!(
+        !controller
+            .pending_responses()
+            .has_capacity(controller.now_micros()),
+        "no response is old enough to be dropped"
+    );
+    clock.0.store(MIN_RETENTION_MICROS, Ordering::Relaxed);
+    assert!(
+        controller
+            .pending_responses()
+            .has_capacity(controller.now_micros())
+    );
+    assert!(
+        old.frame().await.unwrap().is_err(),
+        "the old response was dropped"
+    );
+    assert!(new.frame().await.unwrap().is_ok());
+    drop((old, new));
+    assert_eq!(
+        controller.pending_responses().bytes(),
+        0,
+        "each response is subtracted once"
+    );
+}

@@ -1,0 +1,263 @@
+//! Limits the connections of a listener: their number, and the time until their first bytes. Each
+//! connection has a task of its own.
+//!
+//! Somebody who opens connections and sends nothing must not keep others out. So at the limit, a new
+//! connection replaces the oldest one on which no request has arrived.
+
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    io,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
+    task::AbortHandle,
+    time::Sleep,
+};
+
+/// The maximum number of connections of a listener for clients. Each needs some tens of KiB, and an
+/// attacker can keep many slow ones open at little cost.
+pub const MAX_CONNECTIONS: usize = 4_096;
+
+/// The tasks of a listener's connections.
+pub struct ConnectionTasks {
+    max_count: usize,
+    table: Arc<Mutex<ConnectionTable>>,
+}
+
+#[derive(Default)]
+struct ConnectionTable {
+    /// The number of slots that exist.
+    count: usize,
+    /// The tasks of connections without a request, by number, so the oldest is the first.
+    unused: BTreeMap<u64, AbortHandle>,
+    last_number: u64,
+}
+
+/// The place of one connection within the limit.
+pub struct ConnectionSlot {
+    number: u64,
+    is_used: AtomicBool,
+    table: Arc<Mutex<ConnectionTable>>,
+}
+
+impl ConnectionTasks {
+    /// `max_count` is the maximum number of connections.
+    #[must_use]
+    pub fn new(max_count: usize) -> Self {
+        Self {
+            max_count,
+            table: Arc::default(),
+        }
+    }
+
+    /// Returns a slot for a new connection. At the limit, it closes the oldest connection without a
+    /// request; `None` if there is none.
+    #[must_use]
+    pub fn reserve(&self) -> Option<ConnectionSlot> {
+        let mut table = self.table.lock();
+        let replaced = if table.count < self.max_count {
+            None
+        } else {
+            Some(table.unused.pop_first()?)
+        };
+        table.count += 1;
+        table.last_number += 1;
+        let number = table.last_number;
+        drop(table);
+        if let Some((_, task)) = replaced {
+            tracing::debug!("closed the oldest connection without a request: there are too many");
+            task.abort();
+        }
+        Some(ConnectionSlot {
+            number,
+            is_used: AtomicBool::new(false),
+            table: Arc::clone(&self.table),
+        })
+    }
+}
+
+impl ConnectionSlot {
+    /// Starts the task of the connection, which must close when the future is dropped.
+    pub fn spawn<F>(self, serve: impl FnOnce(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let slot = Arc::new(self);
+        let (serving, task_slot) = (serve(Arc::clone(&slot)), Arc::clone(&slot));
+        let task = tokio::spawn(async move {
+            serving.await;
+            drop(task_slot);
+        });
+        let mut table = slot.table.lock();
+        if !slot.is_used.load(Ordering::Acquire) {
+            table.unused.insert(slot.number, task.abort_handle());
+        }
+        drop(table);
+    }
+
+    /// Records that a request has arrived. The connection is not replaced from now on.
+    pub fn mark_used(&self) {
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Release);
+            self.table.lock().unused.remove(&self.number);
+        }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        table.count -= 1;
+        table.unused.remove(&self.number);
+    }
+}
+
+/// How long a connection may take to send its first bytes.
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this many bytes, the version of HTTP is known.
+const VERSION_BYTES: usize = 24;
+/// The maximum length of the start of a connection that is read in advance.
+const START_BYTES: usize = 1 << 10;
+
+/// A connection that must show its version of HTTP within [`OPEN_TIMEOUT`]. The HTTP servers' own
+/// timeout for request headers starts only then.
+pub struct OpenTimeoutConnection<C> {
+    connection: C,
+    read_bytes: usize,
+    deadline: Pin<Box<Sleep>>,
+    /// Bytes that were read in advance. The next reads return them.
+    start: Vec<u8>,
+}
+
+impl<C> OpenTimeoutConnection<C> {
+    /// Wraps a connection that was just accepted.
+    pub fn new(connection: C) -> Self {
+        Self {
+            connection,
+            read_bytes: 0,
+            deadline: Box::pin(tokio::time::sleep(OPEN_TIMEOUT)),
+            start: Vec::new(),
+        }
+    }
+}
+
+impl<C: AsyncRead + Unpin> OpenTimeoutConnection<C> {
+    /// Waits for the first bytes and returns them. Later reads return them too. Call it once, before
+    /// any read.
+    pub async fn peek_start(&mut self) -> io::Result<&[u8]> {
+        let mut start = vec![0; START_BYTES];
+        let length = self.read(&mut start).await?;
+        start.truncate(length);
+        self.start = start;
+        Ok(&self.start)
+    }
+}
+
+impl<C: AsyncRead + Unpin> AsyncRead for OpenTimeoutConnection<C> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.start.is_empty() {
+            let length = self.start.len().min(buffer.remaining());
+            buffer.put_slice(&self.start[..length]);
+            self.start.drain(..length);
+            return Poll::Ready(Ok(()));
+        }
+        let previous_length = buffer.filled().len();
+        let polled = Pin::new(&mut self.connection).poll_read(context, buffer);
+        if self.read_bytes >= VERSION_BYTES {
+            return polled;
+        }
+        self.read_bytes += buffer.filled().len() - previous_length;
+        if polled.is_pending() && self.deadline.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        polled
+    }
+}
+
+impl<C: AsyncWrite + Unpin> AsyncWrite for OpenTimeoutConnection<C> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_shutdown(context)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.connection.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::pending;
+    use tokio::sync::oneshot;
+
+    /// Opens a connection. The receiver fails when the connection is closed.
+    fn open(tasks: &ConnectionTasks, has_request: bool) -> Option<oneshot::Receiver<()>> {
+        let (connection, closed) = oneshot::channel::<()>();
+        tasks.reserve()?.spawn(|slot| async move {
+            if has_request {
+                slot.mark_used();
+            }
+            pending::<()>().await;
+            drop(connection);
+        });
+        Some(closed)
+    }
+
+    #[tokio::test]
+    async fn new_connection_replaces_the_oldest_one_without_a_request() {
+        let tasks = ConnectionTasks::new(3);
+        let mut used = open(&tasks, true).unwrap();
+        let (first, mut second) = (open(&tasks, false).unwrap(), open(&tasks, false).unwrap());
+        tokio::task::yield_now().await;
+        let mut third = open(&tasks, true).unwrap();
+        first.await.unwrap_err();
+        assert!(
+            second
+                .try_recv()
+                .is_err_and(|error| error == oneshot::error::TryRecvError::Empty)
+        );
+        open(&tasks, true).unwrap();
+        second.await.unwrap_err();
+        tokio::task::yield_now().await;
+        assert!(open(&tasks, true).is_none(), "all connections are in use");
+        for connection in [&mut used, &mut third] {
+            assert_eq!(
+                connection.try_recv(),
+                Err(oneshot::error::TryRecvError::Empty)
+            );
+        }
+    }
+}
