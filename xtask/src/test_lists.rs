@@ -134,6 +134,10 @@ pub const REAL_TIME_TESTS: TestList = &[
     ("store engine", &["concurrent::"]),
 ];
 
+/// The tests that keep two cores busy, besides the scenarios of `chaos`. Nothing runs beside them at
+/// normal priority.
+pub const EXCLUSIVE_TESTS: TestList = &[("cli regions", &["demo_recovers_from_outages"])];
+
 /// The programs with the largest clusters and the longest tests. One slot runs them in this order,
 /// while the other slot runs the small tests.
 pub const LARGE_PROGRAMS: &[&str] = &[
@@ -155,7 +159,7 @@ pub fn includes(list: TestList, program: &str, test: &str) -> bool {
 /// Returns the entries of the lists that match none of the tests, which are pairs of a program and
 /// a test name.
 pub fn find_unused_entries(tests: &[(&str, &str)]) -> Vec<String> {
-    let named_tests = [LONG_TESTS, REAL_TIME_TESTS]
+    let named_tests = [LONG_TESTS, REAL_TIME_TESTS, EXCLUSIVE_TESTS]
         .into_iter()
         .flatten()
         .flat_map(|(program, parts)| parts.iter().map(|part| (*program, *part)));

@@ -1,7 +1,6 @@
-//! Runs the tests of the workspace in two lanes at once. Tests that depend on real time mostly wait,
-//! and many of them fail if a process gets no processor for seconds: two of them run at a time.
-//! Simulations and most unit tests only compute: they run in the background, at the lowest
-//! priority, and use what the other lane leaves.
+//! Runs the tests of the workspace. Many tests that depend on real time fail if they get no processor
+//! for seconds, so at most two of them run at a time. Simulations and most unit tests only compute:
+//! they run in the background, at the lowest priority, and use what the others leave.
 
 use std::collections::VecDeque;
 use std::io::BufReader;
@@ -16,7 +15,8 @@ use cargo_metadata::{Artifact, Message};
 
 use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
 use crate::test_lists::{
-    BACKGROUND_PACKAGES, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS, find_unused_entries, includes,
+    BACKGROUND_PACKAGES, EXCLUSIVE_TESTS, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS,
+    find_unused_entries, includes,
 };
 
 /// The packages whose integration tests start `atoll` processes.
@@ -73,12 +73,15 @@ impl TestBinary {
     }
 
     fn lane_of(&self, test: &str) -> TestLane {
-        if self.package == "chaos" && includes(LONG_TESTS, &self.name, test) {
+        let is_scenario = self.package == "chaos" && includes(LONG_TESTS, &self.name, test);
+        if is_scenario || includes(EXCLUSIVE_TESTS, &self.name, test) {
             TestLane::Exclusive
         } else if BACKGROUND_PACKAGES.contains(&self.package.as_str())
             && !includes(REAL_TIME_TESTS, &self.name, test)
         {
             TestLane::Background
+        } else if self.starts_processes {
+            TestLane::Processes
         } else {
             TestLane::RealTime
         }
@@ -88,10 +91,13 @@ impl TestBinary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TestLane {
     Background,
-    RealTime,
-    /// The fault scenarios under load. They check response times, so they run one after the other,
-    /// before the tests of [`Self::RealTime`].
+    /// Tests that need both cores. They run first, one after the other.
     Exclusive,
+    /// Tests with real timers, but without processes. They run before the clusters, which they would
+    /// slow down.
+    RealTime,
+    /// The other tests that start `atoll`.
+    Processes,
 }
 
 /// The tests that one process runs.
@@ -134,9 +140,10 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
             run_jobs(jobs, TestSlot::Background, &build.atoll)
         });
         let exclusive = run_jobs(jobs(TestLane::Exclusive), TestSlot::First, &build.atoll);
-        let shared = run_in_two_slots(jobs(TestLane::RealTime), &build.atoll);
+        let units = run_in_two_slots(jobs(TestLane::RealTime), &build.atoll);
+        let processes = run_in_two_slots(jobs(TestLane::Processes), &build.atoll);
         let background = background.join().expect("the lane does not panic");
-        (background, [exclusive, shared].concat())
+        (background, [exclusive, units, processes].concat())
     });
     let documentation = cargo(root, &["test", "--doc", "--quiet"])
         .args(workspace_arguments())
@@ -368,6 +375,7 @@ mod tests {
             let lanes = [
                 TestLane::Exclusive,
                 TestLane::RealTime,
+                TestLane::Processes,
                 TestLane::Background,
             ];
             lanes.map(|lane| {
@@ -377,10 +385,16 @@ mod tests {
             })
         };
         let background = "registry::e registry::f";
-        let real_time = "streams::a, streams::b, group::d";
-        assert_eq!(plan(TestScope::Short), ["", real_time, background]);
-        let real_time = "streams::a, streams::b, snapshots::c, group::d";
-        assert_eq!(plan(TestScope::Full), ["faults", real_time, background]);
+        let processes = "streams::a, streams::b";
+        assert_eq!(
+            plan(TestScope::Short),
+            ["", "group::d", processes, background]
+        );
+        let processes = "streams::a, streams::b, snapshots::c";
+        assert_eq!(
+            plan(TestScope::Full),
+            ["faults", "group::d", processes, background]
+        );
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl Service<Request<Body>> for Middleware {
     /// rejects it.
     fn call(&mut self, mut request: Request<Body>) -> CallFuture {
         let Some(endpoint) = find_endpoint(request.uri().path()) else {
-            // The services answer unknown paths in the same way.
+            // tonic's router would answer with this status too.
             let status =
                 Status::unimplemented(format!("there is no gRPC method {}", request.uri().path()));
             return Either::Left(ready(Ok(status.into_http())));
