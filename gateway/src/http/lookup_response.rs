@@ -2,7 +2,7 @@
 
 use super::{
     text::{encode_bytes, format_seconds, format_timestamp},
-    values::{ColumnValues, JsonStyle},
+    values::{ColumnValues, JsonStyle, NumberFormatter},
 };
 use crate::{error::ApiError, lookup::assemble::ValueStatus};
 use schemars::JsonSchema;
@@ -95,7 +95,8 @@ impl LookupJsonResponse {
         // A value with its status takes about 20 bytes.
         let value_count = self.response.columns.len() * (self.response.row_count as usize + 4);
         let mut body = Vec::with_capacity(value_count * 20);
-        serde_json::to_writer(&mut body, self)
+        let mut serializer = serde_json::Serializer::with_formatter(&mut body, NumberFormatter);
+        self.serialize(&mut serializer)
             .map_err(|error| ApiError::internal(format!("the response is not JSON: {error}")))?;
         Ok(body)
     }
