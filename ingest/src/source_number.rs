@@ -101,11 +101,17 @@ impl SourceNumber {
     }
 }
 
+const MAX_SHOWN_DIGITS: usize = 60;
+
 impl fmt::Display for SourceNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Integer(value) => write!(f, "{value}"),
             Self::Float { value, .. } => write!(f, "{value}"),
+            // A record can have any number of digits.
+            Self::Decimal(text) if text.len() > MAX_SHOWN_DIGITS => {
+                write!(f, "{text:.MAX_SHOWN_DIGITS$}…")
+            }
             Self::Decimal(text) => f.write_str(text),
         }
     }
