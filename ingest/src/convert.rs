@@ -148,8 +148,12 @@ fn read_time(value: &FieldValue<'_>, rules: ConversionRules) -> Result<i64, Inva
             })
         }
         (value, Some(unit)) => {
-            let name = format!("a time in {}", unit.as_str());
-            let number: i64 = read_number(value, &name, rules)?.to_integer(&name)?;
+            let number = if let FieldValue::Integer(number) = value {
+                *number
+            } else {
+                let name = format!("a time in {}", unit.as_str());
+                read_number(value, &name, rules)?.to_integer(&name)?
+            };
             unit.to_micros(number).ok_or_else(|| {
                 InvalidValueError(format!(
                     "{number} {} after 1970 is out of range",

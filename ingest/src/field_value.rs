@@ -10,6 +10,9 @@ use serde::{
 use serde_json::Value as Json;
 use std::{borrow::Cow, fmt};
 
+/// The number of fields for which a JSON object reserves space.
+const USUAL_FIELDS: usize = 8;
+
 /// A value of a record.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FieldValue<'a> {
@@ -154,6 +157,9 @@ impl<'de> Visitor<'de> for FieldValueVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = Vec::new();
         while let Some(FieldName(name)) = map.next_key()? {
+            if fields.is_empty() {
+                fields.reserve(USUAL_FIELDS);
+            }
             fields.push((name, map.next_value()?));
         }
         Ok(FieldValue::Record(fields))

@@ -262,10 +262,24 @@ impl CompiledMapping {
                 may_have_base64_decimals,
                 ..feature.rules
             };
-            if is_null {
-                cells.push(feature.id, None);
-            } else {
-                cells.push_encoded(feature.id, |out| encode_cell(feature, value, rules, out))?;
+            // The most common values are stored as they are.
+            match (feature.ty, value) {
+                (_, FieldValue::Null) => cells.push(feature.id, None),
+                (FeatureType::Scalar(ScalarType::Int64), FieldValue::Integer(number)) => {
+                    cells.push_number(feature.id, number.to_le_bytes());
+                }
+                (FeatureType::Scalar(ScalarType::Float64), FieldValue::Float64(number)) => {
+                    cells.push_number(feature.id, number.to_le_bytes());
+                }
+                (FeatureType::Scalar(ScalarType::String), FieldValue::Text(text))
+                    if text.len() <= CELL_BYTES =>
+                {
+                    cells.push(feature.id, Some(text.as_bytes()));
+                }
+                _ => {
+                    cells
+                        .push_encoded(feature.id, |out| encode_cell(feature, value, rules, out))?;
+                }
             }
         }
         if !has_field {
@@ -375,13 +389,9 @@ fn encode_cell(
         let message = format!("feature {name}: {error}");
         RequestError::for_field(ErrorReason::WrongType, path.text.as_str(), message)
     };
-    if let (FeatureType::Scalar(ScalarType::String), FieldValue::Text(text)) = (ty, value) {
-        buffer.extend_from_slice(text.as_bytes());
-    } else {
-        let typed = convert(value, *ty, rules).map_err(|error| wrong_type(error.0))?;
-        let encoded = typed.encode_into(*ty, buffer);
-        encoded.map_err(|error| wrong_type(error.to_string()))?;
-    }
+    let typed = convert(value, *ty, rules).map_err(|error| wrong_type(error.0))?;
+    let encoded = typed.encode_into(*ty, buffer);
+    encoded.map_err(|error| wrong_type(error.to_string()))?;
     let size = buffer.len();
     if size > CELL_BYTES {
         let message =

@@ -10,20 +10,28 @@ use bytes::{Bytes, BytesMut};
 const NULL: u32 = u32::MAX;
 const HEAD_BYTES: usize = 6;
 /// The maximum capacity that is reserved in advance.
-const MAX_INITIAL_BYTES: usize = 64 << 10;
+const MAX_INITIAL_BYTES: usize = 128 << 10;
 
 /// The cells that a write sets in one row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellList {
     count: u16,
+    has_null: bool,
     bytes: Bytes,
 }
 
 impl CellList {
     /// Takes the bytes of `count` cells, whose form the caller has checked.
     #[must_use]
-    pub const fn from_checked_bytes(count: u16, bytes: Bytes) -> Self {
-        Self { count, bytes }
+    pub fn from_checked_bytes(count: u16, bytes: Bytes) -> Self {
+        let mut cells = Self {
+            count,
+            has_null: false,
+            bytes,
+        };
+        let has_null = cells.iter().any(|(_, value)| value.is_none());
+        cells.has_null = has_null;
+        cells
     }
 
     /// The encoded cells.
@@ -36,6 +44,18 @@ impl CellList {
     #[must_use]
     pub const fn count(&self) -> u16 {
         self.count
+    }
+
+    /// Whether any cell is a null.
+    #[must_use]
+    pub const fn has_null(&self) -> bool {
+        self.has_null
+    }
+
+    /// The size of all values together.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.bytes.len() - usize::from(self.count) * HEAD_BYTES
     }
 
     /// The cells with their stored bytes, or `None` for a null.
@@ -83,6 +103,7 @@ impl FromIterator<(FeatureId, CellValue)> for CellList {
 #[derive(Debug)]
 pub struct CellListBuilder {
     count: u16,
+    has_null: bool,
     bytes: BytesMut,
     /// The value that is being encoded.
     value: Vec<u8>,
@@ -95,6 +116,7 @@ impl CellListBuilder {
         let expected_bytes = rows * cells * (HEAD_BYTES + 8);
         Self {
             count: 0,
+            has_null: false,
             bytes: BytesMut::with_capacity(expected_bytes.min(MAX_INITIAL_BYTES)),
             value: Vec::new(),
         }
@@ -107,14 +129,19 @@ impl CellListBuilder {
         let length = value.map_or(NULL, |value| {
             u32::try_from(value.len()).expect("the size of a cell is limited")
         });
-        let ([e, f], [a, b, c, d]) = (feature.0.to_le_bytes(), length.to_le_bytes());
-        self.bytes.extend_from_slice(&[e, f, a, b, c, d]);
-        match value.unwrap_or_default() {
-            // With a constant length, the copy is one instruction instead of a call.
-            value if value.len() == 8 => self.bytes.extend_from_slice(&value[..8]),
-            value if value.len() == 4 => self.bytes.extend_from_slice(&value[..4]),
-            value => self.bytes.extend_from_slice(value),
-        }
+        self.bytes.extend_from_slice(&encode_head(feature, length));
+        self.bytes.extend_from_slice(value.unwrap_or_default());
+        self.has_null |= value.is_none();
+        self.count += 1;
+    }
+
+    /// Like [`Self::push`], for a value of at most 8 bytes. A copy of constant length is faster.
+    #[inline]
+    pub fn push_number<const WIDTH: usize>(&mut self, feature: FeatureId, value: [u8; WIDTH]) {
+        let mut cell = [0; HEAD_BYTES + 8];
+        cell[..HEAD_BYTES].copy_from_slice(&encode_head(feature, WIDTH as u32));
+        cell[HEAD_BYTES..HEAD_BYTES + WIDTH].copy_from_slice(&value);
+        self.bytes.extend_from_slice(&cell[..HEAD_BYTES + WIDTH]);
         self.count += 1;
     }
 
@@ -136,6 +163,7 @@ impl CellListBuilder {
     pub fn finish_row(&mut self) -> CellList {
         CellList {
             count: std::mem::take(&mut self.count),
+            has_null: std::mem::take(&mut self.has_null),
             bytes: self.bytes.split().freeze(),
         }
     }
@@ -143,8 +171,15 @@ impl CellListBuilder {
     /// Discards the cells of the current row.
     pub fn discard_row(&mut self) {
         self.count = 0;
+        self.has_null = false;
         self.bytes.clear();
     }
+}
+
+#[inline]
+fn encode_head(feature: FeatureId, length: u32) -> [u8; HEAD_BYTES] {
+    let ([a, b], [c, d, e, f]) = (feature.0.to_le_bytes(), length.to_le_bytes());
+    [a, b, c, d, e, f]
 }
 
 #[cfg(test)]

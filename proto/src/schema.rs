@@ -80,6 +80,7 @@ pub struct RowSchema {
     offsets: Vec<u32>,
     fixed_bytes: usize,
     combines_regions: bool,
+    has_variable_columns: bool,
 }
 
 impl RowSchema {
@@ -102,6 +103,7 @@ impl RowSchema {
             combines_regions: columns
                 .iter()
                 .any(|column| column.combine != Combine::Latest),
+            has_variable_columns: columns.iter().any(Column::is_variable),
             columns,
             offsets,
             fixed_bytes,
@@ -140,6 +142,12 @@ impl RowSchema {
     #[must_use]
     pub const fn combines_regions(&self) -> bool {
         self.combines_regions
+    }
+
+    /// Whether any column has its values in the variable area.
+    #[must_use]
+    pub const fn has_variable_columns(&self) -> bool {
+        self.has_variable_columns
     }
 
     /// The size of the fixed area in bytes.

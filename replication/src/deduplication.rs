@@ -82,7 +82,9 @@ impl DeduplicationTable {
     /// The receipt of a committed request.
     #[must_use]
     pub fn get(&self, key: &RequestKey) -> Option<&WriteReceipt> {
-        self.receipts.get(key)
+        // Nearly all requests are new, and their ids are later than all others.
+        let (newest, _) = self.receipts.last_key_value()?;
+        (key <= newest).then(|| self.receipts.get(key))?
     }
 
     /// All requests, the oldest id first.

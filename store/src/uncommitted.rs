@@ -147,6 +147,11 @@ impl UncommittedQueue {
     }
 
     fn remove_images(&mut self, entry: &UncommittedEntry) {
+        if self.entries.is_empty() {
+            self.images.clear();
+            self.images.shrink_to(RETAINED_HASHES, |images| images.hash);
+            return;
+        }
         for row in &entry.rows {
             if let Ok(mut images) = self
                 .images
@@ -158,9 +163,6 @@ impl UncommittedQueue {
                     images.remove();
                 }
             }
-        }
-        if self.entries.is_empty() {
-            self.images.shrink_to(RETAINED_HASHES, |images| images.hash);
         }
     }
 

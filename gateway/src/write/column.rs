@@ -378,7 +378,11 @@ impl FeatureValues {
                 if self.is_stored_as_sent
                     && self.cells.get(row).is_none_or(|cell| *cell == VALUE) =>
             {
-                cells.push(self.feature, Some(&bytes[row * width..][..*width]));
+                match width {
+                    8 => cells.push_number::<8>(self.feature, bytes.as_chunks().0[row]),
+                    4 => cells.push_number::<4>(self.feature, bytes.as_chunks().0[row]),
+                    _ => cells.push(self.feature, Some(&bytes[row * width..][..*width])),
+                }
                 Ok(())
             }
             _ => self.check_and_push_cell(row, cells),

@@ -11,7 +11,6 @@ use proto::{
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     request::RequestPartNumber,
 };
-use std::collections::BTreeMap;
 
 /// Space in an entry for its header and for the rejections that the primary records with it.
 const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
@@ -23,80 +22,75 @@ const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
 /// first part is appended.
 #[must_use]
 pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
-    // Rows are large, so each is moved once: first their parts are determined from their indexes.
-    let mut by_target: BTreeMap<(ShardId, ResidencyId), Vec<usize>> = BTreeMap::new();
-    for (index, row) in rows.iter().enumerate() {
-        by_target
-            .entry((row.shard, row.residency))
-            .or_default()
-            .push(index);
-    }
-    let mut parts: Vec<WritePart> = Vec::new();
-    let mut part_of_row = vec![0; rows.len()];
-    let mut capacity = PartCapacity::default();
-    for ((shard, residency), indexes) in by_target {
-        let mut remaining = indexes.as_slice();
-        while !remaining.is_empty() {
-            capacity.begin_part();
-            let fitting = remaining
-                .iter()
-                .take_while(|index| capacity.try_add(&rows[**index]));
-            let (part_indexes, rest) = remaining.split_at(fitting.count());
-            for index in part_indexes {
-                part_of_row[*index] = parts.len();
-            }
-            parts.push(WritePart {
-                shard,
-                residency,
-                number: next_part_number(&parts, shard),
-                rows: Vec::with_capacity(part_indexes.len()),
+    // Rows are large, so each is moved once: first its part is determined, in the order of the rows.
+    let mut drafts: Vec<PartDraft> = Vec::new();
+    // The newest part of each shard and residency, and the newest part with each key. Keys are
+    // compared by their hashes.
+    let mut open_parts = HashTable::<(u64, usize)>::new();
+    let mut parts_by_hash = HashTable::<(u64, usize)>::with_capacity(rows.len());
+    let mut part_of_row = Vec::with_capacity(rows.len());
+    for row in &rows {
+        let shard_and_residency = u64::from(row.shard.0) << 16 | u64::from(row.residency.0);
+        // The factor is odd, so different numbers stay different.
+        let open = find_or_insert(
+            &mut open_parts,
+            shard_and_residency.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        );
+        let hash = row.row.hash.with_view(row.row.view) ^ shard_and_residency;
+        let with_same_key = find_or_insert(&mut parts_by_hash, hash);
+        if *open == *with_same_key || !drafts.get(*open).is_some_and(|part| part.has_room_for(row))
+        {
+            *open = drafts.len();
+            drafts.push(PartDraft {
+                shard: row.shard,
+                residency: row.residency,
+                row_count: 0,
+                entry_bytes: ENTRY_OVERHEAD_BYTES,
             });
-            remaining = rest;
         }
+        drafts[*open].row_count += 1;
+        drafts[*open].entry_bytes += row.entry_bytes;
+        *with_same_key = *open;
+        part_of_row.push(*open);
     }
+    let new_part = |draft: &PartDraft| WritePart {
+        shard: draft.shard,
+        residency: draft.residency,
+        number: RequestPartNumber(0),
+        rows: Vec::with_capacity(draft.row_count),
+    };
+    let mut parts: Vec<WritePart> = drafts.iter().map(new_part).collect();
     for (row, part) in rows.into_iter().zip(part_of_row) {
         parts[part].rows.push(row.row);
+    }
+    parts.sort_by_key(|part| (part.shard, part.residency));
+    // Parts are numbered within their shard, because each shard deduplicates its own requests.
+    for parts_of_shard in parts.chunk_by_mut(|part, next| part.shard == next.shard) {
+        for (part, number) in parts_of_shard.iter_mut().zip(0..) {
+            part.number = RequestPartNumber(number);
+        }
     }
     parts
 }
 
-/// The remaining capacity of a part.
-#[derive(Default)]
-struct PartCapacity {
-    free_bytes: usize,
-    free_rows: usize,
-    /// Hashes of the part's rows. A hash collision only starts an additional part.
-    hashes: HashTable<u64>,
+/// The size of a part whose rows are still being counted.
+struct PartDraft {
+    shard: ShardId,
+    residency: ResidencyId,
+    row_count: usize,
+    entry_bytes: usize,
 }
 
-impl PartCapacity {
-    fn begin_part(&mut self) {
-        self.free_bytes = ENTRY_BYTES - ENTRY_OVERHEAD_BYTES;
-        self.free_rows = ROWS_PER_ENTRY;
-        self.hashes.clear();
-    }
-
-    /// Adds a row if it fits. A new part accepts any row.
-    fn try_add(&mut self, row: &RoutedRow) -> bool {
-        let is_new_part = self.free_rows == ROWS_PER_ENTRY;
-        let fits = self.free_rows > 0 && (is_new_part || row.entry_bytes <= self.free_bytes);
-        let hash = row.row.hash.with_view(row.row.view);
-        if !fits || self.hashes.find(hash, |other| *other == hash).is_some() {
-            return false;
-        }
-        self.hashes.insert_unique(hash, hash, |hash| *hash);
-        self.free_bytes = self.free_bytes.saturating_sub(row.entry_bytes);
-        self.free_rows -= 1;
-        true
+impl PartDraft {
+    fn has_room_for(&self, row: &RoutedRow) -> bool {
+        self.row_count < ROWS_PER_ENTRY && self.entry_bytes + row.entry_bytes <= ENTRY_BYTES
     }
 }
 
-/// Parts are numbered within their shard, because each shard deduplicates its own requests.
-fn next_part_number(parts: &[WritePart], shard: ShardId) -> RequestPartNumber {
-    match parts.last() {
-        Some(last) if last.shard == shard => RequestPartNumber(last.number.0 + 1),
-        _ => RequestPartNumber(0),
-    }
+/// Finds the index of the part that a table has for a hash. It is `usize::MAX` for a new hash.
+fn find_or_insert(table: &mut HashTable<(u64, usize)>, hash: u64) -> &mut usize {
+    let entry = table.entry(hash, |(other, _)| *other == hash, |(hash, _)| *hash);
+    &mut entry.or_insert((hash, usize::MAX)).into_mut().1
 }
 
 #[cfg(test)]

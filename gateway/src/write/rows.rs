@@ -406,6 +406,7 @@ pub fn measure_row(
     let columns = schema.columns();
     let variable: usize = cells
         .iter()
+        .take_while(|_| schema.has_variable_columns())
         .filter(|(feature, _)| columns[usize::from(feature.0)].is_variable())
         .map(|(_, value)| value.map_or(0, <[u8]>::len).max(32))
         .sum();

@@ -27,7 +27,7 @@ use std::{
 pub const MAX_CONSECUTIVE_REJECTIONS: usize = 100;
 
 /// The change that one record makes in one view.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RecordChange {
     /// The index of the record in its batch.
     pub record: usize,
@@ -73,7 +73,9 @@ pub struct PendingWrite {
     may_be_written: bool,
     /// The hashes of keys with a row that is not written, because another one hides it.
     with_hidden_rows: HashSet<u64>,
-    /// Those of them with a row that was refused.
+    /// All changes of the keys in `with_hidden_rows`.
+    changes_with_hidden_rows: Vec<RecordChange>,
+    /// The hashes in `with_hidden_rows` with a row that was refused.
     uncovered: HashSet<u64>,
     /// The indexes of the records that are older than the `max_late` of a view.
     late_records: Vec<usize>,
@@ -102,33 +104,41 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 impl PendingWrite {
     /// Prepares changes, in the order of their records.
     #[must_use]
-    pub fn new(changes: &[RecordChange]) -> Self {
+    pub fn new(mut changes: Vec<RecordChange>) -> Self {
         let mut with_hidden_rows = HashSet::new();
-        let visible = hide_rows(changes, &mut with_hidden_rows);
+        let mut is_visible = hide_rows(&changes, &mut with_hidden_rows).into_iter();
+        let mut changes_with_hidden_rows = Vec::new();
+        if !with_hidden_rows.is_empty() {
+            let has_hidden_rows =
+                |change: &&RecordChange| with_hidden_rows.contains(&change.hash());
+            changes_with_hidden_rows.extend(changes.iter().filter(has_hidden_rows).cloned());
+            changes.retain(|_| is_visible.next() == Some(true));
+        }
         Self {
             with_hidden_rows,
-            ..Self::for_rows(visible.into_iter())
+            changes_with_hidden_rows,
+            ..Self::for_rows(changes)
         }
     }
 
-    fn for_rows<'a>(changes: impl Iterator<Item = &'a RecordChange>) -> Self {
-        let (count, _) = changes.size_hint();
-        let (mut origins, mut rows) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        for (change, number) in changes.zip(0..) {
-            let mut row = change.row.clone();
-            row.row.row = number;
+    fn for_rows(changes: Vec<RecordChange>) -> Self {
+        let mut origins = Vec::with_capacity(changes.len());
+        let to_row = |mut change: RecordChange| {
+            change.row.row.row = origins.len() as u32;
             origins.push(RowOrigin {
                 record: change.record,
-                view: row.row.view,
+                view: change.row.row.view,
                 hash: change.hash(),
             });
-            rows.push(row);
-        }
+            change.row
+        };
+        let rows = changes.into_iter().map(to_row).collect();
         Self {
             origins,
             parts: group(rows),
             may_be_written: false,
             with_hidden_rows: HashSet::new(),
+            changes_with_hidden_rows: Vec::new(),
             uncovered: HashSet::new(),
             late_records: Vec::new(),
         }
@@ -136,9 +146,10 @@ impl PendingWrite {
 
     /// After this write: all rows of the keys of which a refused row may have hidden others.
     #[must_use]
-    pub fn superseded_rows_to_resend(&self, changes: &[RecordChange]) -> Option<Self> {
-        let is_uncovered = |change: &&RecordChange| self.uncovered.contains(&change.hash());
-        (!self.uncovered.is_empty()).then(|| Self::for_rows(changes.iter().filter(is_uncovered)))
+    pub fn superseded_rows_to_resend(self) -> Option<Self> {
+        let mut changes = self.changes_with_hidden_rows;
+        changes.retain(|change| self.uncovered.contains(&change.hash()));
+        (!changes.is_empty()).then(|| Self::for_rows(changes))
     }
 
     /// Whether an earlier attempt may still write rows. Then no other reader may start, because its
@@ -253,39 +264,32 @@ impl AttemptOutcome {
     }
 }
 
-/// Finds the changes that must be written, in order. Compares each one only with the last one of its
-/// key that must be written. That covers successive updates of a key.
-fn hide_rows<'a>(
-    changes: &'a [RecordChange],
-    with_hidden_rows: &mut HashSet<u64>,
-) -> Vec<&'a RecordChange> {
-    let mut visible: Vec<Option<&RecordChange>> = Vec::with_capacity(changes.len());
+/// Finds out for each change whether it must be written. Compares each one only with the last one of
+/// its key that must be written. That covers successive updates of a key.
+fn hide_rows(changes: &[RecordChange], with_hidden_rows: &mut HashSet<u64>) -> Vec<bool> {
+    let mut is_visible = vec![true; changes.len()];
     let mut last_by_hash: HashTable<(u64, usize)> = HashTable::with_capacity(changes.len());
-    for change in changes {
+    for (index, change) in changes.iter().enumerate() {
         let hash = change.hash();
         let entry = last_by_hash.entry(hash, |(other, _)| *other == hash, |(hash, _)| *hash);
-        let last = match &entry {
-            Entry::Occupied(entry) => Some(entry.get().1),
-            Entry::Vacant(_) => None,
-        };
-        let coverage = last
-            .and_then(|last| visible[last])
-            .map_or(Coverage::Neither, |earlier| compare(earlier, change));
-        match coverage {
-            Coverage::Neither => {}
-            Coverage::LaterHidesEarlier => {
-                with_hidden_rows.insert(hash);
-                visible[last.expect("an earlier change was compared")] = None;
-            }
-            Coverage::EarlierHidesLater => {
-                with_hidden_rows.insert(hash);
-                continue;
+        if let Entry::Occupied(last) = &entry {
+            let (_, last) = *last.get();
+            match compare(&changes[last], change) {
+                Coverage::Neither => {}
+                Coverage::LaterHidesEarlier => {
+                    with_hidden_rows.insert(hash);
+                    is_visible[last] = false;
+                }
+                Coverage::EarlierHidesLater => {
+                    with_hidden_rows.insert(hash);
+                    is_visible[index] = false;
+                    continue;
+                }
             }
         }
-        entry.insert((hash, visible.len()));
-        visible.push(Some(change));
+        entry.insert((hash, index));
     }
-    visible.into_iter().flatten().collect()
+    is_visible
 }
 
 /// Which of two changes of one row has no effect.

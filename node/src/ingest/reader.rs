@@ -99,7 +99,7 @@ struct ReadPosition {
 
 /// Records that are decoded and not written yet.
 struct PendingBatch {
-    records: Arc<[TopicRecord]>,
+    records: Arc<Vec<TopicRecord>>,
     decoded: DecodedBatch,
 }
 
@@ -176,7 +176,7 @@ impl PartitionReader {
                 }
             }
         };
-        let records: Arc<[TopicRecord]> = records.into();
+        let records = Arc::new(records);
         self.progress
             .begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         PendingBatch {
@@ -275,7 +275,7 @@ impl PartitionReader {
     }
 
     /// Decodes records, and fetches the schemas that they need.
-    async fn decode(&self, records: &Arc<[TopicRecord]>) -> DecodedBatch {
+    async fn decode(&self, records: &Arc<Vec<TopicRecord>>) -> DecodedBatch {
         let mut missing = MissingSchemas::new();
         let mut attempts = 0;
         loop {
@@ -333,7 +333,7 @@ impl PartitionReader {
         let permits = self.environment.in_flight_kib.acquire_many(kib).await;
         let _permits = permits.expect("the semaphore is never closed");
         let changes = std::mem::take(&mut batch.decoded.changes);
-        let mut next = (!changes.is_empty()).then(|| PendingWrite::new(&changes));
+        let mut next = (!changes.is_empty()).then(|| PendingWrite::new(changes));
         while let Some(mut pending) = next {
             let mut id = self.new_request_id();
             loop {
@@ -360,7 +360,7 @@ impl PartitionReader {
             for record in pending.late_records() {
                 batch.decoded.results[*record] = RecordResult::Skipped;
             }
-            next = pending.superseded_rows_to_resend(&changes);
+            next = pending.superseded_rows_to_resend();
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ impl ShardDriver {
     pub(super) fn admit_write(&mut self, write: PartWriteRequest) {
         let is_repeat = self.logged_row_count(&write, 0).is_some();
         if !is_repeat && let Err(response) = self.check_admission(&write) {
-            // It is no error if the caller no longer exists, here and below.
+            // It is no error if the caller no longer exists.
             let _ = write.reply.send(response);
             return;
         }
@@ -47,7 +47,7 @@ impl ShardDriver {
         self.next_part_id += 1;
         let pieces = PartPieces::default();
         self.pending_parts
-            .insert(part_id, PendingPart { write, pieces });
+            .insert(part_id, Box::new(PendingPart { write, pieces }));
         self.submit_pieces(part_id);
     }
 
@@ -218,6 +218,8 @@ impl ShardDriver {
     ) {
         let part_write = &self.pending_parts[&pending.part_id].write;
         let (request, part) = deduplication_key(part_write, pending.piece_index);
+        let digest = prepared.digest;
+        let digest = digest.unwrap_or_else(|| fingerprint(part_write.part(), pending.rows.clone()));
         let write = ShardWrite {
             reply_to,
             fence: part_write.fence,
@@ -228,7 +230,7 @@ impl ShardDriver {
             outcome: prepared.outcome,
             fingerprint: RequestFingerprint {
                 revision: part_write.batch.revision,
-                digest: fingerprint(part_write.part(), pending.rows.clone()),
+                digest,
             },
             max_write_time: prepared.max_write_time.unwrap_or(Hlc(u64::MAX)),
         };
@@ -307,7 +309,7 @@ impl ShardDriver {
         if let Some(response) = part.pieces.take_response(copies)
             && let Some(part) = self.pending_parts.remove(&part_id)
         {
-            let _ = part.write.reply.send(response);
+            self.answered_parts.push((part.write.reply, response));
         }
     }
 

@@ -8,7 +8,7 @@ use super::{
     disk_batches::PendingLogWrites,
     disk_schedule::{DiskSchedule, SyncPolicy},
     disk_space::DiskSpaceCheck,
-    event::{PartWriteRequest, ShardDriverEvent},
+    event::{PartWriteRequest, PartWriteResponse, ShardDriverEvent},
     log_reads::LogReadQueue,
     log_retention::LogRetention,
     peer_messages::PeerMessageBuffer,
@@ -38,7 +38,7 @@ use std::{
     sync::Arc,
 };
 use store::{StoreWriteBatch, StoreWriter};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 use transport::components::ClockReading;
 
 /// How often the driver does its housekeeping.
@@ -108,8 +108,12 @@ pub struct ShardDriver {
     pub(super) has_compared_clock: bool,
     pub(super) status_table: ShardStatusTable,
     pub(super) injected_bug: BugInjection,
-    pub(super) pending_parts: BTreeMap<u64, PendingPart>,
+    /// The parts are boxed, because the map moves its values with each removal.
+    pub(super) pending_parts: BTreeMap<u64, Box<PendingPart>>,
     pub(super) next_part_id: u64,
+    /// The responses that are sent at the end of the current event. The task of a request then wakes
+    /// up once, and not for each of its shards.
+    pub(super) answered_parts: Vec<(oneshot::Sender<PartWriteResponse>, PartWriteResponse)>,
     pub(super) pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     pub(super) next_reply_id: u64,
     pub(super) disk_space: DiskSpaceCheck,
@@ -208,6 +212,7 @@ impl ShardDriver {
             injected_bug,
             pending_parts: BTreeMap::new(),
             next_part_id: 0,
+            answered_parts: Vec::new(),
             pending_pieces: BTreeMap::new(),
             next_reply_id: 0,
             disk_space: DiskSpaceCheck::default(),
@@ -317,6 +322,9 @@ impl ShardDriver {
             ShardDriverEvent::Stop(reply) => {
                 let _ = reply.send(());
             }
+        }
+        for (reply, response) in self.answered_parts.drain(..) {
+            let _ = reply.send(response);
         }
     }
 

@@ -118,6 +118,8 @@ pub struct PreparedPart {
     pub outcome: WriteOutcome,
     /// The largest write time for which the rows are admitted.
     pub max_write_time: Option<Hlc>,
+    /// The digest of the rows that the entry covers, if it is already computed.
+    pub digest: Option<u64>,
 }
 
 /// Prepares the first rows of a part, as many as fit one entry. No two of the rows may have the
@@ -129,6 +131,7 @@ pub fn prepare(
     current_rows: &impl CurrentRows,
 ) -> PreparedPart {
     let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
+    prepared.rows.reserve(rows.len());
     for row in rows {
         let is_first = capacity.is_empty();
         let admitted = match admit_row(row, context, current_rows) {
@@ -372,7 +375,7 @@ fn encode_new_row(
         return Ok(None);
     }
     let kind = RecordKind::ImageAndDelta;
-    encode_cells(cells.iter(), version, kind, row.key.as_bytes(), schema)
+    encode_cells(cells, version, kind, row.key.as_bytes(), schema)
         .map(Some)
         .map_err(encode_error)
 }

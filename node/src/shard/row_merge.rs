@@ -4,7 +4,7 @@
 use super::prepare::{CurrentRows, IndexedRowKey, current_row, encode_row};
 use proto::{
     id::RegionId,
-    key::EntityKey,
+    key::KeyHash,
     merge::{changes_from_region, count_conflicts, merge},
     reason::{ErrorReason, RequestError},
     record::{RecordKind, RecordView, UnsealedRecord},
@@ -18,8 +18,7 @@ use smallvec::{SmallVec, smallvec};
 /// Returns the index hash of a record's row, or `None` if the view is unknown.
 pub fn row_hash(record: &RecordView<'_>, catalog: &Catalog) -> Option<u64> {
     let view = catalog.view(record.view())?;
-    let key = EntityKey::from_canonical(record.key());
-    let hash = key.hash(view.view.project, view.view.entity);
+    let hash = KeyHash::from_canonical(view.view.project, view.view.entity, record.key());
     Some(hash.with_view(record.view()))
 }
 

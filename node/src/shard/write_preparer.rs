@@ -9,8 +9,10 @@ use super::{
     driver::ShardDriver,
     event::PartWriteRequest,
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
+    request_fingerprint::fingerprint,
 };
 use gateway::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
+use prefetch_index::prefetch_index;
 use proto::{
     hlc::Hlc,
     id::{RegionId, Revision},
@@ -141,6 +143,13 @@ impl PrepareTask {
 
     fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
         let part = &self.batch.parts[self.part_index];
+        // The cells of a part's rows are scattered over the request. Load them in parallel.
+        for row in &part.rows {
+            if let RowChange::Set(cells) = &row.change {
+                prefetch_index(cells.as_bytes(), 0);
+                prefetch_index(cells.as_bytes(), 64);
+            }
+        }
         // A row that changes after this has another location when the log thread looks.
         let stored_rows = locate_rows(&self.store, part);
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
@@ -153,13 +162,15 @@ impl PrepareTask {
             default_event_time: min_write_time.event_time(),
         };
         let rows = CommittedRows::new(&self.store, part.shard, access);
-        let prepared = prepare(&part.rows, &context, &rows);
+        let mut prepared = prepare(&part.rows, &context, &rows);
         if rows.has_cold_row() && access == DiskAccess::Forbidden {
             return Err(PrepareError::ColdRow);
         }
         if !prepared.outcome.rejected.is_empty() {
             return Err(PrepareError::NeedsLogThread);
         }
+        // The cells are still in the cache of this core.
+        prepared.digest = Some(fingerprint(part, 0..prepared.row_count));
         let has_default_event_time = part.rows.iter().any(|row| self.has_default_event_time(row));
         Ok(PreparedWrite {
             part: prepared,

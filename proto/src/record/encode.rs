@@ -9,7 +9,8 @@ use super::{
     VERSION_BYTES,
 };
 use crate::{
-    codec::align16,
+    cell_list::CellList,
+    codec::{align16, array_at},
     hlc::Hlc,
     id::{FeatureId, Position},
     limits::ROW_BYTES,
@@ -84,63 +85,62 @@ pub fn encode(
     write_record(layout, key, schema, &cells)
 }
 
-/// Encodes a row of which all cells have the same version, without building a [`Row`]. `cells` are in
-/// the order of the features' ids, each with its stored bytes or `None` for a null. The result is that
-/// of [`encode`]. No feature of `schema` may combine regions.
-pub fn encode_cells<'a>(
-    cells: impl Iterator<Item = (FeatureId, Option<&'a [u8]>)> + Clone,
+/// Encodes a row of which all cells have the same version, without building a [`Row`]. The result is
+/// that of [`encode`]. The caller has checked that the cells are features of `schema` and have their
+/// widths. No feature of `schema` may combine regions.
+pub fn encode_cells(
+    cells: &CellList,
     version: CellVersion,
     kind: RecordKind,
     key: &[u8],
     schema: &RowSchema,
 ) -> Result<UnsealedRecord, EncodeError> {
-    let columns = schema.columns();
-    let (mut cell_count, mut value_bytes, mut has_nulls) = (0, 0, false);
-    for (_, value) in cells.clone() {
-        cell_count += 1;
-        value_bytes += value.map_or(0, <[u8]>::len);
-        has_nulls |= value.is_none();
-    }
-    let mut layout = RecordLayout::new(version, kind, columns.len());
-    let is_full = cell_count == columns.len();
-    let state_bytes = if is_full && !has_nulls {
-        layout.flags |= FLAG_ALL_VALUES;
-        0
-    } else {
-        columns.len().div_ceil(4)
-    };
+    let column_count = schema.columns().len();
+    let is_full = usize::from(cells.count()) == column_count;
+    let has_all_values = is_full && !cells.has_null();
+    let mut layout = RecordLayout::new(version, kind, column_count);
     if is_full {
         layout.flags |= FLAG_FULL;
     }
+    let state_bytes = if has_all_values {
+        layout.flags |= FLAG_ALL_VALUES;
+        0
+    } else {
+        column_count.div_ceil(4)
+    };
     let states_start = HEADER_BYTES + key.len();
     let fixed_start = states_start + state_bytes;
     let variable_start = fixed_start + schema.fixed_bytes();
+    let max_variable_bytes = if schema.has_variable_columns() {
+        cells.value_bytes()
+    } else {
+        0
+    };
     let mut out = UnsealedRecord {
-        bytes: Vec::with_capacity(align16(variable_start + value_bytes)),
+        bytes: Vec::with_capacity(align16(variable_start + max_variable_bytes)),
         unknown_time_offsets: SmallVec::new(),
     };
     write_header(&mut out, &layout, key.len(), states_start, 0, schema);
     let bytes = &mut out.bytes;
     bytes.extend_from_slice(key);
     bytes.resize(variable_start, 0);
-    let mut cells = cells.peekable();
-    let mut offset = fixed_start;
-    for (index, column) in columns.iter().enumerate() {
-        let cell = cells.next_if(|(feature, _)| usize::from(feature.0) == index);
-        let value = cell.and_then(|(_, value)| value);
-        if state_bytes > 0 {
-            let state = u8::from(cell.is_some()) + u8::from(cell.is_some() && value.is_none());
-            bytes[states_start + index / 4] |= state << (2 * (index % 4));
+    for (feature, value) in cells.iter() {
+        let (index, offset) = (usize::from(feature.0), fixed_start + schema.offset(feature));
+        if !has_all_values {
+            bytes[states_start + index / 4] |= (1 + u8::from(value.is_none())) << (2 * (index % 4));
         }
-        let end = offset + column.fixed_width();
-        if column.is_variable() {
-            bytes.extend_from_slice(value.unwrap_or_default());
-            let variable_end = (bytes.len() - variable_start) as u32;
-            bytes[offset..end].copy_from_slice(&variable_end.to_le_bytes());
-        } else if let Some(value) = value {
-            copy_value(value, &mut bytes[offset..end]);
+        let Some(value) = value else { continue };
+        if schema.has_variable_columns() && schema.columns()[index].is_variable() {
+            bytes.extend_from_slice(value);
+            let end = (bytes.len() - variable_start) as u32;
+            bytes[offset..offset + 4].copy_from_slice(&end.to_le_bytes());
+        } else {
+            debug_assert_eq!(value.len(), schema.columns()[index].fixed_width());
+            copy_value(value, &mut bytes[offset..offset + value.len()]);
         }
-        offset = end;
+    }
+    if !has_all_values && schema.has_variable_columns() {
+        set_ends_of_empty_values(&mut bytes[fixed_start..variable_start], schema);
     }
     let length = align16(bytes.len());
     if length > ROW_BYTES {
@@ -149,6 +149,18 @@ pub fn encode_cells<'a>(
     bytes.resize(length, 0);
     bytes[4..8].copy_from_slice(&(length as u32).to_le_bytes());
     Ok(out)
+}
+
+/// A variable column without a value ends where the previous one ends.
+fn set_ends_of_empty_values(fixed_area: &mut [u8], schema: &RowSchema) {
+    let mut end = 0;
+    for (feature, column) in (0..).map(FeatureId).zip(schema.columns()) {
+        if column.is_variable() {
+            let offset = schema.offset(feature);
+            end = end.max(u32::from_le_bytes(array_at(fixed_area, offset)));
+            fixed_area[offset..offset + 4].copy_from_slice(&end.to_le_bytes());
+        }
+    }
 }
 
 /// Copies a value of fixed width. For the usual widths this is one instruction instead of a call.

@@ -258,12 +258,9 @@ proptest! {
             row.set(feature, latest(version, value.clone()));
         }
         prop_assume!(row.has_cells());
-        let bytes = cells.map(|(feature, value)| match value {
-            CellValue::Null => (feature, None),
-            CellValue::Value(bytes) => (feature, Some(&**bytes)),
-        });
+        let cells = cells.map(|(feature, value)| (feature, value.clone())).collect();
         let kind = RecordKind::ImageAndDelta;
-        let encoded = encode_cells(bytes, version, kind, b"key", &schema);
+        let encoded = encode_cells(&cells, version, kind, b"key", &schema);
         prop_assert_eq!(encoded, encode(&row, kind, b"key", &schema));
     }
 

@@ -170,7 +170,7 @@ impl HintContent {
                 newest,
             )
         };
-        self.rows.sort_by_key(newest_first);
+        self.rows.sort_unstable_by_key(newest_first);
         self.rows.dedup_by_key(|row| {
             (
                 row.shard,

@@ -13,7 +13,7 @@ use super::{
 use crate::region_log::kafka::{BrokerConfig, LastError};
 use async_trait::async_trait;
 use bytes::BytesMut;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use proto::id::SourcePartition;
 use rdkafka::{
     Message, Offset, TopicPartitionList,
@@ -204,6 +204,7 @@ impl SourceTopic for KafkaTopic {
         Ok(Box::new(KafkaRecords {
             queue,
             next_offset: offset,
+            last_batch_records: 0,
             partition,
             failure: None,
             clients: Arc::clone(clients),
@@ -264,6 +265,8 @@ impl SourceTopic for KafkaTopic {
 struct KafkaRecords {
     queue: StreamPartitionQueue<LastError>,
     next_offset: u64,
+    /// The size of the last batch. The next one is usually as large.
+    last_batch_records: usize,
     partition: SourcePartition,
     /// An error that arrived behind records. The end of the partition is reported as an error too.
     failure: Option<KafkaError>,
@@ -275,15 +278,14 @@ impl PartitionStream for KafkaRecords {
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut records = Vec::new();
         let (mut bytes, mut buffer) = (0, BytesMut::new());
+        let mut messages = self.queue.stream();
         while self.failure.is_none() && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES
         {
             let message = match records.is_empty() {
-                true => self.queue.recv().await,
-                false => match self.queue.recv().now_or_never() {
-                    Some(message) => message,
-                    None => return Ok(records),
-                },
+                true => messages.next().await,
+                false => messages.next().now_or_never().flatten(),
             };
+            let Some(message) = message else { break };
             match message {
                 Ok(message) => {
                     let record = to_record(&message, &mut buffer);
@@ -291,12 +293,16 @@ impl PartitionStream for KafkaRecords {
                     if record.offset >= self.next_offset {
                         self.next_offset = record.offset + 1;
                         bytes += record.bytes();
+                        if records.is_empty() {
+                            records.reserve(self.last_batch_records);
+                        }
                         records.push(record);
                     }
                 }
                 Err(error) => self.failure = Some(error),
             }
         }
+        self.last_batch_records = records.len();
         match self.failure.take_if(|_| records.is_empty()) {
             None | Some(KafkaError::PartitionEOF(_)) => Ok(records),
             Some(error) => Err(self.clients.describe_error(error)),

@@ -126,7 +126,7 @@ fn too_large(row: u32) -> RowRejection {
 /// Writes changes as a reader does, while the shard refuses some records.
 fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMap) {
     let (mut row, mut write_time, mut refusals) = (Row::default(), 0, RefusalMap::new());
-    let mut next = Some(PendingWrite::new(changes));
+    let mut next = Some(PendingWrite::new(changes.to_vec()));
     while let Some(mut pending) = next {
         let parts = pending.take_parts();
         apply(&mut row, &mut write_time, &parts, refused, &pending);
@@ -139,7 +139,7 @@ fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMa
         let outcomes = parts.iter().map(outcome).collect();
         let after = pending.record_outcomes(&parts, outcomes, &mut refusals);
         assert_eq!(after, AttemptOutcome::Complete);
-        next = pending.superseded_rows_to_resend(changes);
+        next = pending.superseded_rows_to_resend();
     }
     (row, refusals)
 }
@@ -152,7 +152,7 @@ fn only_the_last_of_many_complete_updates_is_written() {
         (6, vec![0]),
         (7, vec![0, 1, 2]),
     ];
-    let mut pending = PendingWrite::new(&changes(&updates));
+    let mut pending = PendingWrite::new(changes(&updates));
     let parts = pending.take_parts();
     assert_eq!(parts.len(), 1);
     assert_eq!(parts[0].rows.len(), 1);
@@ -169,7 +169,7 @@ fn a_refused_row_uncovers_the_last_one_that_can_be_written() {
 
 #[test]
 fn parts_without_an_outcome_are_repeated_with_their_numbers() {
-    let mut pending = PendingWrite::new(&changes(&[(5, vec![0]), (6, vec![1]), (7, vec![2])]));
+    let mut pending = PendingWrite::new(changes(&[(5, vec![0]), (6, vec![1]), (7, vec![2])]));
     let parts = pending.take_parts();
     assert_eq!(parts.len(), 3);
     let retry_after = Some(Duration::from_millis(50));
@@ -229,7 +229,7 @@ proptest! {
         let updates = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect()));
         let all = changes(&updates.collect::<Vec<Update>>());
         let (mut expected, mut write_time) = (Row::default(), 0);
-        let every_row = PendingWrite::for_rows(all.iter());
+        let every_row = PendingWrite::for_rows(all.clone());
         apply(&mut expected, &mut write_time, &every_row.parts, &refused, &every_row);
         let (row, refusals) = write_changes(&all, &refused);
         prop_assert_eq!(values(&row), values(&expected));

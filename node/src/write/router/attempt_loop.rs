@@ -23,6 +23,9 @@ use tokio::time::sleep;
 
 impl WriteRouter {
     /// Writes a part in the first of the given regions that accepts it.
+    ///
+    /// A request calls this for each of its shards. The large branches are boxed, so that these
+    /// futures stay small.
     pub async fn write_part(
         &self,
         batch: &Arc<WriteBatch>,
@@ -35,7 +38,10 @@ impl WriteRouter {
             return RegionWriteResponse::from_region(own_region_id, no_region_response());
         }
         let shard = batch.parts[index].shard;
-        let reserved_for_others = self.time_for_other_regions(shard, self.remaining_time(batch));
+        let reserved_for_others = match region_ids {
+            [_] => Duration::ZERO,
+            _ => self.time_for_other_regions(shard, self.remaining_time(batch)),
+        };
         let mut attempts = WriteAttempts::new(region_ids.len());
         loop {
             let region = region_ids[attempts.region_index()];
@@ -51,19 +57,17 @@ impl WriteRouter {
                 self.record_primary_state(shard, &response);
                 RegionWriteResponse::from_region(own_region_id, response)
             } else {
-                self.forward(
-                    part,
-                    region,
-                    attempts.time_for_attempt(self.remaining_time(batch)),
-                )
-                .await
+                let timeout = attempts.time_for_attempt(self.remaining_time(batch));
+                Box::pin(self.forward(part, region, timeout)).await
             };
+            if let PartWriteResponse::Written { .. } = region_write_response.response {
+                return region_write_response;
+            }
+            let total = self.remaining_time(batch);
             let remaining = RemainingTime {
-                total: self.remaining_time(batch),
+                total,
                 primary_wait: match region == own_region_id {
-                    true => self
-                        .remaining_time(batch)
-                        .saturating_sub(reserved_for_others),
+                    true => total.saturating_sub(reserved_for_others),
                     false => Duration::ZERO,
                 },
             };
@@ -73,7 +77,7 @@ impl WriteRouter {
                     return region_write_response;
                 }
                 RetryDecision::Retry { after } if region == own_region_id => {
-                    self.region.wait_for_change(shard, target, after).await;
+                    Box::pin(self.region.wait_for_change(shard, target, after)).await;
                 }
                 RetryDecision::Retry { after } => sleep(after).await,
             }
@@ -98,7 +102,7 @@ impl WriteRouter {
             if primary.node == self.region.node_id() {
                 self.shards.write(part, remaining).await
             } else {
-                self.write_client.send(primary.node, part, remaining).await
+                Box::pin(self.write_client.send(primary.node, part, remaining)).await
             }
         };
         tokio::select! {

@@ -94,6 +94,7 @@ pub fn merge_responses(
         if matches!(part.response, PartWriteResponse::Written { .. }) {
             regions.insert(part.region);
             confirmed = Some(match confirmed {
+                Some(all) if all == part.confirmed_regions => all,
                 Some(all) => &all & &part.confirmed_regions,
                 None => part.confirmed_regions.clone(),
             });
