@@ -24,6 +24,7 @@ pub struct UserTopic {
 /// A record that Atoll could not use.
 #[derive(Debug)]
 pub struct DeadLetterRecord {
+    pub key: String,
     pub value: String,
     pub headers: BTreeMap<String, String>,
 }
@@ -148,6 +149,7 @@ impl UserTopic {
                     String::from_utf8(bytes.unwrap_or_default().to_vec()).unwrap()
                 };
                 Some(DeadLetterRecord {
+                    key: String::from_utf8_lossy(message.key().unwrap_or_default()).into_owned(),
                     value: text(message.payload()),
                     headers: headers
                         .map(|header| (header.key.to_owned(), text(header.value)))

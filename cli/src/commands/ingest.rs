@@ -166,6 +166,10 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         for problem in &source.problems {
             text.push_str(&format!("\n! {}", format_problem(source, problem)));
         }
+        if let Some(refusal) = &source.last_refusal {
+            let refusal = format_problem(source, refusal);
+            text.push_str(&format!("\nlast refused record of {refusal}"));
+        }
     }
     text
 }
@@ -205,14 +209,14 @@ fn format_problem(source: &SourceStatus, problem: &SourceProblem) -> String {
 }
 
 fn to_json(source: &SourceStatus) -> Json {
-    let problems = source.problems.iter().map(|problem| {
+    let problem_to_json = |problem: &SourceProblem| {
         json!({
             "node": problem.node,
             "partition": problem.partition,
             "offset": problem.offset,
             "message": problem.message,
         })
-    });
+    };
     json!({
         "project": source.project,
         "source": source.name,
@@ -229,7 +233,8 @@ fn to_json(source: &SourceStatus) -> Json {
         "deleted": source.deleted,
         "skipped": source.skipped,
         "refused": source.refused,
-        "problems": problems.collect::<Vec<_>>(),
+        "problems": source.problems.iter().map(problem_to_json).collect::<Vec<_>>(),
+        "last_refusal": source.last_refusal.as_ref().map(problem_to_json),
     })
 }
 

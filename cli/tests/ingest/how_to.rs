@@ -1,5 +1,6 @@
 //! Follows the page about Kafka topics, so that it stays right.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value as Json, json};
 use std::{fs, path::Path, process::Command};
 use test_harness::{
@@ -63,10 +64,20 @@ fn page_about_kafka_topics_is_right() {
     });
     assert!(output.contains("shop.activity"), "{output}");
 
-    topic.send([(0, json!({ "ts": 1 }))]);
+    let [key, value, trace] = ["17850", "{\"ts\":1}", "7f"].map(|text| STANDARD.encode(text));
+    topic.send_recorded(&json!({ "key": key, "value": value, "headers": { "trace": trace } }));
     let dead_letters = &topic.dead_letters("activity", 1)[0];
+    assert_eq!(dead_letters.key, "17850");
     assert_eq!(dead_letters.value, "{\"ts\":1}");
-    let expected = [("atoll-offset", "0"), ("atoll-partition", "0")];
+    let message = "the record has no customer_id, which is join key customer_id";
+    let expected = [
+        ("trace", "7f"),
+        ("atoll-reason", "MISSING_KEY"),
+        ("atoll-field", "customer_id"),
+        ("atoll-message", message),
+        ("atoll-offset", "0"),
+        ("atoll-partition", "0"),
+    ];
     for (name, value) in expected {
         assert_eq!(dead_letters.headers[name], value, "{dead_letters:?}");
     }
@@ -74,6 +85,16 @@ fn page_about_kafka_topics_is_right() {
         dead_letters.headers["atoll-view"],
         "shop/customer_activity@1"
     );
+    let status = wait_for("the refusal in the status", || {
+        let status = run(&node, "atoll ingest status");
+        let line = "last refused record of activity, partition 0, offset 0 on ";
+        status.contains(line).then_some(status)
+    });
+    assert!(status.contains(message), "{status}");
+    let status = run(&node, "atoll ingest status --output json");
+    let refusal = &serde_json::from_str::<Json>(&status).unwrap()["last_refusal"];
+    let fields = json!([refusal["partition"], refusal["offset"], refusal["message"]]);
+    assert_eq!(fields, json!([0, 0, message]));
 
     topic.send((0..100).map(|_| (0, json!({ "ts": 1 }))));
     wait_for("the source to stop", || {

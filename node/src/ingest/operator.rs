@@ -6,7 +6,7 @@ use super::{
     batch::RecordResult,
     connector::SourceConnector,
     decoder::SourceDecoder,
-    progress::{SourceProgressTable, SourceReport},
+    progress::{PartitionProblem, SourceProgressTable, SourceReport},
     sample::read_sample,
 };
 use crate::{
@@ -82,7 +82,7 @@ impl SourceOperator {
         Ok(v1::ListSourcesResponse {
             region: self.region.name(),
             sources: sources
-                .map(|source| self.describe(source, &catalog, &reports))
+                .map(|source| self.describe(caller, source, &catalog, &reports))
                 .collect(),
         })
     }
@@ -140,7 +140,7 @@ impl SourceOperator {
         let is_applied = placements.wait_for(|placement| placement.revision >= revision);
         // The change is committed in any case. Without it, the response shows the previous state.
         let _ = timeout(PROPOSE_TIMEOUT, is_applied).await;
-        Ok(self.describe(source, &catalog, &self.collect_reports().await))
+        Ok(self.describe(caller, source, &catalog, &self.collect_reports().await))
     }
 
     /// The offset after the last record of each partition.
@@ -272,6 +272,7 @@ impl SourceOperator {
 
     fn describe(
         &self,
+        caller: &Caller,
         source: &Source,
         catalog: &Catalog,
         reports: &NodeReports,
@@ -300,8 +301,21 @@ impl SourceOperator {
                 sources.get(&source.id)?,
             ))
         });
-        for (node, report) in of_source {
+        for (node, report) in of_source.clone() {
             add_report(&mut status, &node, report);
+        }
+        let refusals =
+            of_source.filter_map(|(node, report)| Some((node, report.last_refusal.as_ref()?)));
+        if let Some((node, last)) = refusals.max_by_key(|(_, last)| last.refused_at_millis) {
+            let mut refusal = describe_problem(&node, &last.record);
+            // The message may quote values of the record.
+            if caller
+                .require_in_project(Permission::Read, &status.project)
+                .is_err()
+            {
+                "the reason needs a token with the role reader".clone_into(&mut refusal.message);
+            }
+            status.last_refusal = Some(refusal);
         }
         if is_remote {
             status.lag_records = None;
@@ -408,11 +422,16 @@ fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) 
         ..Default::default()
     });
     status.problems.extend(of_topic);
-    let of_partitions = report.problems.iter().map(|problem| v1::SourceProblem {
+    let of_partitions = report.problems.iter();
+    let of_partitions = of_partitions.map(|problem| describe_problem(node, problem));
+    status.problems.extend(of_partitions);
+}
+
+fn describe_problem(node: &str, problem: &PartitionProblem) -> v1::SourceProblem {
+    v1::SourceProblem {
         node: node.to_owned(),
         partition: Some(problem.partition.0),
         offset: Some(problem.offset),
         message: problem.message.clone(),
-    });
-    status.problems.extend(of_partitions);
+    }
 }

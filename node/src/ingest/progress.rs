@@ -65,6 +65,14 @@ pub struct SourceProgress {
     error: Mutex<Option<SourceError>>,
     /// The last records that Kafka lost before they were read. Shown until the node restarts.
     gap: Mutex<Option<PartitionProblem>>,
+    last_refusal: Mutex<Option<LastRefusal>>,
+}
+
+/// The last record that a node sent to the dead-letter topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRefusal {
+    pub refused_at_millis: u64,
+    pub record: PartitionProblem,
 }
 
 #[derive(Debug, Clone)]
@@ -104,11 +112,11 @@ struct PartitionProgress {
     problem: Option<PartitionProblem>,
 }
 
-/// Why a partition makes no progress.
+/// Why a partition makes no progress, or why one of its records was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionProblem {
     pub partition: SourcePartition,
-    /// The offset of the next record.
+    /// The offset of the next record, or of the refused one.
     pub offset: u64,
     pub message: String,
 }
@@ -127,6 +135,7 @@ pub struct SourceReport {
     pub records: BTreeMap<RecordResult, u64>,
     pub error: Option<String>,
     pub problems: Vec<PartitionProblem>,
+    pub last_refusal: Option<LastRefusal>,
 }
 
 impl SourceProgress {
@@ -254,6 +263,11 @@ impl SourceProgress {
         *self.gap.lock() = Some(gap);
     }
 
+    /// Records the last record that went to the dead-letter topic.
+    pub fn report_refusal(&self, refusal: LastRefusal) {
+        *self.last_refusal.lock() = Some(refusal);
+    }
+
     /// Records the end of a partition; `None` if it is not known.
     pub fn set_end_offset(
         &self,
@@ -352,6 +366,7 @@ impl SourceProgress {
                 .filter_map(|progress| progress.problem)
                 .chain(self.gap.lock().clone())
                 .collect(),
+            last_refusal: self.last_refusal.lock().clone(),
         }
     }
 }

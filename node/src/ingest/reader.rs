@@ -11,7 +11,7 @@ use super::{
         RecordResult, RefusalMap,
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
-    progress::{PartitionProblem, SourceProgress},
+    progress::{LastRefusal, PartitionProblem, SourceProgress},
 };
 use bytes::Bytes;
 use gateway::{
@@ -310,23 +310,14 @@ impl PartitionReader {
         }
     }
 
-    /// Records older than `CATCH_UP_AGE` are written as a bulk load.
-    fn request_class(&self, records: &[TopicRecord]) -> RequestClass {
-        let now = self.environment.clock.now().wall_millis();
-        let age = first_timestamp(records).map_or(0, |timestamp| now.saturating_sub(timestamp));
-        match u128::from(age) > CATCH_UP_AGE.as_millis() {
-            true => RequestClass::Bulk,
-            false => RequestClass::Write,
-        }
-    }
-
     /// Writes the rows of a batch until the outcome of each is known.
     async fn write(
         &self,
         batch: &mut PendingBatch,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), ReaderExit> {
-        let (offset, class) = (batch.records[0].offset, self.request_class(&batch.records));
+        let now = self.environment.clock.now().wall_millis();
+        let (offset, class) = (batch.records[0].offset, request_class(&batch.records, now));
         // A reader that waits for a registry or for its dead letters holds no permits.
         let kib = batch.records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
         let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");
@@ -435,12 +426,22 @@ impl PartitionReader {
                 replay: self.assignment.replay,
             };
             match self.topic.send_dead_letters(pass, letters.clone()).await {
-                Ok(()) => return,
+                Ok(()) => break,
                 Err(error) => {
                     self.report_and_back_off(first.record.offset, &error.0)
                         .await;
                 }
             }
+        }
+        if let Some(last) = letters.last() {
+            self.progress.report_refusal(LastRefusal {
+                refused_at_millis: self.environment.clock.now().wall_millis(),
+                record: PartitionProblem {
+                    partition: self.partition,
+                    offset: last.record.offset,
+                    message: last.error.message.clone(),
+                },
+            });
         }
     }
 
@@ -473,8 +474,38 @@ impl PartitionReader {
     }
 }
 
+/// Records older than `CATCH_UP_AGE` are written as a bulk load.
+fn request_class(records: &[TopicRecord], now_millis: u64) -> RequestClass {
+    let age = first_timestamp(records).map_or(0, |timestamp| now_millis.saturating_sub(timestamp));
+    match u128::from(age) > CATCH_UP_AGE.as_millis() {
+        true => RequestClass::Bulk,
+        false => RequestClass::Write,
+    }
+}
+
 /// The timestamp of the first record in milliseconds since 1970, if it has one.
 fn first_timestamp(records: &[TopicRecord]) -> Option<u64> {
     let timestamp = records.first()?.timestamp_millis?;
     u64::try_from(timestamp).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_that_catches_up_writes_a_bulk_load() {
+        for (timestamp_millis, class) in [
+            (Some(49_999), RequestClass::Bulk),
+            (Some(50_000), RequestClass::Write),
+            (Some(70_000), RequestClass::Write),
+            (None, RequestClass::Write),
+        ] {
+            let records = [timestamp_millis, Some(60_000)].map(|timestamp_millis| TopicRecord {
+                timestamp_millis,
+                ..TopicRecord::default()
+            });
+            assert_eq!(request_class(&records, 60_000), class, "{records:?}");
+        }
+    }
 }
