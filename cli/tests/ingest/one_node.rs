@@ -64,6 +64,21 @@ fn scrape(node: &SingleNode) -> Scrape {
     Scrape::new([page.map(|(_, text)| text)])
 }
 
+/// Checks that a record that arrives during a pause counts as lag, and is written after it. `end` is
+/// the number of that record.
+fn check_lag_of_a_pause(node: &SingleNode, topic: &UserTopic, end: i64) {
+    node.atoll(&["ingest", "pause", "counts"]).expect_success();
+    assert_eq!(status(node)["state"], "paused");
+    topic.send([record(end)]);
+    wait_for("the lag of the paused source", || {
+        (scrape(node).value(0, LAG) > 0.0).then_some(())
+    });
+    assert_eq!(status(node)["lag_records"], 1);
+    wait_for_last_records(node, end);
+    node.atoll(&["ingest", "resume", "counts"]).expect_success();
+    wait_for_last_records(node, end + 1);
+}
+
 /// Checks the alerts of a source that lags and has a record that cannot be used.
 fn check_alerts(node: &SingleNode, topic: &UserTopic) {
     let before = scrape(node).with(LAG, 400.0);
@@ -126,6 +141,7 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
         (status["lag_records"] == 0).then_some(status)
     });
     assert_eq!(status["problems"], json!([]), "{status}");
+    check_lag_of_a_pause(&node, &topic, 2 * RECORDS + KEYS);
     if has_promtool() {
         check_alerts(&node, &topic);
     }

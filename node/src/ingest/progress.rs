@@ -268,6 +268,14 @@ impl SourceProgress {
         *self.last_refusal.lock() = Some(refusal);
     }
 
+    /// Records that no reader follows the partitions. The next end that is seen may include records
+    /// that arrived during the pause, so it must not count as reached.
+    pub fn pause(&self) {
+        for progress in self.partitions.lock().values_mut() {
+            progress.reached_end = progress.reached_end.or(progress.next_offset);
+        }
+    }
+
     /// Records the end of a partition; `None` if it is not known.
     pub fn set_end_offset(
         &self,
@@ -434,5 +442,9 @@ mod tests {
         progress.set_error("the brokers do not answer", 14_000);
         progress.set_error("the brokers do not answer", 15_000);
         assert_eq!(lag(16_000), (Some(0), 2.0));
+        progress.clear_error();
+        progress.pause();
+        progress.set_end_offset(PARTITION, Some(9), 17_000);
+        assert_eq!(lag(18_000), (Some(1), 1.0));
     }
 }
