@@ -45,13 +45,13 @@ pub struct RecordDecoder {
 }
 
 /// The row that a record is about.
-struct DescribedRow<'v, 'a> {
-    row: &'v FieldValue<'a>,
+pub(crate) struct DescribedRow<'v, 'a> {
+    pub row: &'v FieldValue<'a>,
     /// The change event around the row.
     event: Option<&'v FieldValue<'a>>,
     /// The row that an update replaced.
     before: Option<&'v FieldValue<'a>>,
-    is_deleted: bool,
+    pub is_deleted: bool,
 }
 
 impl RecordDecoder {
@@ -188,7 +188,7 @@ impl RecordDecoder {
     }
 
     /// Finds the row in a record's value.
-    fn find_row<'v, 'a>(
+    pub(crate) fn find_row<'v, 'a>(
         &self,
         record: &SourceRecord<'_>,
         value: &'v FieldValue<'a>,
@@ -198,7 +198,7 @@ impl RecordDecoder {
         }
         if !debezium::is_change_event(value) {
             if self.reader.format == RecordFormat::Debezium {
-                let message = "the record is not a change event with op, before and after; if the connector flattens its events, set the format to json or avro";
+                let message = "the record is not a change event with op, source and ts_ms; if the connector flattens its events, set the format to json or avro";
                 return Err(invalid(message).into());
             }
             return Ok(DescribedRow {

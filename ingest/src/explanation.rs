@@ -1,11 +1,12 @@
 //! Shows a record as it was read, and what it does to a view. For people.
 
 use crate::{
-    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, debezium, hopsworks, value_json,
+    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, contents::DecodedContents, debezium,
+    field_value::FieldValue, hopsworks, mapping::RecordFields, value_json,
     value_text::format_micros,
 };
 use proto::{
-    cell_list::CellListBuilder, key::EntityKey, name::EVENT_TIME, time::EventTime,
+    cell_list::CellListBuilder, id::FeatureId, key::EntityKey, name::EVENT_TIME, time::EventTime,
     value::TypedValue,
 };
 use serde_json::{Map, Value as Json, json};
@@ -21,6 +22,10 @@ pub struct RecordExplanation {
     /// The outcome: `write` or `delete` with the fields of the row by their names, `skip` with the
     /// reason, `refuse` with `reason`, `field` and `message`, or `schema_needed`.
     pub result: Json,
+    /// Whether the value is a change event of Debezium.
+    pub is_change_event: bool,
+    /// The features whose fields the record has. `None` if it deletes a row or has none.
+    pub found_features: Option<Vec<FeatureId>>,
 }
 
 impl RecordDecoder {
@@ -28,23 +33,32 @@ impl RecordDecoder {
     #[must_use]
     pub fn explain(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
         let outcome = self.decode(record, now, &mut CellListBuilder::new(1, 1));
-        let (format, value) = self.describe_value(record);
+        let contents = record
+            .value
+            .and_then(|value| self.reader.read_value(record, value).ok());
+        let value = contents.as_ref().map(|contents| &contents.value);
         RecordExplanation {
-            format,
-            value,
+            format: self.describe_format(record, contents.as_ref()),
+            value: value.map_or(Json::Null, FieldValue::to_json),
             result: self.describe_outcome(&outcome),
             outcome,
+            is_change_event: value.is_some_and(debezium::is_change_event),
+            found_features: value.and_then(|value| self.find_features(record, value)),
         }
     }
 
-    fn describe_value(&self, record: &SourceRecord<'_>) -> (String, Json) {
+    fn describe_format(
+        &self,
+        record: &SourceRecord<'_>,
+        contents: Option<&DecodedContents<'_>>,
+    ) -> String {
         let Some(value) = record.value else {
-            return ("no value".to_owned(), Json::Null);
+            return "no value".to_owned();
         };
         let schema = self.reader.find_schema(record, value).ok().flatten();
         let schema = schema.map_or_else(String::new, |schema| format!(", {}", schema.reference));
-        let Ok(contents) = self.reader.read_value(record, value) else {
-            return (format!("not readable{schema}"), Json::Null);
+        let Some(contents) = contents else {
+            return format!("not readable{schema}");
         };
         let producer = if debezium::is_change_event(&contents.value) {
             "Debezium's change event in "
@@ -53,8 +67,24 @@ impl RecordDecoder {
         } else {
             ""
         };
-        let format = format!("{producer}{}{schema}", contents.format);
-        (format, contents.value.to_json())
+        format!("{producer}{}{schema}", contents.format)
+    }
+
+    fn find_features(
+        &self,
+        record: &SourceRecord<'_>,
+        value: &FieldValue<'_>,
+    ) -> Option<Vec<FeatureId>> {
+        let described = self.find_row(record, value).ok();
+        let described = described.filter(|described| !described.is_deleted)?;
+        let key = self.reader.read_key(record).ok();
+        let fields = RecordFields {
+            value: described.row,
+            key: key.as_ref(),
+        };
+        let features = self.mapping.features.iter();
+        let found = features.filter(|feature| fields.find(&feature.path).is_some());
+        Some(found.map(|feature| feature.id).collect())
     }
 
     fn describe_outcome(&self, outcome: &IngestOutcome) -> Json {

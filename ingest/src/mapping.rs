@@ -119,7 +119,9 @@ impl RecordPath {
 }
 
 impl<'v, 'a> RecordFields<'v, 'a> {
-    fn find(&self, path: &RecordPath) -> Option<&'v FieldValue<'a>> {
+    /// Finds a field in the value or in the key.
+    #[must_use]
+    pub fn find(&self, path: &RecordPath) -> Option<&'v FieldValue<'a>> {
         path.find_in(if path.is_in_key {
             self.key?
         } else {

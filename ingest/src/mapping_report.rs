@@ -1,8 +1,8 @@
-//! Compares the mapping of a view with the newest schema of its topic, before the first record is
-//! read.
+//! Compares the mapping of a view with the newest schema and some recent records of its topic, before
+//! the first row is written.
 
 use crate::{
-    RecordDecoder,
+    RecordDecoder, RecordExplanation,
     convert::ConversionRules,
     field_shape::{FieldProblem, FieldShape},
     mapping::{MappedFeature, RecordPath},
@@ -14,6 +14,7 @@ use proto::{
     source::RecordFormat,
     types::{FeatureType, ScalarType},
 };
+use std::collections::BTreeSet;
 
 /// How a view takes its rows from the records of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,9 +50,14 @@ struct CheckedSchema<'a> {
 }
 
 impl RecordDecoder {
-    /// Compares the mapping with the newest registered schema of the topic, if there is one.
+    /// Compares the mapping with the newest registered schema of the topic, if there is one, and with
+    /// a sample of its records.
     #[must_use]
-    pub fn check(&self, registered: Option<&RegisteredSchema>) -> MappingReport {
+    pub fn check(
+        &self,
+        registered: Option<&RegisteredSchema>,
+        sample: &[RecordExplanation],
+    ) -> MappingReport {
         let mut parsed = registered.map(RecordSchema::from_registered);
         if let Some(RecordSchema::Protobuf(schema)) = &mut parsed {
             let paths = self.mapping.paths().filter(|path| !path.is_in_key);
@@ -66,17 +72,25 @@ impl RecordDecoder {
                 "the newest schema of the topic is invalid: {error}"
             ));
         }
-        let has_events = schema.as_ref().is_some_and(|schema| schema.has_events);
+        let has_events = schema.as_ref().is_some_and(|schema| schema.has_events)
+            || sample.iter().any(|record| record.is_change_event);
         if has_events || self.reader.format == RecordFormat::Debezium {
             warnings.extend(self.warn_about_long_values());
         }
-        let format = match (registered, &schema) {
+        warnings.extend(self.warn_about_missing_fields(sample));
+        let mut format = match (registered, &schema) {
             (Some(registered), _) => registered.to_string(),
             (None, Some(_)) => "the schema of the source".to_owned(),
             (None, None) => {
                 "without a registered schema, so fields are checked in each record".to_owned()
             }
         };
+        let readable = sample.iter().filter(|record| !record.value.is_null());
+        let found: BTreeSet<&str> = readable.map(|record| record.format.as_str()).collect();
+        if !found.is_empty() {
+            format.push_str("; recent records: ");
+            format.push_str(&Vec::from_iter(found).join(" and "));
+        }
         MappingReport {
             format,
             fields: self.check_fields(schema.as_ref()),
@@ -114,6 +128,28 @@ impl RecordDecoder {
             report
         });
         keys.chain([event_time]).chain(features).collect()
+    }
+
+    /// A record need not have the field of each feature, so nothing else reveals a misspelled field.
+    fn warn_about_missing_fields(&self, sample: &[RecordExplanation]) -> Vec<String> {
+        let rows: Vec<_> = sample
+            .iter()
+            .filter_map(|record| record.found_features.as_ref())
+            .collect();
+        let is_missing = |feature: &&MappedFeature| {
+            let is_found = rows.iter().any(|found| found.contains(&feature.id));
+            feature.is_explicitly_mapped && !rows.is_empty() && !is_found
+        };
+        let to_warning = |feature: &MappedFeature| {
+            format!(
+                "none of {} recent records has the field {}; check from.features.{}",
+                rows.len(),
+                feature.path.text,
+                feature.name
+            )
+        };
+        let missing = self.mapping.features.iter().filter(is_missing);
+        missing.map(to_warning).collect()
     }
 
     /// PostgreSQL stores long values apart from their row.

@@ -260,7 +260,7 @@ fn report(mapping: &ViewMapping, schema: &RegisteredSchema) -> Vec<(String, Stri
         view("customer_id", ACTIVITY),
         mapping,
     );
-    let report = decoder.unwrap().check(Some(schema));
+    let report = decoder.unwrap().check(Some(schema), &[]);
     let fields = report.fields.into_iter().map(|field| {
         let problem = match field.problem {
             None => "ok".to_owned(),
@@ -360,7 +360,7 @@ fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     };
     let report = ingest::RecordDecoder::new(&settings, fields, &mapping)
         .unwrap()
-        .check(Some(&schema));
+        .check(Some(&schema), &[]);
     assert_eq!(report.format, "Avro, schema 1");
     assert!(
         report.fields.iter().all(|field| field.problem.is_none()),
@@ -377,4 +377,28 @@ fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     };
     assert!(warning.contains("so embedding can miss"), "{warning}");
     assert!(warning.contains("REPLICA IDENTITY FULL"), "{warning}");
+}
+
+#[test]
+fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
+    let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
+    let features = [("left", "int64"), ("note", "string"), ("other", "int64")];
+    let mapping = mapping(&[], &[("left", "stok"), ("note", "note")]);
+    let (settings, fields) = (SourceSettings::default(), view("id", &features));
+    let decoder = ingest::RecordDecoder::new(&settings, fields.clone(), &mapping).unwrap();
+    let mut topic = RecordedTopic::new(&recording, &settings, fields, &mapping);
+    let sample = ["snapshot", "insert", "delete", "tombstone"]
+        .map(|name| topic.explain(recording.record(name)));
+    let report = decoder.check(None, &sample);
+    let format = "; recent records: Debezium's change event in JSON";
+    assert!(report.format.ends_with(format), "{report:?}");
+    let [long_values, missing] = report.warnings.as_slice() else {
+        panic!("{report:?}");
+    };
+    assert!(long_values.contains("REPLICA IDENTITY FULL"), "{report:?}");
+    assert_eq!(
+        missing,
+        "none of 2 recent records has the field stok; check from.features.left"
+    );
+    assert!(decoder.check(None, &sample[3..]).warnings.is_empty());
 }

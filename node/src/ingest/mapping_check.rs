@@ -8,8 +8,12 @@ use super::{
     sample::read_sample,
 };
 use futures::{StreamExt as _, stream};
-use ingest::{FieldProblem, FieldReport, IngestOutcome, MappingReport, registry::RegisteredSchema};
+use ingest::{
+    FieldProblem, FieldReport, IngestOutcome, MappingReport, RecordExplanation,
+    registry::RegisteredSchema,
+};
 use proto::{
+    id::SourcePartition,
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -30,6 +34,14 @@ const CONCURRENT_SOURCES: usize = 8;
 pub struct CheckedMappings {
     pub mappings: Vec<v1::SourceMapping>,
     pub refusals: Vec<RequestError>,
+}
+
+/// The newest records of a topic.
+struct DecodedSample {
+    /// The partition and offset of each record.
+    places: Vec<(SourcePartition, u64)>,
+    /// What each record does to a view, by the label of the view.
+    explanations: BTreeMap<String, Vec<RecordExplanation>>,
 }
 
 /// Checks each view that a source feeds and that is new or differs in `next`. It also decodes the
@@ -78,15 +90,15 @@ async fn check_source(
         if !reads_records {
             return Err("that needs a token with the roles registrar and reader".to_owned());
         }
-        find_refused_records(connector, &plan).await
+        decode_sample(connector, &plan).await
     };
-    let (schema, warnings) = tokio::join!(
+    let (schema, sample) = tokio::join!(
         timeout_at(deadline, find_newest_schema(connector, &plan)),
         timeout_at(deadline, sample)
     );
     let schema =
         schema.unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned()));
-    let warnings = warnings.unwrap_or_else(|_| {
+    let sample = sample.unwrap_or_else(|_| {
         let topic = &plan.source.settings.topic;
         Err(format!(
             "topic {topic} did not answer in time; check the brokers of the source"
@@ -94,22 +106,15 @@ async fn check_source(
     });
     let mut checked = CheckedMappings::default();
     for view in &plan.views {
-        check_mapping(&plan, view, &schema, &mut checked);
-    }
-    for mapping in &mut checked.mappings {
-        mapping.warnings.extend(match &warnings {
-            Ok(warnings) => warnings.get(&mapping.view).cloned(),
-            Err(reason) => Some(format!("no records were checked: {reason}")),
-        });
+        check_mapping(&plan, view, &schema, &sample, &mut checked);
     }
     checked
 }
 
-/// Decodes the newest records of a topic. Returns a warning for each view that would refuse some.
-async fn find_refused_records(
+async fn decode_sample(
     connector: &SourceConnector,
     plan: &SourceReadPlan,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<DecodedSample, String> {
     let topic = connector.open_topic(plan)?;
     let decoder = connector
         .open_decoder(plan)
@@ -123,31 +128,45 @@ async fn find_refused_records(
         ));
     }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
-    let mut refusals_by_view: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut sample = DecodedSample {
+        places: Vec::new(),
+        explanations: BTreeMap::new(),
+    };
     for (partition, record) in &records {
+        sample.places.push((*partition, record.offset));
         for (view, explanation) in decoder.explain(record, now).await? {
-            if let IngestOutcome::Refuse(error) = explanation.outcome {
-                let field = match error.field.as_str() {
-                    "" => String::new(),
-                    field => format!(", field {field}"),
-                };
-                refusals_by_view.entry(view).or_default().push(format!(
-                    "partition {partition}, offset {}{field}: {}",
-                    record.offset, error.message
-                ));
-            }
+            sample
+                .explanations
+                .entry(view)
+                .or_default()
+                .push(explanation);
         }
     }
-    let to_warning = |(view, refusals): (String, Vec<String>)| {
-        let warning = format!(
-            "{} of {} recent records would be refused, for example {}",
-            refusals.len(),
-            records.len(),
-            refusals[0]
-        );
-        (view, warning)
-    };
-    Ok(refusals_by_view.into_iter().map(to_warning).collect())
+    Ok(sample)
+}
+
+impl DecodedSample {
+    /// Returns a warning if the view would refuse some records.
+    fn warn_about_refusals(&self, view: &str) -> Option<String> {
+        let records = self.places.iter().zip(&self.explanations[view]);
+        let mut refusals = records.filter_map(|(place, explanation)| {
+            let IngestOutcome::Refuse(error) = &explanation.outcome else {
+                return None;
+            };
+            Some((place, error))
+        });
+        let ((partition, offset), error) = refusals.next()?;
+        let field = match error.field.as_str() {
+            "" => String::new(),
+            field => format!(", field {field}"),
+        };
+        Some(format!(
+            "{} of {} recent records would be refused, for example partition {partition}, offset {offset}{field}: {}",
+            1 + refusals.count(),
+            self.places.len(),
+            error.message
+        ))
+    }
 }
 
 /// The newest schema of a topic, or why it is not known.
@@ -169,6 +188,7 @@ fn check_mapping(
     plan: &SourceReadPlan,
     view: &FedView,
     schema: &Result<Option<RegisteredSchema>, String>,
+    sample: &Result<DecodedSample, String>,
     checked: &mut CheckedMappings,
 ) {
     let object = format!("view {}", view.label);
@@ -180,16 +200,22 @@ fn check_mapping(
             return checked.refusals.push(refusal);
         }
     };
+    let records = sample.as_ref();
+    let records = records.map_or(&[][..], |sample| &sample.explanations[&view.label]);
     let MappingReport {
         format,
         fields,
         mut warnings,
-    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref));
+    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref), records);
     if let Err(error) = schema {
         warnings.push(format!(
             "the fields were not compared with a schema: {error}"
         ));
     }
+    warnings.extend(match sample {
+        Ok(sample) => sample.warn_about_refusals(&view.label),
+        Err(reason) => Some(format!("no records were checked: {reason}")),
+    });
     for field in &fields {
         if let Some(FieldProblem::Refused(problem)) = &field.problem {
             let message = format!(
