@@ -10,7 +10,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
-use test_harness::broker::KafkaBroker;
+use test_harness::{broker::KafkaBroker, process::wait_for, single_node::SingleNode};
 use transport::region_log::{
     LogPartition, RecordTag, RegionLogReader as _, RegionLogWriter as _,
     kafka::{
@@ -64,18 +64,25 @@ fn broker_config(
     }
 }
 
-#[test]
-fn records_are_delivered_over_a_broker_with_tls_and_password() {
+/// Starts a broker, unless the tests cannot use one. Returns it with the path of its authority's
+/// certificate.
+fn start_broker(name: &str, folder: &Path) -> Option<(KafkaBroker, PathBuf)> {
     if !cfg!(feature = "kafka-tls") {
         let reason =
             "built without the feature kafka-tls: install pkg-config and the headers of OpenSSL";
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
         eprintln!("skipped: {reason}");
-        return;
+        return None;
     }
+    let (authority_file, keys_file) = create_certificates(folder);
+    let broker = KafkaBroker::start_secured(name, keys_file, PASSWORD)?;
+    Some((broker, authority_file))
+}
+
+#[test]
+fn records_are_delivered_over_a_broker_with_tls_and_password() {
     let folder = tempfile::tempdir().unwrap();
-    let (authority_file, keys_file) = create_certificates(folder.path());
-    let Some(broker) = KafkaBroker::start_secured("guarded", keys_file, PASSWORD) else {
+    let Some((broker, authority_file)) = start_broker("guarded", folder.path()) else {
         return;
     };
     let mechanisms = [
@@ -136,4 +143,58 @@ fn records_are_delivered_over_a_broker_with_tls_and_password() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn source_is_read_with_its_credentials_and_names_a_wrong_password() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some((broker, authority_file)) = start_broker("guarded-source", folder.path()) else {
+        return;
+    };
+    let brokers = broker_config(&broker, &authority_file, SaslMechanism::Plain, PASSWORD);
+    let topic = topic_config("source");
+    ensure_topic(&topic, &brokers).unwrap();
+    let mut writer = KafkaWriter::open(&brokers, &topic.name).unwrap();
+    let record = r#"{"id": 1, "n": 7}"#.into();
+    writer.send(LogPartition(1), RecordTag(7), &record).unwrap();
+    let node = SingleNode::start_with(|mut command| {
+        for (name, password) in [("right", PASSWORD), ("wrong", "an0ther")] {
+            let section = name.to_uppercase();
+            let kafka = |key| format!("ATOLL_KAFKA__{section}__{key}");
+            let credentials = |key| format!("ATOLL_CREDENTIALS__{section}__{key}");
+            command
+                .env(kafka("BROKERS"), format!("[\"{}\"]", broker.address()))
+                .env(kafka("SECURITY"), "sasl_ssl")
+                .env(kafka("MECHANISM"), "SCRAM-SHA-512")
+                .env(kafka("CREDENTIALS"), name)
+                .env(credentials("USERNAME"), "atoll")
+                .env(credentials("PASSWORD"), password)
+                .env(credentials("CA_FILE"), &authority_file);
+        }
+        command
+    });
+    node.apply(&format!(
+        "
+project: lab
+entities: [{{ name: thing, keys: [{{ name: id, type: int64 }}] }}]
+sources:
+  - {{ name: right, topic: {0}, brokers: right }}
+  - {{ name: wrong, topic: {0}, brokers: wrong }}
+views:
+  - {{ name: right, entity: thing, from: {{ source: right }}, features: [{{ name: n, type: int64 }}] }}
+  - {{ name: wrong, entity: thing, from: {{ source: wrong }}, features: [{{ name: n, type: int64 }}] }}
+",
+        topic.name
+    ));
+    wait_for("the row", || {
+        (node.row("right", 1)["n"][0] == 7).then_some(())
+    });
+    let status = wait_for("a problem of the source", || {
+        let status = node.atoll(&["ingest", "status", "wrong"]).expect_success();
+        status.contains("\n! wrong on ").then_some(status)
+    });
+    for part in [topic.name.as_str(), "invalid credentials"] {
+        assert!(status.lines().last().unwrap().contains(part), "{status}");
+    }
+    assert!(!status.contains("an0ther"), "{status}");
 }

@@ -28,6 +28,8 @@ use tokio::sync::{OnceCell, oneshot};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of a buffer for the keys and values of several records.
 const SHARED_BUFFER_BYTES: usize = 16 << 10;
+/// How many log messages of the library are taken from its queue after each description of a topic.
+const MAX_LOG_MESSAGES: usize = 16;
 
 /// Opens topics in Kafka.
 #[derive(Debug, Clone, Copy, Default)]
@@ -163,12 +165,20 @@ impl KafkaTopic {
 #[async_trait]
 impl SourceTopic for KafkaTopic {
     async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
-        // The consumer's own queue has only errors, which other calls return too.
-        while self.0.consumer().recv().now_or_never().is_some() {}
         let clients = Arc::clone(&self.0);
         let request = move || describe_topic(clients.consumer().client(), &clients.name);
         let described = tokio::task::spawn_blocking(request).await;
-        described.map_err(|error| SourceTopicError(error.to_string()))?
+        let described = described.map_err(|error| SourceTopicError(error.to_string()))?;
+        // The consumer's own queue has only errors and log messages. A log message ends a round.
+        let consumer = self.0.consumer();
+        for _ in 0..MAX_LOG_MESSAGES {
+            while consumer.recv().now_or_never().is_some() {}
+        }
+        // With a wrong password or certificate, the request itself only times out.
+        described.map_err(|error| match consumer.context().message().as_str() {
+            "" => error,
+            cause => SourceTopicError(format!("{error} (last error of the connection: {cause})")),
+        })
     }
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {

@@ -43,7 +43,12 @@ impl ClientContext for LastError {
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        without_repetitions(reason).clone_into(&mut self.0.lock());
+        let mut message = self.0.lock();
+        // "All brokers are down" follows the error that says why.
+        let is_summary = error == KafkaError::Global(RDKafkaErrorCode::AllBrokersDown);
+        if !is_summary || message.is_empty() {
+            without_repetitions(reason).clone_into(&mut message);
+        }
         KafkaLogContext.error(error, reason);
     }
 }
