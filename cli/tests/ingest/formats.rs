@@ -114,6 +114,32 @@ fn status_text(node: &SingleNode) -> String {
     node.atoll(&["ingest", "status"]).expect_success()
 }
 
+/// Checks that `plan` shows the field of each feature, and that `apply` refuses one that does not fit.
+fn check_plan_against_the_schema(node: &SingleNode) {
+    let file = |ty: &str| {
+        let definitions = format!(
+            "{ENTITY}sources: [{{ name: avro, topic: avro, brokers: lab, registry: lab }}]\n\
+             views: [{{ name: avro, entity: thing, features: [{{ name: active, type: {ty} }}],\n    \
+             from: {{ source: avro, keys: {{ id: user.id }} }} }}]"
+        );
+        let file = node.write_file("avro.yaml", &definitions);
+        file.to_str().unwrap().to_owned()
+    };
+    let output = node.atoll(&["plan", &file("bool")]).expect_success();
+    let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in [
+        "source avro feeds view avro@1 (Avro, schema ",
+        "version 1 of avro-value) feature type field type of the field problem id int64 user.id long ",
+        " active bool active boolean ",
+    ] {
+        assert!(words.contains(part), "{output}");
+    }
+    let refusal = "from: active cannot be taken from active: true is not string";
+    node.atoll(&["apply", "--yes", &file("string")])
+        .expect_failure(1, &["refused: view avro@1: ", refusal]);
+    assert!(status_text(node).contains("no topic feeds a view"));
+}
+
 #[test]
 fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry() {
     let port = free_ports();
@@ -128,6 +154,7 @@ fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry()
         )
     });
     let node = start_node(&broker, port);
+    check_plan_against_the_schema(&node);
     for format in FORMATS {
         node.apply(&format!(
             "{ENTITY}sources: [{{ name: {format}, topic: {format}, brokers: lab, registry: lab }}]\n\
@@ -146,6 +173,15 @@ fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry()
     for format in FORMATS {
         wait_for_values(&node, format, 17_850, &click_values());
     }
+
+    let (topic, _) = &records[0];
+    topic.send_bytes("none", b"\0\0\0\0\x63\x02");
+    let message = &topic.dead_letters("avro", 1)[0].headers["atoll-message"];
+    assert!(
+        message.starts_with("the schema registry does not have schema 99: ")
+            && message.ends_with("check that the source names the registry of the topic"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -157,15 +193,18 @@ fn plan_warns_of_an_unknown_topic_and_of_event_times_in_another_unit() {
     let plan = |unit: &str| {
         let definitions = format!(
             "{ENTITY}sources: [{{ name: counts, topic: counts, brokers: lab }}]\n\
-             views: [{{ name: counts, entity: thing, features: [{{ name: total, type: int64 }}],\n    \
-             from: {{ source: counts, event_time: {{ field: at, unit: {unit} }} }} }}]"
+             views: [{{ name: counts, entity: thing, \n    \
+             features: [{{ name: total, type: int64 }}, {{ name: again, type: int64 }}],\n    \
+             from: {{ source: counts, event_time: {{ field: at, unit: {unit} }}, features: {{ again: totl }} }} }}]"
         );
         let file = node.write_file("counts.yaml", &definitions);
         node.atoll(&["plan", file.to_str().unwrap()])
             .expect_success()
     };
     let output = plan("s");
-    assert!(output.contains("no records were checked"), "{output}");
+    let cause = "cannot be described: Broker: Unknown topic or partition";
+    let warning = format!("no records were checked: topic counts {cause}");
+    assert!(output.contains(&warning), "{output}");
 
     let topic = UserTopic::create(&broker, "counts", 2);
     topic.send((0..3).map(|id| (1, json!({ "id": id, "at": 1_795_000_000, "total": 7 }))));
@@ -178,6 +217,21 @@ fn plan_warns_of_an_unknown_topic_and_of_event_times_in_another_unit() {
     );
     let output = plan("s");
     assert!(!output.contains("would be refused"), "{output}");
+    for part in [
+        "; recent records: JSON)",
+        "! none of 3 recent records has the field totl; check from.features.again",
+    ] {
+        assert!(output.contains(part), "{output}");
+    }
+
+    node.apply(&format!(
+        "{ENTITY}sources: [{{ name: counts, topic: cuonts, brokers: lab }}]\n\
+         views: [{{ name: counts, entity: thing, from: {{ source: counts }}, features: [{{ name: n, type: int64 }}] }}]"
+    ));
+    wait_for("the unknown topic in the status", || {
+        let problem = format!("topic cuonts {cause}");
+        status_text(&node).contains(&problem).then_some(())
+    });
 }
 
 #[test]

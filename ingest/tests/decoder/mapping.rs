@@ -187,6 +187,79 @@ fn record_that_cannot_be_used_is_refused_with_its_field() {
 }
 
 #[test]
+fn record_in_another_format_is_refused_with_what_to_change() {
+    let recording = Recording::parse(include_str!("../records/confluent.jsonl"));
+    let read = |format, schema: Option<&str>, value: &[u8]| {
+        let settings = SourceSettings {
+            format,
+            schema: schema.map(str::to_owned),
+            ..SourceSettings::default()
+        };
+        let activity = view("customer_id", ACTIVITY);
+        let mut topic = RecordedTopic::new(&recording, &settings, activity, &activity_mapping());
+        topic.explain(&record(None, Some(value))).result
+    };
+    let (json, schema) = (br#"{"id": 1}"#, include_str!("../records/click.avsc"));
+    let part = "the value does not match the source's schema: ";
+    assert_refused(&read(RecordFormat::Auto, Some(schema), json), "", part);
+    for format in [RecordFormat::Avro, RecordFormat::Protobuf] {
+        let part = "the record names no schema; give the source a schema";
+        assert_refused(&read(format, None, json), "", part);
+    }
+    let truncated = read(RecordFormat::Auto, None, b"\0\0\0\0\x01\x02");
+    assert_refused(&truncated, "", "the value does not match schema 1: ");
+    let part = "not a change event with op, source and ts_ms; if the connector flattens its events";
+    assert_refused(&read(RecordFormat::Debezium, None, json), "", part);
+}
+
+#[test]
+fn nanoseconds_are_rounded_down_to_microseconds() {
+    const NANOS: i64 = 1_795_168_800_123_456_789;
+    let recording = Recording::parse("");
+    let read = |unit, schema: Option<String>, value: &[u8]| {
+        let settings = SourceSettings {
+            schema,
+            ..SourceSettings::default()
+        };
+        let field = "ts".to_owned();
+        let mapping = ViewMapping {
+            event_time: Some(EventTimeField { field, unit }),
+            ..mapping(&[], &[("n", "id")])
+        };
+        let fields = view("id", &[("n", "int64")]);
+        let mut topic = RecordedTopic::new(&recording, &settings, fields, &mapping);
+        let result = topic.explain(&record(None, Some(value))).result;
+        let time = &result["write"]["event_time"];
+        assert_eq!(time, "2026-11-20T10:00:00.123456Z", "{result}");
+    };
+    let payload = json!({ "id": 1, "ts": NANOS });
+    read(
+        Some(TimeUnit::Nanoseconds),
+        None,
+        payload.to_string().as_bytes(),
+    );
+
+    let name = "io.debezium.time.NanoTimestamp";
+    let fields = json!([{ "field": "ts", "type": "int64", "name": name }]);
+    let connect = json!({ "schema": { "type": "struct", "fields": fields }, "payload": payload });
+    read(None, None, connect.to_string().as_bytes());
+
+    for ty in [
+        json!({ "type": "long", "logicalType": "timestamp-nanos" }),
+        json!({ "type": "long", "connect.name": name }),
+    ] {
+        let fields = json!([{ "name": "id", "type": "long" }, { "name": "ts", "type": ty }]);
+        let schema = json!({ "type": "record", "name": "Click", "fields": fields });
+        // 1 and `NANOS` in Avro's encoding.
+        read(
+            None,
+            Some(schema.to_string()),
+            b"\x02\xaa\xb4\xc8\xb3\xe6\xa0\xdc\xe9\x31",
+        );
+    }
+}
+
+#[test]
 fn event_time_in_the_wrong_unit_is_refused_with_the_right_one() {
     let at = |unit, number: i64| {
         let mapping = ViewMapping {
