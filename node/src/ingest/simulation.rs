@@ -29,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use transport::components::Clock;
-use transport::source_topic::{MemoryTopics, TopicRecord};
+use transport::source_topic::{MemoryTopics, SourceTopicError, TopicRecord};
 
 const PARTITIONS: u32 = 2;
 const KEYS: u64 = 4;
@@ -62,14 +62,14 @@ views:
 
 const NODE_SETTINGS: &str = "[node]\nname = \"n\"\nregion = \"eu\"\ndata_dir = \"unused\"";
 
-/// Starts the readers of one node.
+/// Starts the readers of one node, and returns their progress.
 fn start_node(
     region: &Arc<SimulatedRegion>,
     node: usize,
     catalogs: &watch::Receiver<Arc<Catalog>>,
     topics: &MemoryTopics,
     background: &mut BackgroundTasks,
-) {
+) -> SourceProgressTable {
     let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
     let gateway_clock = Arc::new(NodeGatewayClock(Arc::clone(&clock)));
     let environment = ReaderEnvironment {
@@ -105,7 +105,17 @@ fn start_node(
         environment: Arc::new(environment),
         table: SourceProgressTable::default(),
     };
-    Arc::new(service).start(background);
+    let service = Arc::new(service);
+    service.start(background);
+    service.table.clone()
+}
+
+fn new_record(key: u64, number: u64) -> TopicRecord {
+    let value = format!("{{\"id\": {key}, \"at\": 1795000000000, \"n\": {number}}}");
+    TopicRecord {
+        value: Some(value.into()),
+        ..TopicRecord::default()
+    }
 }
 
 /// Publishes records, and returns the last one of each key.
@@ -114,11 +124,7 @@ async fn publish_records(region: &SimulatedRegion, topics: &MemoryTopics) -> BTr
     for number in 1..=RECORDS {
         sleep(Duration::from_millis(region.random_below(200))).await;
         let key = region.random_below(KEYS);
-        let value = format!("{{\"id\": {key}, \"at\": 1795000000000, \"n\": {number}}}");
-        let record = TopicRecord {
-            value: Some(value.into()),
-            ..TopicRecord::default()
-        };
+        let record = new_record(key, number);
         let partition = SourcePartition(key as u32 % PARTITIONS);
         topics.publish("activity", partition, record).unwrap();
         last_records.insert(key, number);
@@ -202,4 +208,94 @@ fn simulation_finds_an_error_without_each_rule() {
         let finds_error = |seed| simulate(seed, Some(error)).is_err();
         assert!((0..500).any(finds_error), "{error:?} was not found");
     }
+}
+
+/// A region without faults, in which the first node reads a topic of one partition.
+struct QuietRegion {
+    region: Arc<SimulatedRegion>,
+    topics: MemoryTopics,
+    catalogs: watch::Sender<Arc<Catalog>>,
+    table: SourceProgressTable,
+    _background: BackgroundTasks,
+}
+
+impl QuietRegion {
+    fn start() -> Self {
+        let topics = MemoryTopics::default();
+        topics.create("activity", 1);
+        let (catalogs, receiver) = watch::channel(Arc::new(catalog_with(&["eu"], DEFINITIONS)));
+        let region = SimulatedRegion::start(0, None);
+        let mut background = BackgroundTasks::default();
+        Self {
+            table: start_node(&region, 0, &receiver, &topics, &mut background),
+            region,
+            topics,
+            catalogs,
+            _background: background,
+        }
+    }
+
+    /// Publishes a record, and gives the reader ample time.
+    async fn publish(&self, record: TopicRecord) {
+        let published = self.topics.publish("activity", SourcePartition(0), record);
+        published.unwrap();
+        sleep(LAST_MESSAGES).await;
+    }
+
+    /// Checks that the rows of key 1 are those of this record.
+    #[track_caller]
+    fn assert_last_record(&self, number: u64) {
+        check_last_rows(&self.region, &self.catalogs.borrow(), &[(1, number)].into()).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_waits_until_its_dead_letter_is_sent() {
+    let quiet = QuietRegion::start();
+    quiet.publish(new_record(1, 1)).await;
+    let (source, progress) = quiet.table.sources().remove(0);
+    let error = SourceTopicError("the topic is not writable".to_owned());
+    quiet.topics.set_dead_letter_error("activity", Some(error));
+    let names_a_schema = TopicRecord {
+        value: Some(b"\0\0\0\0\x09\x02"[..].into()),
+        ..TopicRecord::default()
+    };
+    quiet.publish(names_a_schema).await;
+    quiet.publish(new_record(1, 2)).await;
+    quiet.assert_last_record(1);
+    assert_eq!(quiet.region.written_records(source), 1);
+    let report = progress.report(0);
+    let problem = &report.problems[0];
+    assert_eq!(
+        (problem.offset, &*problem.message),
+        (1, "the topic is not writable")
+    );
+    assert_eq!(report.last_refusal, None);
+
+    quiet.topics.set_dead_letter_error("activity", None);
+    sleep(LAST_MESSAGES).await;
+    quiet.assert_last_record(2);
+    assert_eq!(quiet.region.written_records(source), 3);
+    let [letter] = quiet.topics.dead_letters("activity").try_into().unwrap();
+    let message = "the record names a schema, and the source has no schema registry; add registry: NAME to the source";
+    assert_eq!((letter.record.offset, &*letter.error.message), (1, message));
+    let report = progress.report(0);
+    assert_eq!(report.problems, []);
+    let refused = report.last_refusal.unwrap().record;
+    assert_eq!((refused.offset, &*refused.message), (1, message));
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_source_is_no_longer_read() {
+    let quiet = QuietRegion::start();
+    quiet.publish(new_record(1, 1)).await;
+    quiet.assert_last_record(1);
+    let is_kept = |line: &&str| !line.contains("source") && !line.contains("topic");
+    let lines: Vec<&str> = DEFINITIONS.lines().filter(is_kept).collect();
+    let catalog = catalog_with(&["eu"], &lines.join("\n"));
+    quiet.catalogs.send_replace(Arc::new(catalog));
+    sleep(Duration::from_secs(1)).await;
+    quiet.publish(new_record(1, 2)).await;
+    quiet.assert_last_record(1);
+    assert!(quiet.table.sources().is_empty());
 }

@@ -41,6 +41,8 @@ struct MemoryTopic {
     id: Uuid,
     partitions: Vec<MemoryPartition>,
     dead_letters: Vec<DeadLetter>,
+    /// Why dead letters cannot be sent.
+    dead_letter_error: Option<SourceTopicError>,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +76,7 @@ impl MemoryTopics {
             partitions: (0..partitions)
                 .map(|_| MemoryPartition::default())
                 .collect(),
-            dead_letters: Vec::new(),
+            ..MemoryTopic::default()
         };
         self.topics.lock().insert(name.to_owned(), topic);
         self.published.send_modify(|published| *published += 1);
@@ -105,6 +107,13 @@ impl MemoryTopics {
         let topics = self.topics.lock();
         let topic = topics.get(name);
         topic.map_or_else(Vec::new, |topic| topic.dead_letters.clone())
+    }
+
+    /// Lets the dead letters of a topic fail with this error. `None` accepts them again.
+    pub fn set_dead_letter_error(&self, name: &str, error: Option<SourceTopicError>) {
+        if let Some(topic) = self.topics.lock().get_mut(name) {
+            topic.dead_letter_error = error;
+        }
     }
 
     fn with_topic<T>(
@@ -200,8 +209,11 @@ impl SourceTopic for OpenMemoryTopic {
         _: TopicPass,
         letters: Vec<DeadLetter>,
     ) -> Result<(), SourceTopicError> {
-        self.topics
-            .with_topic(&self.name, |topic| topic.dead_letters.extend(letters))
+        self.topics.with_topic(&self.name, |topic| {
+            topic.dead_letter_error.clone().map_or(Ok(()), Err)?;
+            topic.dead_letters.extend(letters);
+            Ok(())
+        })?
     }
 
     fn commit(&self, _: &BTreeMap<SourcePartition, u64>) {}
