@@ -2,9 +2,9 @@
 
 use std::{
     net::{Ipv4Addr, TcpListener},
-    process,
+    process, thread,
 };
-use test_harness::process::{CommandOutput, atoll};
+use test_harness::process::{CommandOutput, atoll, wait_for};
 
 /// The blocks of ports end where those of [`test_harness::ports`] begin.
 const PORTS_BEGIN: u16 = 10_000;
@@ -28,13 +28,33 @@ fn parse_number_before(line: &str, text: &str) -> u64 {
     before.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
+/// Whether the demo's topic has fed rows to its view, and none of its records was refused.
+fn has_written_purchases(port: u16) -> bool {
+    let output = atoll()
+        .args(["ingest", "status", "purchases", "--output", "json"])
+        .args(["--gateway", &format!("127.0.0.1:{port}")])
+        .output();
+    let sources = CommandOutput::from(output.unwrap()).parse_json_lines();
+    sources.is_ok_and(|sources| sources[0]["written"] != 0 && sources[0]["refused"] == 0)
+}
+
 #[test]
 fn demo_recovers_from_outages_and_ends_with_equal_replicas() {
-    let output = atoll()
-        .args(["demo", "--port", &find_free_ports().to_string()])
+    let port = find_free_ports();
+    let mut demo = atoll();
+    demo.args(["demo", "--port", &port.to_string()])
         .args(["--events-per-second", "300", "--lookups-per-second", "30"])
-        .args(["--duration", "1s", "--kill", "eu/1:3s", "--cut", "us:8s"])
-        .output();
+        .args(["--duration", "1s", "--kill", "eu/1:3s", "--cut", "us:8s"]);
+    let output = thread::scope(|scope| {
+        let demo = scope.spawn(|| demo.output());
+        let has_rows = wait_for("rows from the demo's topic", || {
+            let has_rows = has_written_purchases(port);
+            (has_rows || demo.is_finished()).then_some(has_rows)
+        });
+        let output = demo.join().unwrap();
+        assert!(has_rows, "the topic fed no rows: {output:?}");
+        output
+    });
     let text = CommandOutput::from(output.unwrap()).expect_success();
     let line = |prefix: &str| {
         let line = text.lines().find(|line| line.starts_with(prefix));
