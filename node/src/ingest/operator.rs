@@ -293,7 +293,13 @@ impl SourceOperator {
         let is_remote = source.region != self.region.id();
         let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
-        status.reason = reason;
+        // The reasons of refusals may quote values of records.
+        let permission = caller.require_in_project(Permission::Read, &status.project);
+        let redact = |reason: String| match permission.is_ok() || reason.is_empty() {
+            true => reason,
+            false => "the reason needs a token with the role reader".to_owned(),
+        };
+        status.reason = redact(reason);
         let of_source = reports.iter().filter_map(|(node, sources)| {
             let name = placement.nodes.get(node).map(|member| member.name.clone());
             Some((
@@ -308,13 +314,7 @@ impl SourceOperator {
             of_source.filter_map(|(node, report)| Some((node, report.last_refusal.as_ref()?)));
         if let Some((node, last)) = refusals.max_by_key(|(_, last)| last.refused_at_millis) {
             let mut refusal = describe_problem(&node, &last.record);
-            // The message may quote values of the record.
-            if caller
-                .require_in_project(Permission::Read, &status.project)
-                .is_err()
-            {
-                "the reason needs a token with the role reader".clone_into(&mut refusal.message);
-            }
+            refusal.message = redact(refusal.message);
             status.last_refusal = Some(refusal);
         }
         if is_remote {
