@@ -2,7 +2,7 @@
 
 use super::{
     text::{encode_bytes, format_seconds, format_timestamp},
-    values::{ColumnValues, JsonStyle, NumberFormatter},
+    values::{ColumnValues, JsonStyle},
 };
 use crate::{error::ApiError, lookup::assemble::ValueStatus};
 use schemars::JsonSchema;
@@ -95,8 +95,7 @@ impl LookupJsonResponse {
         // A value with its status takes about 20 bytes.
         let value_count = self.response.columns.len() * (self.response.row_count as usize + 4);
         let mut body = Vec::with_capacity(value_count * 20);
-        let mut serializer = serde_json::Serializer::with_formatter(&mut body, NumberFormatter);
-        self.serialize(&mut serializer)
+        serde_json::to_writer(&mut body, self)
             .map_err(|error| ApiError::internal(format!("the response is not JSON: {error}")))?;
         Ok(body)
     }

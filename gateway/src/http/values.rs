@@ -5,8 +5,6 @@ use crate::lookup::assemble::has_value;
 use bytes::Bytes;
 use half::f16;
 use serde::{Serialize, Serializer, ser::SerializeSeq};
-use serde_json::ser::{CompactFormatter, Formatter};
-use std::io::{self, Write};
 use wire::{codec::concat_pieces, packed};
 
 /// How values are formatted.
@@ -200,33 +198,6 @@ impl Serialize for JsonScalar<'_> {
     }
 }
 
-/// Writes the same text as [`CompactFormatter`]. Flags and counts are the most common values of
-/// features, and it writes their digits directly.
-pub struct NumberFormatter;
-
-impl Formatter for NumberFormatter {
-    #[inline]
-    fn write_i64<W: Write + ?Sized>(&mut self, out: &mut W, number: i64) -> io::Result<()> {
-        let digit = |divisor: u16| b'0' + (number as u16 / divisor % 10) as u8;
-        match number {
-            0..10 => out.write_all(&[digit(1)]),
-            10..100 => out.write_all(&[digit(10), digit(1)]),
-            100..1_000 => out.write_all(&[digit(100), digit(10), digit(1)]),
-            _ => CompactFormatter.write_i64(out, number),
-        }
-    }
-
-    #[inline]
-    fn write_f64<W: Write + ?Sized>(&mut self, out: &mut W, number: f64) -> io::Result<()> {
-        let whole = number as u32;
-        if f64::from(whole).to_bits() != number.to_bits() {
-            return CompactFormatter.write_f64(out, number);
-        }
-        self.write_i64(out, whole.into())?;
-        out.write_all(b".0")
-    }
-}
-
 fn non_finite_name(float: f64) -> &'static str {
     if float.is_nan() {
         "NaN"
@@ -234,33 +205,5 @@ fn non_finite_name(float: f64) -> &'static str {
         "Infinity"
     } else {
         "-Infinity"
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    fn check_same_text(value: impl Serialize) {
-        let mut text = Vec::new();
-        let mut serializer = serde_json::Serializer::with_formatter(&mut text, NumberFormatter);
-        value.serialize(&mut serializer).unwrap();
-        assert_eq!(text, serde_json::to_vec(&value).unwrap());
-    }
-
-    #[test]
-    fn small_numbers_have_the_text_of_serde() {
-        for number in -1_100..1_100_i64 {
-            check_same_text((number, number as f64, number as f64 / 4.0));
-        }
-        check_same_text([-0.0, 4_294_967_295.0, 4_294_967_296.0, 1e16]);
-    }
-
-    proptest! {
-        #[test]
-        fn any_number_has_the_text_of_serde(integer: i64, whole: u32, float: f64) {
-            check_same_text((integer, f64::from(whole), float));
-        }
     }
 }
