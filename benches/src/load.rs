@@ -1,5 +1,5 @@
 //! Measures the CPU time that `atoll load` and the node need for a row of a Parquet file with 20
-//! columns, side by side with another build.
+//! columns, and the memory of the node, side by side with another build.
 
 use crate::{
     links::server_supervisor,
@@ -44,11 +44,13 @@ const FEATURES: [(&str, usize); 5] = [
     ("timestamp", 1),
 ];
 
-/// The CPU time of loads.
+/// The CPU time and the memory of loads, summed over the rounds.
 #[derive(Debug, Clone, Copy, Default)]
 struct LoadCost {
     client: Duration,
     node: Duration,
+    empty_node_bytes: u64,
+    loaded_node_bytes: u64,
 }
 
 impl LoadCost {
@@ -75,6 +77,8 @@ pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultR
             let round = load_once(program, &file).with_context(|| format!("load with {name}"))?;
             cost.client += round.client;
             cost.node += round.node;
+            cost.empty_node_bytes += round.empty_node_bytes;
+            cost.loaded_node_bytes += round.loaded_node_bytes;
         }
     }
     let all_rows = rows * u64::from(ROUNDS);
@@ -95,6 +99,13 @@ pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultR
         for (process, cpu) in [("client", cost.client), ("node", cost.node)] {
             let line = ResultRow::new(format!("  CPU of the {process}"));
             result_rows.push(line.cpu(average(cpu, all_rows)));
+        }
+        for (moment, bytes) in [
+            ("before", cost.empty_node_bytes),
+            ("after", cost.loaded_node_bytes),
+        ] {
+            let line = ResultRow::new(format!("  memory of the node {moment}"));
+            result_rows.push(line.rate(bytes as f64 / 1e6 / f64::from(ROUNDS), "MB"));
         }
     }
     Ok(result_rows)
@@ -124,6 +135,10 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
         "{}",
         String::from_utf8_lossy(&applied.stderr)
     );
+    let process = *machine::read_children(node.id())?
+        .first()
+        .context("the node ended")?;
+    let empty_node_bytes = machine::read_process_memory(process)?;
     let before = (machine::finished_children_cpu()?, node.read_cpu()?);
     let load = [
         "-q",
@@ -143,6 +158,8 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
     Ok(LoadCost {
         client: machine::finished_children_cpu()?.saturating_sub(before.0),
         node: node.read_cpu()?.saturating_sub(before.1),
+        empty_node_bytes,
+        loaded_node_bytes: machine::read_process_memory(process)?,
     })
 }
 

@@ -1,8 +1,8 @@
-//! Reads CPU times from the kernel, and describes the machine.
+//! Reads CPU times and memory sizes from the kernel, and describes the machine.
 
 use anyhow::Context as _;
 use rustix::{
-    param::clock_ticks_per_second,
+    param::{clock_ticks_per_second, page_size},
     thread::{CpuSet, sched_setaffinity},
     time::{ClockId, clock_gettime},
 };
@@ -34,6 +34,17 @@ pub fn read_process_cpu(process: u32) -> anyhow::Result<Duration> {
     let stat = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let ticks = parse_ticks(&stat, OWN_FIELD).with_context(|| format!("{path} has no CPU time"))?;
     Ok(ticks_to_duration(ticks))
+}
+
+/// Returns the resident memory of another process, in bytes.
+pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
+    let path = format!("/proc/{process}/statm");
+    let sizes = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
+    let pages = sizes.split_whitespace().nth(1);
+    let pages: u64 = pages
+        .with_context(|| format!("{path} has no resident size"))?
+        .parse()?;
+    Ok(pages * page_size() as u64)
 }
 
 /// Returns the ids of the processes that the main thread of a process has started.
