@@ -1,6 +1,10 @@
 //! The `atoll` command.
 
-use cli::commands::{arguments::Command, context, exit_status, help::parse_command_line};
+use cli::commands::{
+    dispatch::{self, Command},
+    exit_status,
+    help::parse_command_line,
+};
 use mimalloc::MiMalloc;
 use std::{io::IsTerminal as _, process::ExitCode};
 use tracing_subscriber::{EnvFilter, fmt::writer::MakeWriterExt as _};
@@ -13,7 +17,7 @@ fn main() -> ExitCode {
     let cli = parse_command_line();
     init_logging(matches!(cli.command, Command::Serve(_)));
     let result = match runtime_builder().build() {
-        Ok(runtime) => runtime.block_on(context::run(cli)),
+        Ok(runtime) => runtime.block_on(dispatch::run(cli)),
         Err(error) => Err(anyhow::Error::from(error).context("start the runtime")),
     };
     exit_status::exit_code(&result)

@@ -1,6 +1,5 @@
 //! Parses and formats durations as people write them: `5s`, `250ms`, `1m30s`.
 
-use jiff::SignedDuration;
 use std::time::Duration;
 
 /// The text is not a duration.
@@ -9,9 +8,7 @@ use std::time::Duration;
 pub struct ParseDurationError(String);
 
 pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
-    let invalid = || ParseDurationError(text.to_owned());
-    let signed: SignedDuration = text.parse().map_err(|_| invalid())?;
-    Duration::try_from(signed).map_err(|_| invalid())
+    proto::duration::parse(text).ok_or_else(|| ParseDurationError(text.to_owned()))
 }
 
 /// Formats a duration for people, with the unit that needs few digits.

@@ -9,7 +9,6 @@ use super::{
     gateway_error::GatewayError,
     tls::{self, GatewayTlsConnector, TlsOptions},
 };
-use gateway::admission::{CLASS_HEADER, RequestClass};
 use proto::reason::{CallerAction, ErrorReason};
 use std::{
     error::Error as _,
@@ -22,6 +21,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 use transport::security::CredentialsError;
+use wire::{BULK_CLASS, CLASS_HEADER};
 
 /// How long opening a connection may take. After that the client tries the next gateway.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -162,7 +162,7 @@ impl GatewayClient {
             connections: self.connections.clone(),
             preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
             authorization: self.authorization.clone(),
-            class: Some(RequestClass::Bulk.as_str()),
+            class: Some(BULK_CLASS),
         }
     }
 

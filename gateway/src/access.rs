@@ -17,8 +17,7 @@ pub use secret::{InvalidTokenError, TokenSecret};
 pub(crate) use endpoints::find_endpoint;
 
 use crate::{
-    call_log::CallRecorder, environment::GatewayClock, error::ApiError, metrics::ApiMethod,
-    trace::TraceContext,
+    call_log::CallRecorder, environment::GatewayClock, error::ApiError, trace::TraceContext,
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
 use parking_lot::RwLock;
@@ -173,7 +172,7 @@ impl AccessGuard {
     ) -> Result<Caller, RejectedCall> {
         self.check_access(headers, endpoint.requirement)
             .inspect_err(|RejectedCall { caller, failure }| {
-                let method = ApiMethod::of_endpoint(endpoint);
+                let method = endpoint.api_method();
                 self.calls
                     .record_refusal(method, caller, failure.reason, &failure.message);
             })

@@ -23,7 +23,7 @@ pub(crate) use memory::{ResponseSize, TrackedResponseBody};
 pub(crate) use metrics::AdmissionMetrics;
 pub(crate) use start_limiter::StartLimiter;
 
-use crate::{environment::GatewayClock, error::ApiError, metrics::ApiMethod};
+use crate::{api_method::ApiMethod, environment::GatewayClock, error::ApiError};
 use axum::{
     body::{Body, HttpBody as _},
     http::{HeaderMap, HeaderValue, Response},
@@ -50,9 +50,7 @@ use tokio::{
     sync::oneshot,
     time::{Sleep, sleep},
 };
-
-/// The HTTP header or gRPC metadata key that marks writes as a bulk load.
-pub const CLASS_HEADER: &str = "atoll-class";
+use wire::{BULK_CLASS, CLASS_HEADER};
 
 /// How admission control treats the calls of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +84,7 @@ impl RequestClass {
         match self {
             Self::Lookup => "lookup",
             Self::Write => "write",
-            Self::Bulk => "bulk",
+            Self::Bulk => BULK_CLASS,
         }
     }
 
@@ -94,7 +92,7 @@ impl RequestClass {
     #[must_use]
     pub fn for_writes(headers: &HeaderMap) -> Self {
         match headers.get(CLASS_HEADER).map(HeaderValue::as_bytes) {
-            Some(b"bulk") => Self::Bulk,
+            Some(class) if class == BULK_CLASS.as_bytes() => Self::Bulk,
             Some(_) | None => Self::Write,
         }
     }

@@ -6,10 +6,11 @@
 
 use crate::{
     access::Caller,
+    api_method::ApiMethod,
     environment::GatewayClock,
     error::ApiError,
     lookup::{LookupProfile, fetch::FetchAttemptProfile},
-    metrics::{ApiMethod, RejectionMetrics, StatusTotals},
+    metrics::{RejectionMetrics, StatusTotals},
     trace::TraceContext,
     write::{CompletedWrite, writer::SlowestShard},
 };
@@ -84,7 +85,8 @@ impl SlowLog {
     pub fn record_shard_read(
         &self,
         gateway: NodeId,
-        (shards, trace): (usize, Option<TraceContext>),
+        shards: usize,
+        trace: Option<TraceContext>,
         elapsed: Duration,
     ) {
         if let Some(omitted_lines) = self.next_line(elapsed) {
@@ -135,7 +137,8 @@ impl SlowLog {
     pub fn record_shard_write(
         &self,
         gateway: NodeId,
-        (shard, trace): (ShardId, Option<TraceContext>),
+        shard: ShardId,
+        trace: Option<TraceContext>,
         elapsed: Duration,
     ) {
         if let Some(omitted_lines) = self.next_line(elapsed) {

@@ -116,7 +116,8 @@ fn add_reflection(routes: &mut RoutesBuilder) {
 /// progress. `guard` checks every call, and `admission` limits lookups and writes.
 pub async fn serve<Connection, Fault>(
     mut services: GrpcServices,
-    (guard, admission): (AccessGuard, Arc<AdmissionController>),
+    guard: AccessGuard,
+    admission: Arc<AdmissionController>,
     connections: impl Stream<Item = Result<Connection, Fault>>,
     max_connections: usize,
     shutdown: impl Future<Output = ()>,

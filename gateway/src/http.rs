@@ -24,16 +24,13 @@ mod lookup_format;
 mod lookup_response;
 mod registry;
 mod scalar;
-mod static_responses;
-pub(crate) mod text;
+mod text;
 mod values;
 mod write;
 
-pub(crate) use endpoints::{LOOKUP_ERRORS, WRITE_ERRORS};
 pub use feast::{FeastCompatibility, FeastConfig};
 pub use openapi::document;
 pub use server::serve;
-pub(crate) use text::format_seconds;
 
 use crate::{
     Gateway, Readiness,
@@ -87,7 +84,7 @@ pub fn not_ready_router(readiness: watch::Receiver<Readiness>) -> Router {
         }
     };
     Router::new()
-        .route("/healthz", get(static_responses::alive))
+        .route("/healthz", get(alive))
         .fallback(not_ready)
 }
 
@@ -129,4 +126,9 @@ async fn metrics(State(gateway): GatewayState) -> Result<Response, HttpError> {
         .map_err(|_| ApiError::internal("the metrics cannot be encoded as text"))?;
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
+}
+
+/// Reports that the process is alive.
+async fn alive() -> &'static str {
+    "alive\n"
 }

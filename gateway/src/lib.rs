@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod admission;
+mod api_method;
 pub mod environment;
 pub mod error;
 pub(crate) use proto::suggestion;
@@ -33,5 +34,5 @@ mod connection_limits;
 pub use connection_limits::{ConnectionSlot, ConnectionTasks, MAX_CONNECTIONS};
 pub mod grpc;
 pub mod http;
+mod time_format;
 pub mod trace;
-mod write_timeout;

@@ -24,6 +24,7 @@ use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
 use plan::response_too_large_error;
 use prost::Message as _;
 use proto::{
+    duration::format_seconds,
     id::{Revision, ShardId},
     limits::MESSAGE_BYTES,
     reason::{ErrorReason, RequestError},
@@ -315,7 +316,7 @@ fn respond(
 }
 
 fn format_staleness(staleness: Option<Duration>) -> String {
-    staleness.map_or_else(|| "unknown".to_owned(), crate::http::format_seconds)
+    staleness.map_or_else(|| "unknown".to_owned(), format_seconds)
 }
 
 /// The error for a stale response. It names the shards that could not be read, or the origins whose

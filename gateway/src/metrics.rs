@@ -1,9 +1,7 @@
 //! The gateway's metrics. Their names are an interface; see the reference documentation.
 
 use crate::{
-    access::Endpoint,
-    admission::EndpointLoad,
-    http::{LOOKUP_ERRORS, WRITE_ERRORS},
+    api_method::ApiMethod,
     lookup::{
         FeatureSelection,
         assemble::{StatusCounts, ValueCounts, ValueStatus},
@@ -18,53 +16,6 @@ use prometheus_client::{
 use proto::reason::ErrorReason;
 use std::{fmt, time::Duration};
 use wire::packed;
-
-/// The method of a call, as a metric label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ApiMethod {
-    /// `Lookup`
-    Lookup,
-    /// `Write`, and each batch of `WriteStream`.
-    Write,
-    /// `Delete`
-    Delete,
-    /// Any other method. Only calls that access control refuses are counted.
-    Other,
-}
-
-impl ApiMethod {
-    const ALL: [Self; 4] = [Self::Lookup, Self::Write, Self::Delete, Self::Other];
-
-    /// The method that an endpoint belongs to, over gRPC or HTTP.
-    pub fn of_endpoint(endpoint: &Endpoint) -> Self {
-        match endpoint.load {
-            EndpointLoad::Lookup => Self::Lookup,
-            EndpointLoad::Write if endpoint.path.to_ascii_lowercase().ends_with("/delete") => {
-                Self::Delete
-            }
-            EndpointLoad::Write | EndpointLoad::WriteStream => Self::Write,
-            EndpointLoad::Unrestricted => Self::Other,
-        }
-    }
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Lookup => "lookup",
-            Self::Write => "write",
-            Self::Delete => "delete",
-            Self::Other => "other",
-        }
-    }
-
-    /// The reasons for which calls usually fail, apart from those of access control.
-    const fn usual_errors(self) -> &'static [ErrorReason] {
-        match self {
-            Self::Lookup => LOOKUP_ERRORS,
-            Self::Write | Self::Delete => WRITE_ERRORS,
-            Self::Other => &[],
-        }
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -286,7 +237,7 @@ impl GatewayMetrics {
         for result in ["accepted", "superseded", "expired", "rejected", "unknown"] {
             drop(self.write_rows.get_or_create(&ResultLabels { result }));
         }
-        for reason in WRITE_ERRORS {
+        for reason in crate::api_method::WRITE_ERRORS {
             let reason = reason.as_str();
             drop(self.rejected.get_or_create(&ReasonLabels { reason }));
         }

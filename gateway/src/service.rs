@@ -7,6 +7,7 @@ use crate::{
         AdmissionController, AdmissionMetrics, PendingRequest,
         quota::{QuotaLimiter, QuotaUnit},
     },
+    api_method::ApiMethod,
     call_log::SlowLog,
     catalog::{CatalogProvider, GatewayCatalog},
     cluster::ClusterBackend,
@@ -17,7 +18,7 @@ use crate::{
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
     },
-    metrics::{ApiMethod, GatewayMetrics},
+    metrics::GatewayMetrics,
     registry::RegistryBackend,
     scan::{ShardScan, ViewScanner},
     trace::TraceContext,

@@ -1,6 +1,8 @@
 //! A write: admit → parse → group → replicate → acknowledge. Only the replicate step waits.
+//!
+//! The admit step is in this file. It checks that the request is well formed and within the limits,
+//! and does not need the registry.
 
-pub mod admit;
 mod column;
 pub mod group;
 pub mod merge;
@@ -16,10 +18,11 @@ use crate::{
 use bytes::Bytes;
 use proto::{
     id::{RegionId, ResidencyId, Revision},
+    limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     reason::ErrorReason,
     request::{RequestId, RowRejection},
 };
-use rows::{ParsedRows, RowParser};
+use rows::{ParsedRows, RowParser, count_rows};
 use std::{collections::BTreeSet, sync::Arc};
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
@@ -90,15 +93,15 @@ impl WriteExecutor {
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedWrite, ApiError> {
-        admit::check_token(&request.token)?;
+        check_token(&request.token)?;
         let context = WriteContext {
-            id: admit::parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
-            ack: admit::parse_ack(request.ack)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            ack: parse_ack(request.ack)?,
             token: request.token.clone(),
             value_region: self.value_region(catalog, &request.value_region)?,
             deadline,
             trace,
-            row_counts: admit::count_rows_of_writes(
+            row_counts: count_rows_of_writes(
                 request.writes.iter().map(|rows| rows.keys.as_slice()),
             )?,
         };
@@ -126,13 +129,13 @@ impl WriteExecutor {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
         let context = WriteContext {
-            id: admit::parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
-            ack: admit::parse_ack(request.ack)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            ack: parse_ack(request.ack)?,
             token: Bytes::new(),
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
-            row_counts: admit::count_rows_of_writes(views.iter().map(|_| request.keys.as_slice()))?,
+            row_counts: count_rows_of_writes(views.iter().map(|_| request.keys.as_slice()))?,
         };
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
@@ -162,7 +165,7 @@ impl WriteExecutor {
         let project = catalog.project(&request.project)?;
         let views =
             find_views_to_delete(project, Some(&DeleteTarget::Entity(request.entity.clone())))?;
-        if rows::count_rows(&request.keys)? != 1 {
+        if count_rows(&request.keys)? != 1 {
             let message =
                 "an erasure needs exactly one entity key: give one value for each join key";
             return Err(ApiError::for_field(
@@ -172,7 +175,7 @@ impl WriteExecutor {
             ));
         }
         let context = WriteContext {
-            id: admit::parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
             ack: AckLevel::All,
             token: Bytes::new(),
             value_region: self.value_region(catalog, "")?,
@@ -293,4 +296,78 @@ fn find_views_to_delete<'a>(
             Ok(views.collect())
         }
     }
+}
+
+/// Parses the request's id, or creates one if the caller gave none.
+fn parse_request_id(
+    given: &[u8],
+    clock: &dyn GatewayClock,
+    randomness: &dyn Randomness,
+) -> Result<RequestId, ApiError> {
+    if given.is_empty() {
+        return Ok(RequestId::from_parts(
+            clock.wall_micros() / 1_000,
+            randomness.random_u128(),
+        ));
+    }
+    RequestId::from_bytes(given).map_err(|error| {
+        ApiError::for_field(ErrorReason::InvalidRequest, "request_id", error.to_string())
+    })
+}
+
+/// Parses the level of acknowledgement.
+fn parse_ack(number: i32) -> Result<AckLevel, ApiError> {
+    match packed::Ack::try_from(number) {
+        Ok(packed::Ack::Region) => Ok(AckLevel::Region),
+        Ok(packed::Ack::OneOther) => Ok(AckLevel::OneOther),
+        Ok(packed::Ack::All) => Ok(AckLevel::All),
+        Err(_) => Err(ApiError::for_field(
+            ErrorReason::InvalidRequest,
+            "ack",
+            "ack must be region, one_other or all",
+        )),
+    }
+}
+
+/// Checks the size of a consistency token.
+fn check_token(token: &[u8]) -> Result<(), ApiError> {
+    if token.len() <= TOKEN_BYTES {
+        return Ok(());
+    }
+    let message = format!(
+        "the token has more than {TOKEN_BYTES} bytes; send the token of an earlier response unchanged, or none"
+    );
+    Err(ApiError::for_field(ErrorReason::TooLarge, "token", message))
+}
+
+/// Counts the rows of each write in the request by its key columns, and checks the limit for all of
+/// them together.
+fn count_rows_of_writes<'a>(
+    keys: impl Iterator<Item = &'a [packed::KeyColumn]>,
+) -> Result<Vec<usize>, ApiError> {
+    let counts = keys.map(count_rows).collect::<Result<Vec<_>, _>>()?;
+    let total: usize = counts.iter().sum();
+    if total == 0 {
+        return Err(ApiError::for_field(
+            ErrorReason::InvalidRequest,
+            "writes",
+            "the request has no rows",
+        ));
+    }
+    check_row_total(total)?;
+    Ok(counts)
+}
+
+/// Checks the number of rows of all writes in a request.
+pub fn check_row_total(total: usize) -> Result<(), ApiError> {
+    if total <= ROWS_PER_WRITE {
+        return Ok(());
+    }
+    let message =
+        format!("a write has at most {ROWS_PER_WRITE} rows, and {total} are given; split it");
+    Err(ApiError::for_field(
+        ErrorReason::TooManyRows,
+        "writes",
+        message,
+    ))
 }

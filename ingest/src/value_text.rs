@@ -5,14 +5,13 @@
 
 use crate::{invalid_value::InvalidValueError, value_json};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use jiff::{SignedDuration, Timestamp, civil::DateTime};
+use jiff::SignedDuration;
 use proto::{
+    time::{EPOCH, parse_nanoseconds},
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
 use serde_json::Value as Json;
-
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Parses `text` as a value of type `ty`. Lists and vectors are JSON arrays.
 pub fn parse(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueError> {
@@ -107,18 +106,6 @@ pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
         };
         parse_micros(&complete).map_err(|_| error)
     })
-}
-
-/// jiff's timestamps end a day before those of RFC 3339, so that every time zone can represent
-/// them. That last day often means "for ever", so it is parsed as a date and time in UTC.
-fn parse_nanoseconds(text: &str) -> Option<i128> {
-    if let Ok(time) = text.parse::<Timestamp>() {
-        return Some(time.as_nanosecond());
-    }
-    let text_in_utc = text.strip_suffix('Z').or(text.strip_suffix("+00:00"))?;
-    let is_last_day = text_in_utc.starts_with("9999-12-3") && text_in_utc.contains(':');
-    let time: DateTime = text_in_utc.parse().ok().filter(|_| is_last_day)?;
-    Some(time.duration_since(EPOCH).as_nanos())
 }
 
 /// Formats a time as RFC 3339 in UTC, with as many digits as it needs.

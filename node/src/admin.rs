@@ -4,14 +4,12 @@ pub mod audit_log;
 mod backups;
 mod cluster_backend;
 pub mod debug_bundle;
-mod explain;
 mod failure_tolerance;
 mod lag;
 pub mod lag_collector;
 mod node_actions;
 mod node_operations;
 mod nodes;
-mod quotas;
 mod recover;
 mod region_operations;
 mod regions;
@@ -51,7 +49,6 @@ use gateway::{
 pub(crate) use lag::OutboxBacklog;
 pub(crate) use lag::{NodeLagReport, ReportedLinkState};
 use lag_collector::LagCollector;
-pub(crate) use node_actions::format_shards;
 use proto::id::{NodeId, Revision};
 use raft::{group::RaftGroupStatus, placement::Placement};
 use replica_positions::{PositionCollector, PositionReport};
@@ -266,7 +263,8 @@ impl AdminService for AdminHandler {
             Caller::from_request(&request),
             AuditNote::from_request(&request),
         );
-        let response = quotas::set(&self.global, &caller, &note, request.into_inner()).await;
+        let response =
+            registry_handler::set_quota(&self.global, &caller, &note, request.into_inner()).await;
         let response = response.map_err(to_status)?;
         // The caller's next request through this gateway sees the new quota.
         self.catalog_feed
@@ -279,7 +277,7 @@ impl AdminService for AdminHandler {
         &self,
         _: Request<v1::ListQuotasRequest>,
     ) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        let quotas = quotas::list(&self.global.catalog());
+        let quotas = registry_handler::list_quotas(&self.global.catalog());
         Ok(Response::new(v1::ListQuotasResponse { quotas }))
     }
 

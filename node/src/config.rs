@@ -12,19 +12,17 @@ mod region;
 mod source;
 mod units;
 
-pub use cluster::{
-    ClusterConfig, ClusterSection, LinkTransportSetting, RegionConfigFile, RegionSection,
-};
+pub use cluster::{ClusterConfig, ClusterSection, RegionConfigFile, RegionSection};
 pub use credentials::{
     BrokerConfigError, CredentialFileError, CredentialsSection, Password, broker_config,
 };
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use node::{
-    AdvertiseSection, ClusterJoinSection, DurabilitySetting, FeastCompat, FeastSection,
-    ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection,
-    StoreSection, TlsSection,
+    AdvertiseSection, ClusterJoinSection, FeastCompat, FeastSection, ListenSection, LogSection,
+    NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection, StoreSection, TlsSection,
 };
-pub use region::{KafkaMechanism, KafkaSection, KafkaSecurity, ObjectStoreSection};
+pub use raft::registry::region::{Durability, LinkTransport};
+pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};
 pub use source::{SchemaRegistrySection, SourceBrokersSection};
 pub use units::{ByteSize, ConfigDuration, ItemCount};
 

@@ -28,7 +28,7 @@ pub use operator::SourceOperator;
 pub use progress::SourceProgressTable;
 pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
 
-use crate::{metadata::group::MetadataGroup, start::running_node::BackgroundTasks};
+use crate::{background_tasks::BackgroundTasks, metadata::group::MetadataGroup};
 use assignment::{SourceReadPlan, plan_sources};
 use async_trait::async_trait;
 use proto::id::{RegionId, SourceId};

@@ -5,6 +5,7 @@
 //! one of those state machines.
 
 mod admin;
+mod background_tasks;
 pub mod backup;
 pub mod clock;
 pub mod config;
@@ -19,11 +20,14 @@ mod metrics;
 mod peer;
 mod region_link;
 pub mod shard;
+mod shard_list;
 mod start;
+mod start_error;
 mod write;
 
 pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
-pub use start::{StartError, running_node::RunningNode, single, start, start_single};
+pub use start::{running_node::RunningNode, single, start, start_single};
+pub use start_error::StartError;
 
 #[cfg(test)]
 #[path = "../../proto/tests/mutations/mod.rs"]

@@ -5,7 +5,6 @@
 
 mod cluster_membership;
 pub mod group;
-mod group_timing;
 pub mod placement_driver;
 pub mod region_activation;
 pub mod region_directory;
@@ -16,11 +15,12 @@ pub mod state_feed;
 pub mod voter_manager;
 
 use crate::{
+    background_tasks::BackgroundTasks,
     config::{ClusterConfig, NodeConfig, NodeRole},
     membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
     metadata::group::MetadataGroup,
     peer::dispatcher::{LocalRaftGroups, MeshRaftNetwork},
-    start::{io, running_node::BackgroundTasks},
+    start_error::io,
 };
 use cluster_membership::GroupStartup;
 use gateway::Readiness;
@@ -177,7 +177,7 @@ impl MetadataStartup<'_> {
         regions: Option<usize>,
         startup: &mut GroupStartup<'_>,
     ) -> Result<MetadataGroup<Registry>, MetadataError> {
-        let timing = group_timing::load_or_choose(&*self.disk, regions).map_err(|error| {
+        let timing = load_or_choose_timing(&*self.disk, regions).map_err(|error| {
             MetadataError::Disk(io("store the timing of the global group")(error).to_string())
         })?;
         let global = self
@@ -423,4 +423,53 @@ pub fn placement_policy(registry: &Registry, region_id: RegionId) -> Option<Plac
         min_in_sync: settings.min_in_sync,
         identified_by_process_run: settings.durability == region::Durability::Replicated,
     })
+}
+
+/// The folder of the marker file.
+const MARKER_DIRECTORY: &str = "raft";
+/// The marker file. It exists if the cluster has several regions.
+const MARKER_FILE: &str = "between-regions";
+
+/// Returns the timing for a cluster with this number of regions, or the stored timing if the number
+/// is not known yet. A cluster that once had several regions retains the longer timeouts.
+///
+/// A member of the global group needs its Raft timeouts at its start, before it can read the
+/// group's state, so a marker file stores the choice.
+fn load_or_choose_timing(disk: &dyn Disk, regions: Option<usize>) -> std::io::Result<RaftTiming> {
+    let has_marker = disk
+        .list(MARKER_DIRECTORY)?
+        .iter()
+        .any(|name| name == MARKER_FILE);
+    if has_marker {
+        return Ok(RaftTiming::between_regions());
+    }
+    if regions.is_none_or(|regions| regions < 2) {
+        return Ok(RaftTiming::within_a_region());
+    }
+    disk.create_dir(MARKER_DIRECTORY)?;
+    disk.create(&format!("{MARKER_DIRECTORY}/{MARKER_FILE}"), 0)?
+        .sync()?;
+    disk.sync_dir(MARKER_DIRECTORY)?;
+    Ok(RaftTiming::between_regions())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::disk::RealDisk;
+
+    #[test]
+    fn cluster_of_several_regions_retains_longer_timeouts() {
+        let dir = tempfile::tempdir().unwrap();
+        let check = |regions, expected| {
+            // Reopens the disk, as another process run would.
+            let disk = RealDisk::open(dir.path()).unwrap();
+            assert_eq!(load_or_choose_timing(&disk, regions).unwrap(), expected);
+        };
+        check(None, RaftTiming::within_a_region());
+        check(Some(1), RaftTiming::within_a_region());
+        check(Some(3), RaftTiming::between_regions());
+        check(None, RaftTiming::between_regions());
+        check(Some(1), RaftTiming::between_regions());
+    }
 }

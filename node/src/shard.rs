@@ -2,7 +2,6 @@
 //! exports what the rest of the process uses.
 
 mod admit;
-mod current_rows;
 mod disk_batches;
 mod disk_schedule;
 mod disk_space;
@@ -13,14 +12,12 @@ mod event;
 mod housekeeping;
 mod log_reads;
 mod log_retention;
-pub mod message_codec;
-mod peer_messages;
+pub mod peer_messages;
 mod pieces;
 mod prepare;
 mod recovery;
 mod replication_status;
 mod reports;
-mod request_fingerprint;
 mod row_merge;
 pub mod runner;
 pub mod scans;

@@ -14,6 +14,7 @@ pub mod single;
 
 use crate::{
     admin::{AdminHandler, debug_bundle::DebugBundle, tokens::TokenHandler},
+    background_tasks::BackgroundTasks,
     clock::{monitored_clock::MonitoredClock, offsets::ClockOffsets},
     config::{ClusterConfig, NodeConfig},
     endpoints::{access_guard, catalog_feed::CatalogFeed},
@@ -22,7 +23,8 @@ use crate::{
     metadata::{
         self, region_activation, region_directory::RegionDirectory, registry_client::RegistryClient,
     },
-    start::running_node::{BackgroundTasks, RunningNode},
+    start::running_node::RunningNode,
+    start_error::StartError,
 };
 use bound_listeners::ClientListeners;
 use gateway_startup::GatewayStartup;
@@ -30,51 +32,11 @@ use node_files::NodeFiles;
 use peer_runtime::PeerRuntime;
 use pre_join_servers::PreJoinServers;
 use std::sync::Arc;
-use transport::data_dir::DataDirError;
 use transport::{
     components::{Clock, Components, NodeStorage, Socket},
     peer::Mesh,
-    security::{CredentialsError, GossipAuthentication, NodeIdentity},
+    security::{GossipAuthentication, NodeIdentity},
 };
-
-/// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The store cannot be opened.
-    #[error("could not open the store: {0}")]
-    Store(#[from] store::StoreOpenError),
-    /// A file or an address cannot be used.
-    #[error("could not {operation}: {source}")]
-    Io {
-        /// The operation that failed, as a verb phrase.
-        operation: String,
-        source: std::io::Error,
-    },
-    /// The metadata groups did not start.
-    #[error(transparent)]
-    Metadata(#[from] metadata::MetadataError),
-    /// A setting is not valid.
-    #[error("{0}")]
-    Setting(String),
-    /// The gateway cannot load the definitions.
-    #[error("could not load the definitions into the gateway: {0}")]
-    Definitions(#[from] gateway::error::ApiError),
-    /// A key or a certificate cannot be used.
-    #[error(transparent)]
-    Security(#[from] CredentialsError),
-    /// The shards cannot be recovered, because the contents of the store are inconsistent.
-    #[error("could not recover the shards: {0}")]
-    Recover(String),
-}
-
-/// Converts the error of a file or network operation. `operation` is a verb phrase.
-pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError {
-    let operation = operation.into();
-    move |source| StartError::Io { operation, source }
-}
 
 /// The settings of the node that is being started, and the system components that it uses.
 #[derive(Clone, Copy)]

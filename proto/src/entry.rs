@@ -18,7 +18,7 @@
 use crate::{
     codec::{DecodeError, align16, array_at},
     hlc::Hlc,
-    id::{Epoch, Incarnation, Position, RegionId, ResidencyId, Sequence, ShardId},
+    id::{Epoch, Incarnation, Position, RegionId, ResidencyId, Sequence, ShardId, StreamKey},
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     record::RecordView,
     request::{RequestId, RequestPartNumber},
@@ -129,6 +129,12 @@ pub struct EntryHeader {
     /// For an entry of another region's stream: the position in the transport after it.
     /// [`EntryKind`] says which kinds use the field for something else.
     pub transport_position: u64,
+}
+
+impl From<&EntryHeader> for StreamKey {
+    fn from(header: &EntryHeader) -> Self {
+        Self::new(header.origin, header.residency)
+    }
 }
 
 impl EntryHeader {

@@ -123,6 +123,59 @@ pub struct StreamId {
     pub residency: ResidencyId,
 }
 
+/// The epoch and position of an entry in a shard's log. If two logs contain an entry with the same
+/// log position, they are equal up to that entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct LogPosition {
+    /// The epoch of the entry. It counts before the position when two logs are compared.
+    pub epoch: Epoch,
+    /// The entry's position; 0 is before the first entry.
+    pub position: Position,
+}
+
+/// Identifies a replication stream within a shard, and also the log that carries the stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StreamKey {
+    /// The region that writes the stream.
+    pub origin: RegionId,
+    /// The residency of the stream's views.
+    pub residency: ResidencyId,
+}
+
+impl StreamKey {
+    /// The key of the stream that `origin` writes for `residency`.
+    #[must_use]
+    pub const fn new(origin: RegionId, residency: ResidencyId) -> Self {
+        Self { origin, residency }
+    }
+}
+
+impl From<StreamId> for StreamKey {
+    fn from(stream: StreamId) -> Self {
+        Self::new(stream.origin, stream.residency)
+    }
+}
+
+/// The id of a replica: its node *and* its store. A node whose disk was replaced is therefore
+/// another replica.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ReplicaId {
+    pub node: NodeId,
+    pub store: StoreId,
+    /// The node's process run, if data in memory counts as durable (`replicated`): a restarted node
+    /// is then another replica. `None` if only data on disk counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process_run: Option<ProcessRunId>,
+}
+
+impl fmt::Debug for ReplicaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.node, self.store)?;
+        self.process_run
+            .map_or(Ok(()), |process_run| write!(f, "/{process_run}"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,6 +14,7 @@ pub mod suggestion;
 pub mod types;
 pub mod value;
 
+pub mod duration;
 pub mod hlc;
 pub mod time;
 pub mod version;

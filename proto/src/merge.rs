@@ -118,11 +118,17 @@ fn merge_cells(left: Cell, right: Cell, column: &Column) -> Cell {
                 content: right_content,
             },
         ) => {
-            let (version, content) = choose_winner(
-                (left_version, left_content),
-                (right_version, right_content),
+            let (version, content) = if is_below(
+                left_version,
+                &left_content,
+                right_version,
+                &right_content,
                 column,
-            );
+            ) {
+                (right_version, right_content)
+            } else {
+                (left_version, left_content)
+            };
             Cell::Latest { version, content }
         }
         (Cell::Regional(a), Cell::Regional(b)) => {
@@ -144,33 +150,32 @@ fn merge_regional_values(
         match left.binary_search_by_key(&other.region, |value| value.region) {
             Err(index) => left.insert(index, other),
             Ok(index) => {
-                let value = left[index].clone();
-                let (version, content) = choose_winner(
-                    (value.version, value.content),
-                    (other.version, other.content),
+                let value = &mut left[index];
+                if is_below(
+                    value.version,
+                    &value.content,
+                    other.version,
+                    &other.content,
                     column,
-                );
-                left[index] = RegionalValue {
-                    region: value.region,
-                    version,
-                    content,
-                };
+                ) {
+                    *value = other;
+                }
             }
         }
     }
     left
 }
 
-fn choose_winner(
-    left: (CellVersion, CellValue),
-    right: (CellVersion, CellValue),
+/// Whether the left value loses against the right one.
+fn is_below(
+    left_version: CellVersion,
+    left: &CellValue,
+    right_version: CellVersion,
+    right: &CellValue,
     column: &Column,
-) -> (CellVersion, CellValue) {
-    let order = left
-        .0
-        .cmp(&right.0)
-        .then_with(|| content_order(&left.1, &right.1, column));
-    if order == Ordering::Less { right } else { left }
+) -> bool {
+    let order = left_version.cmp(&right_version);
+    order.then_with(|| content_order(left, right, column)) == Ordering::Less
 }
 
 /// The order of values with equal versions; null is below every value.

@@ -18,7 +18,7 @@ pub mod voters;
 
 pub use command::{PlacementCommand, PlacementOutcome, ShardChange, ShardUpdate};
 pub use controller::{ControllerEffect, ControllerEvent, PlacementController};
-pub use state::{Placement, RegisteredNode, ReplicaId, ShardConfig};
+pub use state::{Placement, RegisteredNode, ShardConfig};
 
 #[cfg(test)]
 mod tests;

@@ -10,14 +10,13 @@ use crate::{
     configuration::FencingToken,
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
-    entry::LogPosition,
     event::ReplicaEvent,
     log_receiver::LogReceiver,
     message::{AppendRequest, IgnoreReason, ReplicaMessageBody},
     replica::ReplicaRole,
     replica_core::{PendingSnapshot, ReplicaCore},
 };
-use proto::id::{Position, ProcessRunId};
+use proto::id::{LogPosition, Position, ProcessRunId};
 
 #[derive(Debug)]
 pub(crate) struct AsynchronousReplica {

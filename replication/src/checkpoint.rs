@@ -1,15 +1,11 @@
 //! The state of a shard at its commit point, which its committed entries determine. Snapshots
 //! contain it, and a restart rebuilds it.
 
-use crate::{
-    deduplication::DeduplicationTable,
-    entry::{LogEntry, LogPosition},
-    streams::StreamHeadMap,
-};
+use crate::{deduplication::DeduplicationTable, entry::LogEntry, streams::StreamHeadMap};
 use proto::{
     entry::EntryKind,
     hlc::Hlc,
-    id::{Incarnation, Position},
+    id::{Incarnation, LogPosition, Position},
 };
 
 /// The state of a shard at its commit point. A store rebuilds it at start-up from the committed

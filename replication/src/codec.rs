@@ -9,13 +9,13 @@ mod message;
 pub use checkpoint::{decode_checkpoint, encode_checkpoint};
 pub use message::{decode_message, encode_message};
 
-use crate::{
-    configuration::{FencingToken, MemberId, PrimaryId, ReplicaSetConfig},
-    entry::LogPosition,
-};
+use crate::configuration::{FencingToken, PrimaryId, ReplicaSetConfig};
 use proto::{
     codec::{ByteReader, DecodeError},
-    id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, Revision, StoreId},
+    id::{
+        Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, ReplicaId, Revision,
+        StoreId,
+    },
 };
 
 /// The version with which messages start.
@@ -52,18 +52,18 @@ fn read_fence(reader: &mut ByteReader<'_>) -> Result<FencingToken, DecodeError> 
     })
 }
 
-fn put_member(out: &mut Vec<u8>, member: MemberId) {
+fn put_member(out: &mut Vec<u8>, member: ReplicaId) {
     out.extend(member.node.0.to_le_bytes());
     out.extend(member.store.0.to_le_bytes());
     out.push(u8::from(member.process_run.is_some()));
     out.extend(member.process_run.unwrap_or_default().0.to_le_bytes());
 }
 
-fn read_member(reader: &mut ByteReader<'_>) -> Result<MemberId, DecodeError> {
+fn read_member(reader: &mut ByteReader<'_>) -> Result<ReplicaId, DecodeError> {
     let (node, store) = (NodeId(reader.u64()?), StoreId(reader.u64()?));
     let has_process_run = read_flag(reader)?;
     let process_run = ProcessRunId(reader.u64()?);
-    Ok(MemberId {
+    Ok(ReplicaId {
         node,
         store,
         process_run: has_process_run.then_some(process_run),
@@ -116,7 +116,7 @@ fn read_configuration(reader: &mut ByteReader<'_>) -> Result<ReplicaSetConfig, D
     })
 }
 
-fn read_members(reader: &mut ByteReader<'_>) -> Result<Vec<MemberId>, DecodeError> {
+fn read_members(reader: &mut ByteReader<'_>) -> Result<Vec<ReplicaId>, DecodeError> {
     let count = reader.u32()?;
     let mut members = Vec::new();
     for _ in 0..count {

@@ -3,7 +3,7 @@
 //! The Raft group itself is in another crate. A replica proposes changes by compare-and-set and
 //! acts on committed configurations only.
 
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, StoreId};
+use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision};
 
 /// Identifies a configuration of a shard. Messages and acknowledgements count only under the token
 /// with which they were sent.
@@ -13,17 +13,6 @@ pub struct FencingToken {
     pub incarnation: Incarnation,
     /// The epoch. Epochs keep rising across incarnations.
     pub epoch: Epoch,
-}
-
-/// A replica, identified by its disk: a wiped disk gets a new store id and is another member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId {
-    pub node: NodeId,
-    /// The id of the node's disk.
-    pub store: StoreId,
-    /// The node's process run, if data in memory counts as durable (`replicated`): a restarted node
-    /// is then another member. None if only data on disk counts.
-    pub process_run: Option<ProcessRunId>,
 }
 
 /// The only process run that may append in an epoch.
@@ -45,16 +34,16 @@ pub struct ReplicaSetConfig {
     /// The replica that may append.
     pub primary: PrimaryId,
     /// The replicas that must hold an entry before it is committed, the primary included.
-    pub in_sync: Vec<MemberId>,
+    pub in_sync: Vec<ReplicaId>,
     /// The least size of the in-sync set. Below it the primary refuses writes, and the set does not
     /// shrink further.
     pub min_in_sync: usize,
     /// The intended size of the in-sync set.
     pub replication_factor: usize,
     /// Replicas that catch up in order to join the in-sync set.
-    pub joining: Vec<MemberId>,
+    pub joining: Vec<ReplicaId>,
     /// Read replicas: they follow the log only to answer lookups and never join the in-sync set.
-    pub read_replicas: Vec<MemberId>,
+    pub read_replicas: Vec<ReplicaId>,
 }
 
 /// The role of a member in its shard.
@@ -77,14 +66,14 @@ impl ReplicaSetConfig {
 
     /// The role of `member` in this configuration.
     #[must_use]
-    pub fn role_of(&self, member: MemberId) -> Option<MemberRole> {
+    pub fn role_of(&self, member: ReplicaId) -> Option<MemberRole> {
         let mut members = self.members();
         let found = members.find(|(other, _)| *other == member);
         found.map(|(_, role)| role)
     }
 
     /// All replicas with their roles.
-    pub fn members(&self) -> impl Iterator<Item = (MemberId, MemberRole)> + '_ {
+    pub fn members(&self) -> impl Iterator<Item = (ReplicaId, MemberRole)> + '_ {
         let in_sync = self
             .in_sync
             .iter()
@@ -136,7 +125,7 @@ impl ReplicaSetConfig {
 
     /// Proposes an in-sync set that includes `joiner`.
     #[must_use]
-    pub fn with_member(&self, joiner: MemberId) -> ConfigProposal {
+    pub fn with_member(&self, joiner: ReplicaId) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);
         proposal.in_sync.push(joiner);
         proposal
@@ -150,7 +139,7 @@ impl ReplicaSetConfig {
 
     /// A proposal that removes members from the in-sync set.
     #[must_use]
-    pub fn without_members(&self, lost_member_ids: &[MemberId]) -> ConfigProposal {
+    pub fn without_members(&self, lost_member_ids: &[ReplicaId]) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);
         proposal
             .in_sync
@@ -169,5 +158,5 @@ pub struct ConfigProposal {
     /// The new primary.
     pub primary: PrimaryId,
     /// The new in-sync set.
-    pub in_sync: Vec<MemberId>,
+    pub in_sync: Vec<ReplicaId>,
 }

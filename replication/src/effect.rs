@@ -2,16 +2,16 @@
 
 use crate::{
     closed_timestamps::CloseRound,
-    configuration::{ConfigProposal, FencingToken, MemberId},
+    configuration::{ConfigProposal, FencingToken},
     context::MonotonicMicros,
-    entry::{LogEntry, LogPosition},
+    entry::LogEntry,
     log::LogWriteId,
     message::{IgnoreReason, ReplicaMessage},
     write::{ReplyId, ShardWriteOutcome},
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position, ProcessRunId},
+    id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId},
 };
 
 /// An action that the driver carries out for a replica.
@@ -59,7 +59,7 @@ pub enum ReplicaEffect {
     /// Read committed entries from the log, from memory or with the help of hint files.
     ReadLog {
         /// The peer that needs the entries.
-        peer: MemberId,
+        peer: ReplicaId,
         /// The first position.
         from: Position,
         /// The approximate size of the result, which has at least one entry.
@@ -69,7 +69,7 @@ pub enum ReplicaEffect {
     /// successfully or not.
     StartSnapshot {
         /// The replica that receives the snapshot.
-        to: MemberId,
+        to: ReplicaId,
         /// The receiver's process run. No other run may install the snapshot.
         process_run: ProcessRunId,
         /// The fencing token under which the snapshot is sent.

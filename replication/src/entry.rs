@@ -4,19 +4,9 @@ use bytes::Bytes;
 use proto::{
     codec::{ByteReader, DecodeError},
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
-    id::{Epoch, Position},
+    id::{LogPosition, Position},
     request::{RequestFingerprint, WriteOutcome},
 };
-
-/// The epoch and position of an entry in a shard's log. If two logs contain an entry with the same
-/// log position, they are equal up to that entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct LogPosition {
-    /// The epoch of the entry. It counts before the position when two logs are compared.
-    pub epoch: Epoch,
-    /// The entry's position; 0 is before the first entry.
-    pub position: Position,
-}
 
 /// An entry that every replica of the shard stores.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use crate::{
     checkpoint::ShardCheckpoint,
-    configuration::{FencingToken, MemberId, ReplicaSetConfig},
+    configuration::{FencingToken, ReplicaSetConfig},
     entry::LogEntry,
     log::LogWriteId,
     message::ReplicaMessage,
@@ -12,7 +12,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position, ProcessRunId, ResidencyId},
+    id::{NodeId, Position, ProcessRunId, ReplicaId, ResidencyId},
     record::UnsealedRecord,
 };
 use smallvec::SmallVec;
@@ -49,13 +49,13 @@ pub enum ReplicaEvent {
     /// The response to [`ReplicaEffect::ReadLog`](crate::ReplicaEffect::ReadLog).
     LogRead {
         /// The peer that needs the entries.
-        peer: MemberId,
+        peer: ReplicaId,
         /// The requested position.
         from: Position,
         response: ReadLogResponse,
     },
     /// Sending a snapshot to `peer` ended, successfully or not.
-    SnapshotEnded { peer: MemberId },
+    SnapshotEnded { peer: ReplicaId },
     /// A snapshot for this replica starts to arrive.
     SnapshotBegun {
         /// The sender's fencing token.

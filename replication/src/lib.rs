@@ -57,10 +57,10 @@ pub mod codec;
 pub mod injected_bug;
 
 pub use checkpoint::{RecoveredLog, ShardCheckpoint};
-pub use configuration::{ConfigProposal, FencingToken, MemberId, PrimaryId, ReplicaSetConfig};
+pub use configuration::{ConfigProposal, FencingToken, PrimaryId, ReplicaSetConfig};
 pub use context::{InFlightBudget, MonotonicMicros, StepContext, StepTime};
 pub use effect::{InvariantViolation, ReplicaEffect};
-pub use entry::{LogEntry, LogPosition};
+pub use entry::LogEntry;
 pub use event::{ReadLogResponse, ReplicaEvent, StreamCommand};
 pub use log::LogWriteId;
 pub use message::{IgnoreReason, ReplicaMessage};

@@ -43,6 +43,6 @@ pub use receiver::{
     AppliedWatermark, BlockReason, LinkEffect, LinkEvent, LinkState, ReadStart, RegionLink,
 };
 pub use region_copy::{InvalidCopyError, RegionCopy};
-pub use row_comparer::{RowComparer, RowDifference, RowDigest, ScanWatermarks, can_repair};
+pub use row_comparer::{RowComparer, RowDifference, RowDigest, can_repair};
 pub use sequence_check::follows;
 pub use tombstone_collector::{LatenessBounds, TombstoneCollector, TombstoneCollectorInput};

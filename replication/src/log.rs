@@ -9,14 +9,14 @@ use crate::{
     context::{InFlightBudget, MonotonicMicros, StepContext},
     deduplication::{RequestKey, WriteReceipt},
     effect::{InvariantViolation, ReplicaEffect},
-    entry::{LogEntry, LogPosition},
+    entry::LogEntry,
     limits::REQUEST_RETENTION,
     streams::StreamHeadMap,
 };
 use proto::{
     entry::EntryKind,
     hlc::Hlc,
-    id::{Epoch, Incarnation, Position},
+    id::{Epoch, Incarnation, LogPosition, Position},
     request::RequestId,
 };
 use std::collections::{BTreeMap, VecDeque};

@@ -9,7 +9,7 @@ use crate::{
     closed_timestamps::CloseRound,
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
-    entry::{LogEntry, LogPosition},
+    entry::LogEntry,
     injected_bug::InjectedBug,
     limits::MAX_CLOSE_ROUNDS,
     message::{
@@ -20,7 +20,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position},
+    id::{LogPosition, NodeId, Position},
 };
 use std::collections::VecDeque;
 

@@ -4,13 +4,13 @@
 
 use crate::{
     closed_timestamps::CloseRound,
-    configuration::{FencingToken, MemberId, ReplicaSetConfig},
+    configuration::{FencingToken, ReplicaSetConfig},
     context::MonotonicMicros,
-    entry::{LogEntry, LogPosition},
+    entry::LogEntry,
 };
 use proto::{
     hlc::Hlc,
-    id::{Position, ProcessRunId},
+    id::{LogPosition, Position, ProcessRunId, ReplicaId},
 };
 
 /// A message, together with the fencing token under which its sender acts.
@@ -30,7 +30,7 @@ pub enum ReplicaMessageBody {
     /// From the primary: a request to promise a [`CloseRound`], which closes a timestamp.
     RequestClosePromise {
         /// The receiver, identified by its disk.
-        member: MemberId,
+        member: ReplicaId,
         /// The session of the receiver's log.
         session: u32,
         /// The round to promise.
@@ -53,7 +53,7 @@ pub enum ReplicaMessageBody {
 pub struct AppendRequest {
     /// The receiver, identified by its disk: sessions of an earlier disk of the node mean nothing
     /// to this one.
-    pub member: MemberId,
+    pub member: ReplicaId,
     /// The session of the receiver's log. It rises when the log restarts from a snapshot.
     pub session: u32,
     /// The log position before the first entry.
@@ -77,7 +77,7 @@ pub struct CompleteRound {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendAck {
     /// The sender, identified by its disk.
-    pub member: MemberId,
+    pub member: ReplicaId,
     /// The sender's process run.
     pub process_run: ProcessRunId,
     /// The session that the values refer to.
@@ -97,7 +97,7 @@ pub struct AppendAck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogMismatch {
     /// The sender, identified by its disk.
-    pub member: MemberId,
+    pub member: ReplicaId,
     /// The sender's process run.
     pub process_run: ProcessRunId,
     /// The session that the position refers to.

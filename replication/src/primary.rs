@@ -17,7 +17,7 @@ mod ship;
 
 use crate::{
     closed_timestamps::CloseRound,
-    configuration::{FencingToken, MemberId},
+    configuration::FencingToken,
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
     event::ReplicaEvent,
@@ -26,7 +26,7 @@ use crate::{
     write::{ReplyId, ShardWriteOutcome},
 };
 use peer::{JoinProgress, Peer};
-use proto::id::{Position, RegionId};
+use proto::id::{Position, RegionId, ReplicaId};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Primary {
     fence: FencingToken,
     /// The other replicas, by disk and not by node: the in-sync set may still include a wiped disk
     /// of a node that joins with a new one.
-    peers: BTreeMap<MemberId, Peer>,
+    peers: BTreeMap<ReplicaId, Peer>,
     /// The position of the epoch entry. None until the clock permits the entry's timestamp.
     epoch_entry_position: Option<Position>,
     pending_replies: BTreeMap<Position, Vec<ReplyId>>,

@@ -10,17 +10,17 @@ use crate::{
     configuration::{FencingToken, ReplicaSetConfig},
     context::MonotonicMicros,
     deduplication::RequestKey,
-    entry::LogPosition,
     limits::RECOVERY_TIMEOUT,
     replica::{ReplicaProtocol, ReplicaRole},
     replica_core::PendingSnapshot,
     streams::{DrainState, StreamHead},
-    token::{TokenCoverage, TokenPosition, check_coverage},
+    token::{TokenCoverage, check_coverage},
 };
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId},
+    id::{LogPosition, RegionId, ResidencyId},
     request::WriteOutcome,
+    token::StreamPosition,
 };
 
 impl ReplicaProtocol {
@@ -198,7 +198,11 @@ impl ReplicaProtocol {
 
     /// Whether the applied entries cover the position in a consistency token.
     #[must_use]
-    pub fn token_coverage(&self, residency: ResidencyId, position: TokenPosition) -> TokenCoverage {
+    pub fn token_coverage(
+        &self,
+        residency: ResidencyId,
+        position: StreamPosition,
+    ) -> TokenCoverage {
         check_coverage(self.head(residency), position)
     }
 

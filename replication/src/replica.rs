@@ -5,10 +5,9 @@ use crate::{
     asynchronous::AsynchronousReplica,
     checkpoint::RecoveredLog,
     closed_timestamps::ReplicaFreshness,
-    configuration::{FencingToken, MemberId, MemberRole, ReplicaSetConfig},
+    configuration::{FencingToken, MemberRole, ReplicaSetConfig},
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
-    entry::LogPosition,
     event::ReplicaEvent,
     idle::IdleReplica,
     injected_bug::{BugInjection, InjectedBug},
@@ -22,7 +21,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, ProcessRunId, RegionId, ShardId, StoreId},
+    id::{LogPosition, NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},
 };
 
 /// The identity of a replica.
@@ -39,10 +38,10 @@ pub struct ShardReplicaId {
 
 impl ShardReplicaId {
     /// This replica as a member of its shard if only data on disk counts as durable. The id then
-    /// has no process run; see [`MemberId::process_run`].
+    /// has no process run; see [`ReplicaId::process_run`].
     #[must_use]
-    pub const fn member(&self) -> MemberId {
-        MemberId {
+    pub const fn member(&self) -> ReplicaId {
+        ReplicaId {
             node: self.node,
             store: self.store,
             process_run: None,
@@ -190,7 +189,7 @@ impl ReplicaProtocol {
 
     /// Whether the in-sync set has another member, which then has everything that was acknowledged.
     fn has_other_in_sync_member(&self) -> bool {
-        let is_other = |member: &&MemberId| **member != self.core.member();
+        let is_other = |member: &&ReplicaId| **member != self.core.member();
         let configuration = self.core.configuration.as_ref();
         configuration.is_some_and(|config| config.in_sync.iter().any(|member| is_other(&member)))
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     closed_timestamps::ReplicaFreshness,
-    configuration::{FencingToken, MemberId, ReplicaSetConfig},
+    configuration::{FencingToken, ReplicaSetConfig},
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
@@ -14,7 +14,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position},
+    id::{NodeId, Position, ReplicaId},
 };
 
 /// A snapshot that is being installed. Meanwhile the log is empty and nothing is appended to it.
@@ -50,9 +50,9 @@ impl ReplicaCore {
 
     /// This replica as its configuration identifies it: with its process run if data in memory
     /// counts as durable.
-    pub(crate) fn member(&self) -> MemberId {
+    pub(crate) fn member(&self) -> ReplicaId {
         let mut member = self.me.member();
-        let is_in_configuration = |member: &MemberId| {
+        let is_in_configuration = |member: &ReplicaId| {
             let configuration = self.configuration.as_ref();
             configuration.is_some_and(|config| config.role_of(*member).is_some())
         };

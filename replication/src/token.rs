@@ -2,16 +2,7 @@
 //! token.
 
 use crate::streams::StreamHead;
-use proto::id::{Incarnation, Sequence};
-
-/// The position of one stream that a token requires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TokenPosition {
-    /// The incarnation in which the entry was written.
-    pub incarnation: Incarnation,
-    /// The sequence that must be applied.
-    pub sequence: Sequence,
-}
+use proto::token::StreamPosition;
 
 /// Whether a replica has applied a token's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +18,7 @@ pub enum TokenCoverage {
 /// Compares `position` with the stream's head at the commit point. `applied` is None if the replica
 /// has no entry of the stream.
 #[must_use]
-pub fn check_coverage(applied: Option<&StreamHead>, position: TokenPosition) -> TokenCoverage {
+pub fn check_coverage(applied: Option<&StreamHead>, position: StreamPosition) -> TokenCoverage {
     let Some(head) = applied else {
         return TokenCoverage::NotYet;
     };
@@ -58,6 +49,7 @@ mod tests {
     use super::*;
     use crate::streams::{DrainState, EndedIncarnation, decode_incarnations, encode_incarnations};
     use proto::id::Revision;
+    use proto::id::{Incarnation, Sequence};
 
     fn head() -> StreamHead {
         let ended = |incarnation, last_sequence| EndedIncarnation {
@@ -85,7 +77,7 @@ mod tests {
             (3, 1, TokenCoverage::Lost),
         ];
         for (incarnation, sequence, expected) in cases {
-            let position = TokenPosition {
+            let position = StreamPosition {
                 incarnation: Incarnation(incarnation),
                 sequence: Sequence(sequence),
             };

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use node::config::DurabilitySetting;
+use node::config::Durability;
 use replication::injected_bug::InjectedBug;
 use sim::{
     one_node,
@@ -111,7 +111,7 @@ enum DurabilityArgument {
     Replicated,
 }
 
-impl From<DurabilityArgument> for DurabilitySetting {
+impl From<DurabilityArgument> for Durability {
     fn from(durability: DurabilityArgument) -> Self {
         match durability {
             DurabilityArgument::Fsync => Self::Fsync,

@@ -37,7 +37,7 @@ use crate::{
     },
     workload::WorkloadSchema,
 };
-use ::node::config::DurabilitySetting;
+use ::node::config::Durability;
 use fault_triggers::FaultTriggers;
 use faults::NODES;
 pub use faults::{RegionFaults, ScenarioName, UnknownScenarioError};
@@ -66,7 +66,7 @@ pub struct RegionScenario {
     pub seed: u64,
     pub load_duration: Duration,
     /// When a write is acknowledged.
-    pub durability: DurabilitySetting,
+    pub durability: Durability,
     /// The random or scripted fault scenario to repeat. `None` mixes random scenarios of all kinds.
     pub fault_scenario: Option<ScenarioName>,
     /// The injected bug, if any.
@@ -83,9 +83,9 @@ impl RegionScenario {
             seed,
             load_duration: Duration::from_secs(45),
             durability: if seed.is_multiple_of(5) {
-                DurabilitySetting::Replicated
+                Durability::Replicated
             } else {
-                DurabilitySetting::Fsync
+                Durability::Fsync
             },
             fault_scenario: None,
             injected_bug: None,
@@ -99,7 +99,7 @@ impl RegionScenario {
         let default_scenario = Self::from_seed(seed);
         Self {
             fault_scenario: Some(scenario_name),
-            durability: DurabilitySetting::Fsync,
+            durability: Durability::Fsync,
             load_duration: scenario_name
                 .find_scripted()
                 .map_or(default_scenario.load_duration, |_| SCRIPTED_LOAD),
@@ -137,10 +137,8 @@ impl RegionScenario {
     #[must_use]
     pub fn faults(&self) -> RegionFaults {
         match self.durability {
-            DurabilitySetting::Fsync => {
-                faults::generate(self.seed, &self.times(), self.fault_scenario)
-            }
-            DurabilitySetting::Replicated => sequential_faults::generate(self.seed, &self.times()),
+            Durability::Fsync => faults::generate(self.seed, &self.times(), self.fault_scenario),
+            Durability::Replicated => sequential_faults::generate(self.seed, &self.times()),
         }
     }
 
@@ -398,7 +396,7 @@ impl SimulatedRegion {
             self.machines.clone(),
         );
         simulation.add_client("power", power);
-        if self.scenario.durability == DurabilitySetting::Replicated {
+        if self.scenario.durability == Durability::Replicated {
             let watch_status = self
                 .crash_guard
                 .clone()
@@ -447,8 +445,7 @@ impl SimulatedRegion {
     /// Whether a fault may be injected at `now`. If writes are only replicated in memory, a host
     /// may crash only while all shards are fully replicated.
     fn is_fault_allowed(&self, fault: HostFault, now: Duration) -> bool {
-        self.scenario.durability == DurabilitySetting::Fsync
-            || self.crash_guard.is_allowed(fault, now)
+        self.scenario.durability == Durability::Fsync || self.crash_guard.is_allowed(fault, now)
     }
 
     /// Applies a fault to the disks and clocks of the hosts.

@@ -111,7 +111,7 @@ pub use snapshot::{
     InstalledSnapshot, SnapshotChunk, SnapshotInstallError, SnapshotInstaller, SnapshotReader,
     SnapshotRows, SnapshotScanError, SnapshotTrailer,
 };
-pub use state::{LogEnd, RecentRequest, ShardHealth, ShardState, StoredWatermark};
+pub use state::{RecentRequest, ShardHealth, ShardState, StoredWatermark};
 pub use store::Store;
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};
 

@@ -9,7 +9,10 @@ use proto::{
     codec::{ByteReader, DecodeError},
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
-    id::{Epoch, Incarnation, Position, RegionId, ResidencyId, Sequence, ShardId, ViewId},
+    id::{
+        Epoch, Incarnation, LogPosition, Position, RegionId, ResidencyId, Sequence, ShardId,
+        StreamKey, ViewId,
+    },
     request::{RequestId, RequestPartNumber},
     time::EventTime,
 };
@@ -22,15 +25,6 @@ const TAG_SHARD: u8 = 3;
 /// Stands for the group that contains the state itself. A state that resets a shard uses it as the
 /// reset group, because the number of that group is not known yet when the state is encoded.
 const CONTAINING_GROUP: u64 = u64::MAX;
-
-/// The end of a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct LogEnd {
-    /// The epoch of the last entry.
-    pub epoch: Epoch,
-    /// The position of the last entry; 0 if there is none.
-    pub position: Position,
-}
 
 /// How far a replication stream is applied to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -83,11 +77,11 @@ pub struct SnapshotAttachment {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardState {
     /// The last entry that was appended and not truncated.
-    pub last: LogEnd,
+    pub last: LogPosition,
     /// The last committed entry.
-    pub commit: LogEnd,
+    pub commit: LogPosition,
     /// The applied watermark of each replication stream, by origin region and residency.
-    pub streams: BTreeMap<(RegionId, ResidencyId), StoredWatermark>,
+    pub streams: BTreeMap<StreamKey, StoredWatermark>,
     /// Deletions up to this HLC timestamp may have been collected.
     pub tombstone_watermark: Hlc,
     /// The largest HLC timestamp of a committed entry.
@@ -95,7 +89,7 @@ pub struct ShardState {
     /// Whether the rows can be used.
     pub health: ShardHealth,
     /// The extras of the last *start* entry of each stream. Replication reads them.
-    pub stream_starts: BTreeMap<(RegionId, ResidencyId), Bytes>,
+    pub stream_starts: BTreeMap<StreamKey, Bytes>,
     /// The attachment of the snapshot that the shard was installed from.
     pub snapshot_attachment: Option<SnapshotAttachment>,
     /// The group that reset the shard. Rows of earlier groups are void.
@@ -123,11 +117,11 @@ impl ShardState {
     /// Updates the state for a committed entry. `start_extras` contains the entry's extras if it is a
     /// *start* entry.
     pub(crate) fn apply_commit(&mut self, header: &EntryHeader, start_extras: Option<Bytes>) {
-        let stream = (header.origin, header.residency);
+        let stream = StreamKey::from(header);
         if let Some(extras) = start_extras {
             self.stream_starts.insert(stream, extras);
         }
-        self.commit = LogEnd {
+        self.commit = LogPosition {
             epoch: header.epoch,
             position: header.position,
         };
@@ -273,20 +267,20 @@ mod tests {
             transport_position: 88,
         };
         let state = ShardState {
-            last: LogEnd {
+            last: LogPosition {
                 epoch: Epoch(3),
                 position: Position(12),
             },
-            commit: LogEnd {
+            commit: LogPosition {
                 epoch: Epoch(2),
                 position: Position(10),
             },
-            streams: BTreeMap::from([((RegionId(1), ResidencyId(2)), watermark)]),
+            streams: BTreeMap::from([(StreamKey::new(RegionId(1), ResidencyId(2)), watermark)]),
             tombstone_watermark: Hlc(1),
             largest_hlc: Hlc(6),
             health: ShardHealth::Quarantined,
             stream_starts: BTreeMap::from([(
-                (RegionId(1), ResidencyId(2)),
+                StreamKey::new(RegionId(1), ResidencyId(2)),
                 Bytes::from_static(b"extras"),
             )]),
             snapshot_attachment: Some(SnapshotAttachment { file: 3, crc: 5 }),

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use proto::{
     hlc::Hlc,
-    id::{Position, RegionId, ResidencyId, ShardId, StoreId, ViewId},
+    id::{Position, ShardId, StoreId, StreamKey, ViewId},
     time::EventTime,
     tombstone::TombstoneWatermarks,
 };
@@ -142,11 +142,7 @@ impl Store {
 
     /// The applied watermark of one replication stream in the shard.
     #[must_use]
-    pub fn applied_watermark(
-        &self,
-        shard: ShardId,
-        stream: (RegionId, ResidencyId),
-    ) -> Option<StoredWatermark> {
+    pub fn applied_watermark(&self, shard: ShardId, stream: StreamKey) -> Option<StoredWatermark> {
         let shard = self.shard(shard)?;
         let rows = shard.rows.read();
         rows.state.streams.get(&stream).copied()
@@ -155,7 +151,7 @@ impl Store {
     /// The extras of the stream's last *start* entry that was applied to the shard. They describe
     /// the earlier incarnations of the stream.
     #[must_use]
-    pub fn stream_start(&self, shard: ShardId, stream: (RegionId, ResidencyId)) -> Option<Bytes> {
+    pub fn stream_start(&self, shard: ShardId, stream: StreamKey) -> Option<Bytes> {
         let shard = self.shard(shard)?;
         let rows = shard.rows.read();
         rows.state.stream_starts.get(&stream).cloned()
@@ -166,7 +162,7 @@ impl Store {
     pub fn applied_watermarks(
         &self,
         shard: ShardId,
-    ) -> SmallVec<[((RegionId, ResidencyId), StoredWatermark); 4]> {
+    ) -> SmallVec<[(StreamKey, StoredWatermark); 4]> {
         let Some(shard) = self.shard(shard) else {
             return SmallVec::new();
         };

@@ -35,10 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "transport",
         &["proto", "store", "raft", "replication", "gateway"],
     ),
-    (
-        "client",
-        &["proto", "wire", "ingest", "gateway", "transport"],
-    ),
+    ("client", &["proto", "wire", "ingest", "transport"]),
     (
         "node",
         &[
@@ -50,7 +47,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "replication",
             "gateway",
             "transport",
-            "client",
         ],
     ),
     ("test-harness", &[]),

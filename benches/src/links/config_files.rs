@@ -46,8 +46,8 @@ pub fn build_cluster_config(transport: TransportArgument, brokers: &[String]) ->
         cluster: ClusterSection {
             name: CLUSTER.to_owned(),
             transport: match transport {
-                TransportArgument::Direct => config::LinkTransportSetting::Direct,
-                TransportArgument::Kafka => config::LinkTransportSetting::Kafka,
+                TransportArgument::Direct => config::LinkTransport::Direct,
+                TransportArgument::Kafka => config::LinkTransport::Kafka,
             },
             ..ClusterConfig::single().cluster
         },

@@ -14,10 +14,10 @@ use node::{
         manifest::BackupPart,
         objects::{self, BackupObjectError},
     },
-    config::{ClusterConfig, ConfigDuration, LinkTransportSetting, RegionSection},
+    config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection},
 };
 use proto::{codec::DecodeError, record::RecordView};
-use raft::registry::{Registry, region};
+use raft::registry::Registry;
 use std::time::Duration;
 use tokio::time::Instant;
 use wire::v1;
@@ -193,7 +193,7 @@ pub fn template_from_registry(registry: &Registry) -> Result<ClusterConfig, Stri
     let record = record.ok_or(
         "the backup has no settings of its cluster; give those of the new cluster with --config",
     )?;
-    if record.transport == region::LinkTransport::Kafka {
+    if record.transport == LinkTransport::Kafka {
         return Err(
             "the cluster in the backup used Kafka; give the new cluster's settings, with its brokers, with --config".into(),
         );
@@ -201,7 +201,7 @@ pub fn template_from_registry(registry: &Registry) -> Result<ClusterConfig, Stri
     let mut settings = ClusterConfig::single();
     settings.cluster.name.clone_from(&record.name);
     settings.cluster.shards = record.sharding.shards;
-    settings.cluster.transport = LinkTransportSetting::Direct;
+    settings.cluster.transport = LinkTransport::Direct;
     settings.cluster.max_offset = ConfigDuration(Duration::from_millis(record.max_offset_millis));
     settings.cluster.max_future = ConfigDuration(Duration::from_millis(record.max_future_millis));
     let active_regions = registry.regions.values();

@@ -1,45 +1,11 @@
-//! The global flags and the list of commands.
+//! The flags that several commands share.
 
-use super::{
-    apply::ApplyArguments, audit_log::AuditLogArguments, backup::BackupArguments,
-    debug::DebugArguments, delete::DeleteArguments, demo::DemoArguments, erase::EraseArguments,
-    explain::ExplainArguments, export::ExportArguments, get::GetArguments, health::HealthArguments,
-    import::ImportArguments, ingest::IngestArguments, init::InitArguments,
-    inspect::InspectArguments, lag::LagArguments, load::LoadArguments, node::NodeArguments,
-    plan::PlanArguments, quota::QuotaArguments, recover::RecoverArguments, region::RegionArguments,
-    registry::RegistryArguments, restore::RestoreArguments, serve::ServeArguments,
-    shards::ShardsArguments, size::SizeArguments, status::StatusArguments, token::TokenArguments,
-    verify::VerifyArguments, write::WriteArguments,
-};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 use client::gateway_address::GatewayAddress;
 use std::path::PathBuf;
 
 /// The heading of the options that say which gateway to call, and how. It stands after all others.
-const CONNECTION: &str = "Connection";
-
-/// Atoll, an online feature store: write features from streams and batches in any region, and read
-/// them for one user and many items in one call
-#[derive(Debug, Parser)]
-#[command(name = "atoll", version, propagate_version = true)]
-pub struct Cli {
-    #[command(flatten)]
-    pub globals: GlobalArguments,
-
-    /// Access token; for `get`, give it before the command, because `get --token` takes a
-    /// consistency token
-    #[arg(
-        long,
-        env = "ATOLL_TOKEN",
-        value_name = "TOKEN",
-        hide_env_values = true,
-        help_heading = CONNECTION
-    )]
-    pub token: Option<String>,
-
-    #[command(subcommand)]
-    pub command: Command,
-}
+pub(super) const CONNECTION: &str = "Connection";
 
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
@@ -131,71 +97,4 @@ pub struct SubcommandAccessArguments {
         help_heading = CONNECTION
     )]
     pub token: Option<String>,
-}
-
-/// The commands.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Try Atoll: start a cluster with sample data on this machine
-    Demo(DemoArguments),
-    /// Start a server (--single: one server, nothing to set up)
-    Serve(ServeArguments),
-    /// Readiness of the node on this machine
-    Health(HealthArguments),
-    /// Create a new cluster, once
-    Init(InitArguments),
-    /// Read features of one or many entities
-    Get(GetArguments),
-    /// Write rows from JSON lines
-    Write(WriteArguments),
-    /// Delete one row
-    Delete(DeleteArguments),
-    /// Erase an entity key from all views and regions, and print a receipt
-    Erase(EraseArguments),
-    /// Load a Parquet, CSV or JSON lines file; run it again to resume
-    Load(LoadArguments),
-    /// Kafka topics that feed views: lag, pause, replay
-    Ingest(IngestArguments),
-    /// Export a view to Parquet files; run it again to resume
-    Export(ExportArguments),
-    /// Back up the cluster; run it again to resume
-    Backup(BackupArguments),
-    /// Restore a backup into an empty cluster; run it again to resume
-    Restore(RestoreArguments),
-    /// Show what apply would change
-    Plan(PlanArguments),
-    /// Create or change entities, views and services from definition files
-    Apply(ApplyArguments),
-    /// List, show, export and roll back definitions
-    Registry(RegistryArguments),
-    /// List, drain and remove the nodes of a region
-    Node(NodeArguments),
-    /// List, add, drain and remove regions
-    Region(RegionArguments),
-    /// Convert a Feast repository to a definition file
-    Import(ImportArguments),
-    /// Health of the cluster: nodes, Raft groups and replicas
-    Status(StatusArguments),
-    /// Shard map: the primary and the replicas of each shard
-    Shards(ShardsArguments),
-    /// Replication lag between regions
-    Lag(LagArguments),
-    /// Consistency check: compare all replicas in all regions
-    Verify(VerifyArguments),
-    /// Values and versions of a row on each replica
-    Explain(ExplainArguments),
-    /// Give up what no replica has any more (data loss)
-    Recover(RecoverArguments),
-    /// Access tokens, and tokens with which nodes join
-    Token(TokenArguments),
-    /// Rate limits of projects
-    Quota(QuotaArguments),
-    /// Audit log of a node, newest entries first
-    AuditLog(AuditLogArguments),
-    /// Contents of stored files, without a cluster
-    Inspect(InspectArguments),
-    /// Estimate of the hardware for a load
-    Size(SizeArguments),
-    /// Diagnostics for support in one file
-    Debug(DebugArguments),
 }

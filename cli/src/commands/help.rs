@@ -1,6 +1,6 @@
 //! The help texts: the commands in groups, an example for each, and the order of the options.
 
-use super::arguments::Cli;
+use super::dispatch::Cli;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, FromArgMatches as _};
 use std::{ffi::OsString, fmt::Write as _};
 

@@ -1,8 +1,9 @@
 //! Tests of `atoll load` with several files, against a gateway over a real connection.
 
 use super::{
-    arguments::{Cli, Command, OutputFormat},
+    arguments::OutputFormat,
     context::CommandContext,
+    dispatch::{Cli, Command},
     load::run,
     output::Output,
 };

@@ -252,9 +252,7 @@ fn feature_to_json(response: &LookupResponse, column: &Column) -> Json {
 }
 
 fn format_seconds(micros: u64) -> String {
-    let span = Duration::from_micros(micros);
-    let text = format!("{}.{:06}", span.as_secs(), span.subsec_micros());
-    format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
+    proto::duration::format_seconds(Duration::from_micros(micros))
 }
 
 #[cfg(test)]

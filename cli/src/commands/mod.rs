@@ -5,6 +5,7 @@
 
 pub mod arguments;
 pub mod context;
+pub mod dispatch;
 pub mod help;
 
 pub mod exit_status;

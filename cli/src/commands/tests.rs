@@ -1,9 +1,10 @@
 //! Tests of the command line arguments.
 
 use super::{
-    arguments::{Cli, Command, OutputFormat},
+    arguments::OutputFormat,
     consistency_token,
     demo::DemoArguments,
+    dispatch::{Cli, Command},
     registry::RegistrySubcommand,
     serve::ServeArguments,
 };

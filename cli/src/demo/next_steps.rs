@@ -151,7 +151,7 @@ pub fn format_commands(examples: &NextStepExamples<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::arguments::Cli;
+    use crate::commands::dispatch::Cli;
     use clap::Parser as _;
 
     const ONE: [(DemoRegion, u16); 1] = [(DemoRegion::Eu, 7000)];

@@ -131,9 +131,9 @@ fn entry(
 fn state(item: InspectedItem, state: &ShardState) -> InspectedItem {
     let streams = state.streams.iter();
     let streams: Vec<Json> = streams
-        .map(|((origin, residency), watermark)| {
-            json!({ "origin": origin.0, "residency": residency.0, "incarnation": watermark.incarnation.0,
-                "sequence": watermark.sequence.0 })
+        .map(|(stream, watermark)| {
+            json!({ "origin": stream.origin.0, "residency": stream.residency.0,
+                "incarnation": watermark.incarnation.0, "sequence": watermark.sequence.0 })
         })
         .collect();
     let condition = match state.health {

@@ -3,7 +3,9 @@
 //! forgotten.
 
 use super::{Caller, Permission};
-use crate::{admission::EndpointLoad, error::ApiError};
+use crate::{admission::EndpointLoad, api_method::ApiMethod, error::ApiError};
+use AccessRequirement::{InCluster, InProject, Open, Token};
+use Permission::{Administer, Define, Read, See, Write};
 use std::fmt;
 
 /// The access that an endpoint requires of its caller.
@@ -41,6 +43,20 @@ pub struct Endpoint {
     pub audit_logging: AuditLogging,
     /// How admission control treats its calls.
     pub load: EndpointLoad,
+}
+
+impl Endpoint {
+    /// The method that the endpoint belongs to, over gRPC or HTTP.
+    pub(crate) fn api_method(&self) -> ApiMethod {
+        match self.load {
+            EndpointLoad::Lookup => ApiMethod::Lookup,
+            EndpointLoad::Write if self.path.to_ascii_lowercase().ends_with("/delete") => {
+                ApiMethod::Delete
+            }
+            EndpointLoad::Write | EndpointLoad::WriteStream => ApiMethod::Write,
+            EndpointLoad::Unrestricted => ApiMethod::Other,
+        }
+    }
 }
 
 impl Endpoint {
@@ -95,9 +111,6 @@ const fn audited_grpc_endpoint(path: &'static str, requirement: AccessRequiremen
         ..grpc_endpoint(path, requirement)
     }
 }
-
-use AccessRequirement::{InCluster, InProject, Open, Token};
-use Permission::{Administer, Define, Read, See, Write};
 
 const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.FeatureService/Lookup", InProject(Read))

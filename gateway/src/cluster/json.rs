@@ -1,7 +1,7 @@
 //! The JSON documents that describe the cluster. HTTP responses and the command line use the same
 //! ones.
 
-use crate::http::format_seconds;
+use proto::duration::format_seconds;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;

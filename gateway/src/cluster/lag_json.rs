@@ -1,6 +1,7 @@
 //! The JSON document about the staleness of reads, and sentences about streams that make no progress.
 //! HTTP responses and the command line use the same ones.
 
+use proto::duration::format_seconds;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
@@ -171,7 +172,7 @@ pub fn describe_blocked_streams(lag: &v1::LagResponse) -> Vec<String> {
 }
 
 fn format_micros(micros: u64) -> String {
-    crate::http::format_seconds(Duration::from_micros(micros))
+    format_seconds(Duration::from_micros(micros))
 }
 
 #[cfg(test)]

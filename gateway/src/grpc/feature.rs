@@ -8,8 +8,8 @@ use crate::{
     Gateway,
     access::{AuditNote, Caller},
     admission::{AdmissionPermit, PendingRequest, RequestClass},
+    api_method::ApiMethod,
     error::ApiError,
-    metrics::ApiMethod,
 };
 use futures::{StreamExt, stream::BoxStream};
 use std::sync::Arc;

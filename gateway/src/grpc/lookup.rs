@@ -3,8 +3,8 @@
 
 use super::{middleware::parse_timeout, status::to_status};
 use crate::{
-    Gateway, access::Caller, admission::ResponseSize, grpc::server::InlineOffer,
-    keys::count_values, lookup::FRAME_HEADER_BYTES, metrics::ApiMethod,
+    Gateway, access::Caller, admission::ResponseSize, api_method::ApiMethod,
+    grpc::server::InlineOffer, keys::count_values, lookup::FRAME_HEADER_BYTES,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use bytes::{Bytes, BytesMut};

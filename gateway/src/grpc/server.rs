@@ -16,8 +16,7 @@ use super::{
 use crate::{
     ConnectionSlot, ConnectionTasks,
     admission::{PendingRequests, StartLimiter},
-    connection_limits::OpenTimeoutConnection,
-    write_timeout::WriteTimeoutConnection,
+    connection_limits::{OpenTimeoutConnection, WriteTimeoutConnection},
 };
 use axum::http::{Request, Response};
 use futures::{TryFutureExt as _, future::BoxFuture};

@@ -6,7 +6,6 @@ use crate::{
     Gateway,
     access::{AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, RejectedCall},
     admission::RequestClass,
-    metrics::ApiMethod,
 };
 use axum::{
     extract::{FromRequestParts, Request, State},
@@ -119,7 +118,7 @@ async fn run_recorded(
             Some(AuditOutcome::Refused { message, .. }) => message.as_str(),
             Some(AuditOutcome::Done) | None => endpoint.path,
         };
-        let method = ApiMethod::of_endpoint(endpoint);
+        let method = endpoint.api_method();
         let calls = gateway.guard().calls();
         calls.record_refusal(method, &caller, reason, message);
     }

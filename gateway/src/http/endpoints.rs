@@ -2,7 +2,7 @@
 //! built from this list, so every endpoint must declare the access that it requires.
 
 use super::{
-    cluster, feast, lookup,
+    alive, cluster, feast, lookup,
     lookup_format::LookupFormat,
     lookup_response::LookupResponseBody,
     openapi,
@@ -10,7 +10,7 @@ use super::{
         BodyDescription, ErrorFormat, HttpOperation, OperationDescription, get, json_body,
         json_body_with_schema, post, text_body, with_audit_log, with_binary_forms,
     },
-    registry, static_responses, write,
+    registry, write,
 };
 use crate::{
     Gateway,
@@ -20,45 +20,16 @@ use crate::{
         Permission::{Define, Read, See, Write},
     },
     admission::EndpointLoad,
+    api_method::{
+        CLUSTER_ERRORS, DEFINITION_CHANGE_ERRORS, DEFINITION_READ_ERRORS, LOOKUP_ERRORS,
+        WRITE_ERRORS,
+    },
     cluster::{json, lag_json::LagJson},
 };
 use axum::routing::MethodRouter;
 use proto::reason::ErrorReason;
 use serde_json::json;
 use std::sync::Arc;
-
-/// Errors that any call can return, for example when the gateway is overloaded or not ready.
-macro_rules! reasons {
-    ($($reason:ident)*) => {
-        &[
-            ErrorReason::Overloaded, ErrorReason::NotReady, ErrorReason::Internal,
-            $(ErrorReason::$reason),*
-        ]
-    };
-}
-
-/// Additional errors that any call with a body can return.
-macro_rules! body_reasons {
-    ($($reason:ident)*) => { reasons!(InvalidRequest TooLarge TooSlow Quota Deadline $($reason)*) };
-}
-
-pub const LOOKUP_ERRORS: &[ErrorReason] = body_reasons!(
-    UnknownProject UnknownView UnknownFeature UnknownService WrongType MissingKey UnequalLengths TooManyRows Stale
-    TokenUnknown NotHeldHere NotAGateway NoPrimary Damaged NotAcceptable
-);
-pub const WRITE_ERRORS: &[ErrorReason] = body_reasons!(
-    UnknownProject UnknownView UnknownFeature UnknownEntity WrongType MissingKey UnequalLengths TooManyRows
-    EventTimeInFuture EventTimeTooOld Stale TokenUnknown NotHeldHere NotAGateway RequestIdExpired RequestIdReused
-    NearlyFull NoPrimary
-    UnderReplicated Damaged
-);
-const DEFINITION_CHANGE_ERRORS: &[ErrorReason] = body_reasons!(
-    UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity InvalidDefinition RevisionChanged
-    IncompatibleChange NoGlobalQuorum RequestIdReused
-);
-const DEFINITION_READ_ERRORS: &[ErrorReason] =
-    reasons!(UnknownProject UnknownView UnknownService UnknownEntity);
-const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 
 /// All endpoints, in the order of the OpenAPI document.
 #[must_use]
@@ -273,7 +244,7 @@ fn process_operations() -> Vec<HttpOperation> {
     vec![
         new_process_operation(
             get("/healthz", Open),
-            axum::routing::get(static_responses::alive),
+            axum::routing::get(alive),
             "alive",
             "Whether the process is alive",
             text_body(TEXT),

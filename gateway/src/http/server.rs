@@ -1,10 +1,9 @@
 //! Serves HTTP connections, with limits on their number and on the time to send a request.
 
-use super::{request_body_guard::call_router, static_responses};
+use super::request_body_guard::call_router;
 use crate::{
     ConnectionSlot, ConnectionTasks,
-    connection_limits::{OPEN_TIMEOUT, OpenTimeoutConnection},
-    write_timeout::WriteTimeoutConnection,
+    connection_limits::{OPEN_TIMEOUT, OpenTimeoutConnection, WriteTimeoutConnection},
 };
 use axum::{Router, serve::Listener};
 use hyper::service::service_fn;
@@ -115,11 +114,29 @@ async fn serve_connection<C>(
 /// Tells the client that the connection limit is reached, so that it does not wait.
 async fn reject_connection<C: AsyncWrite + Unpin>(mut connection: C) {
     let rejection = async {
-        connection
-            .write_all(static_responses::TOO_MANY_CONNECTIONS)
-            .await?;
+        connection.write_all(TOO_MANY_CONNECTIONS).await?;
         connection.shutdown().await
     };
     // If the client does not read the response in time, the connection closes without it.
     let _ = timeout(REJECTION_TIMEOUT, rejection).await;
+}
+
+/// The response to a connection beyond the limit. It is sent before any request is read.
+const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+    content-type: application/json\r\ncontent-length: 135\r\nretry-after: 1\r\nconnection: close\r\n\r\n\
+    {\"error\":{\"code\":\"UNAVAILABLE\",\"reason\":\"OVERLOADED\",\"message\":\
+    \"this gateway has reached its connection limit; try again\",\"fields\":[]}}";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_to_rejected_connection_is_complete() {
+        let text = std::str::from_utf8(TOO_MANY_CONNECTIONS).unwrap();
+        let (head, body) = text.split_once("\r\n\r\n").unwrap();
+        serde_json::from_str::<serde_json::Value>(body).unwrap();
+        let length = format!("content-length: {}", body.len());
+        assert!(head.contains(&length), "{length} is not in {head:?}");
+    }
 }

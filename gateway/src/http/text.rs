@@ -1,14 +1,14 @@
-//! Formats and parses durations, timestamps and bytes in JSON.
+//! Parses durations and timestamps in JSON, and encodes and decodes bytes.
 
+use crate::time_format::format_timestamp;
 use base64::{
     Engine,
     alphabet::STANDARD,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use jiff::civil::DateTime;
 use proto::{
     reason::{ErrorReason, RequestError},
-    time::TimeUnit,
+    time::{TimeUnit, parse_nanoseconds},
 };
 use serde_json::Value;
 use std::time::Duration;
@@ -18,8 +18,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Encodes bytes as base64.
 pub fn encode_bytes(bytes: &[u8]) -> String {
@@ -41,7 +39,7 @@ pub fn parse_optional_bytes(field: &str, text: Option<&str>) -> Result<Vec<u8>, 
         .map_err(|error| RequestError::for_field(ErrorReason::InvalidRequest, field, error))
 }
 
-/// Parses the duration in an optional field: a number and `us`, `ms`, `s`, `m` or `h`.
+/// Parses the duration in an optional field.
 pub fn parse_optional_duration(
     field: &str,
     text: Option<&str>,
@@ -57,51 +55,10 @@ pub fn parse_optional_duration(
     parsed.transpose()
 }
 
+/// Cuts off what is below a microsecond.
 fn parse_duration(text: &str) -> Option<Duration> {
-    let unit_index = text.find(|character: char| character.is_ascii_alphabetic())?;
-    let (number, unit) = text.split_at(unit_index);
-    let micros_per_unit: u64 = match unit {
-        "us" => 1,
-        "ms" => 1_000,
-        "s" => 1_000_000,
-        "m" => 60_000_000,
-        "h" => 3_600_000_000,
-        _ => return None,
-    };
-    let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let is_number = !integer_part.is_empty()
-        && fraction.len() <= 9
-        && number.len() == integer_part.len() + fraction.len() + usize::from(number.contains('.'));
-    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_number || !digits(integer_part) || !digits(fraction) {
-        return None;
-    }
-    let micros = integer_part
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(micros_per_unit)?;
-    let scale = 10_u64.pow(u32::try_from(fraction.len()).ok()?);
-    let fraction_micros = if fraction.is_empty() {
-        0
-    } else {
-        fraction.parse::<u64>().ok()?.checked_mul(micros_per_unit)? / scale
-    };
-    Some(Duration::from_micros(micros.checked_add(fraction_micros)?))
-}
-
-/// Formats a duration in seconds, as `0.008s`.
-pub fn format_seconds(span: Duration) -> String {
-    let text = format!("{}.{:06}", span.as_secs(), span.subsec_micros());
-    format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
-}
-
-/// Formats a time as RFC 3339 in UTC, with at most 6 fractional digits; `None` outside of the years
-/// that RFC 3339 can represent.
-pub fn format_timestamp(micros: i64) -> Option<String> {
-    let time = EPOCH
-        .checked_add(jiff::SignedDuration::from_micros(micros))
-        .ok()?;
-    Some(format!("{time}Z")).filter(|text| !text.starts_with('-'))
+    let micros = proto::duration::parse(text)?.as_micros();
+    u64::try_from(micros).ok().map(Duration::from_micros)
 }
 
 /// Parses an RFC 3339 string into microseconds since 1970. More digits are cut off. Numbers are
@@ -126,19 +83,6 @@ pub fn parse_time_micros(value: &Value) -> Result<i64, String> {
     i64::try_from(nanos.div_euclid(1_000)).map_err(|_| format!("{text:?} is a time out of range"))
 }
 
-/// jiff's timestamps end a day before those of RFC 3339, so that they can be represented in every
-/// time zone. The last day, which often means "for ever", is therefore parsed as a date and time in
-/// UTC.
-fn parse_nanoseconds(text: &str) -> Option<i128> {
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
-        return Some(time.as_nanosecond());
-    }
-    let text_in_utc = text.strip_suffix('Z').or(text.strip_suffix("+00:00"))?;
-    let is_last_day = text_in_utc.starts_with("9999-12-3") && text_in_utc.contains(':');
-    let time: DateTime = text_in_utc.parse().ok().filter(|_| is_last_day)?;
-    Some(time.duration_since(EPOCH).as_nanos())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,7 +101,9 @@ mod tests {
             ("-1s", None),
             ("1.s", Some(1_000_000)),
             ("1e3s", None),
-            ("1 s", None),
+            ("1m30s", Some(90_000_000)),
+            ("7d", Some(604_800_000_000)),
+            ("1.9us", Some(1)),
         ];
         for (text, expected) in cases {
             assert_eq!(
@@ -166,8 +112,6 @@ mod tests {
                 "{text:?}"
             );
         }
-        assert_eq!(format_seconds(Duration::from_millis(8)), "0.008s");
-        assert_eq!(format_seconds(Duration::from_secs(50)), "50s");
     }
 
     #[test]

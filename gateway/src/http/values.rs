@@ -1,7 +1,7 @@
 //! Serializes a column of a response as JSON: one value per row, or null if there is none.
 
-use super::text::{encode_bytes, format_timestamp};
-use crate::lookup::assemble::has_value;
+use super::text::encode_bytes;
+use crate::{lookup::assemble::has_value, time_format::format_timestamp};
 use bytes::Bytes;
 use half::f16;
 use serde::{Serialize, Serializer, ser::SerializeSeq};

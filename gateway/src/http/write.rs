@@ -21,7 +21,7 @@ use crate::{
     access::{Caller, Permission},
     admission::PendingRequest,
     error::ApiError,
-    write::admit::check_row_total,
+    write::check_row_total,
 };
 use bytes::Bytes;
 use columns::{KeyColumnsBuilder, ViewRowsBuilder};

@@ -1,7 +1,7 @@
 //! The registry's responses as JSON. HTTP responses and the command line use the same form. It is
 //! an interface: docs/reference/registry.md describes it, and fields are only added.
 
-use crate::http::text;
+use crate::time_format::format_timestamp;
 use serde_json::{Value, json};
 use wire::v1;
 
@@ -88,7 +88,7 @@ pub fn object(object: &v1::RegistryObject) -> Value {
 pub fn history_entry(entry: &v1::HistoryEntry) -> Value {
     json!({
         "revision": entry.revision,
-        "applied_at": text::format_timestamp(entry.applied_at_us),
+        "applied_at": format_timestamp(entry.applied_at_us),
         "author": entry.author,
         "changes": entry.changes,
     })

@@ -108,7 +108,7 @@ fn all_routes_come_from_the_endpoint_list() {
     let expected = [
         "router = router.route(path, access_control::require_access(gateway, operation));",
         // The routes of a process that is not part of a cluster yet.
-        ".route(\"/healthz\", get(static_responses::alive))",
+        ".route(\"/healthz\", get(alive))",
     ];
     assert_eq!(routes, expected);
 }

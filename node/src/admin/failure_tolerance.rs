@@ -3,7 +3,7 @@
 //! Each in-sync replica of a shard has all acknowledged data, so a shard tolerates the loss of all
 //! of them but one. An unreachable node may already be lost, so its replicas do not count.
 
-use super::node_actions::format_shards;
+use crate::shard_list::format_shards;
 use proto::id::{NodeId, ShardId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};

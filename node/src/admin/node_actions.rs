@@ -2,6 +2,7 @@
 //! whether the command is possible and lists the steps that follow, which it gets from a dry run of
 //! the placement controller. Pure.
 
+use crate::shard_list::format_shards;
 use proto::{
     id::{NodeId, ShardId},
     reason::{ErrorReason, RequestError},
@@ -12,9 +13,6 @@ use raft::placement::{
     dry_run::{DryRunReport, DryRunStep, dry_run},
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The maximum number of shards that a message names; it only counts the others.
-const MAX_NAMED_SHARDS: usize = 12;
 
 /// An operator's command for a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -382,22 +380,6 @@ pub fn to_request_error(error: &PlacementError) -> RequestError {
 
 fn still_needed_error(message: String) -> RequestError {
     RequestError::for_field(ErrorReason::StillNeeded, "node", message)
-}
-
-/// Lists shards for a message, such as "shards 1, 2 and 8 more".
-#[must_use]
-pub fn format_shards(shards: &[ShardId]) -> String {
-    let numbers: Vec<String> = shards
-        .iter()
-        .take(MAX_NAMED_SHARDS)
-        .map(ToString::to_string)
-        .collect();
-    let omitted = shards.len().saturating_sub(MAX_NAMED_SHARDS);
-    match (shards.len(), omitted) {
-        (1, _) => format!("shard {}", numbers[0]),
-        (_, 0) => format!("shards {}", numbers.join(", ")),
-        (_, omitted) => format!("shards {} and {omitted} more", numbers.join(", ")),
-    }
 }
 
 #[cfg(test)]

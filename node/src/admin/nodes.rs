@@ -3,7 +3,8 @@
 
 use super::AdminHandler;
 use crate::membership::gossip::node_info::{NodeInfo, roles};
-use raft::placement::{Placement, RegisteredNode, ReplicaId, ShardConfig};
+use proto::id::ReplicaId;
+use raft::placement::{Placement, RegisteredNode, ShardConfig};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wire::v1;
 

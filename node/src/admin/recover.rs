@@ -8,12 +8,10 @@ use super::{
 };
 use crate::metadata::registry_client::idempotency_key;
 use gateway::grpc::to_status;
-use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId};
 use raft::{
     group::ProposeError,
-    placement::{
-        Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardConfig,
-    },
+    placement::{Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardConfig},
     state_machine::IdempotencyKey,
 };
 use std::{

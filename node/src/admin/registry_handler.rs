@@ -12,7 +12,7 @@ use crate::{
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream, StreamExt};
 use gateway::{
-    access::{Caller, Permission},
+    access::{AuditNote, Caller, Permission},
     error::ApiError,
     registry::RegistryBackend,
 };
@@ -25,7 +25,7 @@ use proto::{
 use raft::{
     registry::{
         self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan,
-        RegistryRequest,
+        RegistryRequest, quota::Quota,
     },
     state_machine::IdempotencyKey,
 };
@@ -371,4 +371,44 @@ fn unknown_object(request: &v1::GetRequest, objects: &[v1::RegistryObject]) -> A
 /// Whether an object has this name. A view matches its name and `name@version`.
 fn has_name(object: &v1::RegistryObject, name: &str) -> bool {
     object.name == name || object.object == "view" && object.name.split('@').next() == Some(name)
+}
+
+/// Sets the request quota of a project.
+pub async fn set_quota(
+    global: &RegistryClient,
+    caller: &Caller,
+    note: &AuditNote,
+    request: v1::SetQuotaRequest,
+) -> Result<v1::SetQuotaResponse, ApiError> {
+    let invalid = |message: String| {
+        ApiError::for_field(ErrorReason::InvalidRequest, "quota.project", message)
+    };
+    let key = idempotency_key(&request.request_id, &request)?;
+    let requested = request
+        .quota
+        .ok_or_else(|| invalid("give a quota with a project name".into()))?;
+    let project = Name::new(&requested.project).map_err(|error| invalid(error.to_string()))?;
+    let quota = Quota {
+        lookups: requested.lookups_per_second,
+        rows: requested.rows_per_second,
+        bytes: requested.bytes_per_second,
+    };
+    note.write(format!("project {project}: {quota}"));
+    let request = RegistryRequest::SetQuota { project, quota };
+    let revision = global.change(caller, key, request).await?.0;
+    Ok(v1::SetQuotaResponse { revision })
+}
+
+/// Lists the quotas of all projects that have one.
+pub fn list_quotas(catalog: &Catalog) -> Vec<v1::Quota> {
+    let registry = catalog.registry();
+    let quotas = registry.quotas.iter().filter_map(|(project, quota)| {
+        Some(v1::Quota {
+            project: registry.projects.get(project)?.to_string(),
+            lookups_per_second: quota.lookups,
+            rows_per_second: quota.rows,
+            bytes_per_second: quota.bytes,
+        })
+    });
+    quotas.collect()
 }

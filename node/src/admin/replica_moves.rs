@@ -1,8 +1,8 @@
 //! Lists the replicas that are being created, with the progress of each. Pure.
 
 use super::{node_name, replica_positions::PositionReport};
-use proto::id::{NodeId, ShardId};
-use raft::placement::{Placement, ReplicaId, ShardConfig};
+use proto::id::{NodeId, ReplicaId, ShardId};
+use raft::placement::{Placement, ShardConfig};
 use std::collections::BTreeMap;
 use wire::v1;
 

@@ -3,6 +3,7 @@
 
 mod report;
 
+use super::AdminHandler;
 use crate::{
     maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
     peer::{
@@ -14,14 +15,23 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
-use gateway::write::rows::RoutedRow;
-use proto::id::{NodeId, ShardId, ViewId};
+use gateway::{
+    access::{Caller, Permission},
+    catalog::CatalogProvider as _,
+    error::ApiError,
+    write::rows::{ParsedRows, RoutedRow, RowParser},
+};
+use prost::Message as _;
+use proto::{
+    id::{NodeId, ShardId, ViewId},
+    reason::ErrorReason,
+};
 use report::{ExplainContext, ExplainReport};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowState, StagingBuffer, Store};
 use transport::peer::{PeerHandlerError, TrafficClass};
-use wire::v1;
+use wire::{packed, v1};
 
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -139,5 +149,47 @@ impl PeerCallHandler for RowExplainer {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let request = decode(&payload)?;
         Ok(encode(&self.read_local_row(request).await))
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn explain_row(
+        &self,
+        caller: &Caller,
+        request: v1::ExplainRequest,
+    ) -> Result<v1::ExplainResponse, ApiError> {
+        caller.require_in_project(Permission::Read, &request.project)?;
+        let now_micros = self.clock.now().wall_micros;
+        let row = self.find_row(&request).await?;
+        Ok(self.row_explainer.explain(row, now_micros).await)
+    }
+
+    /// Parses the keys of the request with the parser for deletions, which name rows in the same
+    /// way.
+    async fn find_row(&self, request: &v1::ExplainRequest) -> Result<RoutedRow, ApiError> {
+        let catalog = self.catalog_feed.current()?;
+        let project = catalog.project(&request.project)?;
+        let reader = RowParser {
+            catalog: &catalog,
+            project,
+        };
+        // The gateway's parser reads `packed::KeyColumn`, which has the same encoding.
+        let convert_column = |key: &v1::KeyColumn| packed::KeyColumn::decode(&*key.encode_to_vec());
+        let keys: Result<Vec<_>, _> = request.keys.iter().map(convert_column).collect();
+        let keys =
+            keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
+        let mut rows = ParsedRows::default();
+        let view = project.view(&request.view)?;
+        reader
+            .parse_deletions(0, view, &keys, None, &mut rows)
+            .await?;
+        if let Some(rejected) = rows.rejected.pop() {
+            return Err(rejected.error.into());
+        }
+        let row = rows.rows.pop().filter(|_| rows.rows.is_empty());
+        row.ok_or_else(|| {
+            let message = "name exactly one row: give one value for each join key";
+            ApiError::for_field(ErrorReason::InvalidRequest, "keys", message.to_owned())
+        })
     }
 }

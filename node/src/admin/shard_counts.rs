@@ -1,7 +1,7 @@
 //! Counts the region's shards that lack a primary or replicas. Pure.
 
-use proto::id::NodeId;
-use raft::placement::{Placement, ReplicaId};
+use proto::id::{NodeId, ReplicaId};
+use raft::placement::Placement;
 use std::collections::BTreeSet;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use super::{
     replica_positions::{PositionReport, ReplicaPosition},
 };
 use crate::metadata::region_view;
-use proto::id::{NodeId, ShardId};
-use raft::placement::{Placement, ShardConfig, state::ReplicaId};
+use proto::id::{NodeId, ReplicaId, ShardId};
+use raft::placement::{Placement, ShardConfig};
 use std::collections::BTreeMap;
 use wire::v1;
 

@@ -1,8 +1,8 @@
 //! Nodes, replicas and shards for the tests of the admin service.
 
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ShardId, StoreId};
+use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId};
 use raft::placement::{
-    Placement, RegisteredNode, ReplicaId, ShardConfig,
+    Placement, RegisteredNode, ShardConfig,
     state::{NodeAddresses, PlacementPolicy},
 };
 use std::{collections::BTreeSet, sync::Arc};

@@ -1,8 +1,8 @@
 //! Writes the warnings of `atoll status` on unavailable functions and on data that could still be
 //! lost. Pure.
 
-use proto::id::NodeId;
-use raft::placement::{Placement, ReplicaId, ShardConfig};
+use proto::id::{NodeId, ReplicaId};
+use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state that the warnings are derived from.

@@ -6,6 +6,7 @@ use super::{
     units::ConfigDuration,
 };
 use proto::{limits, name::Name};
+use raft::registry::region::LinkTransport;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -18,16 +19,6 @@ pub struct ClusterConfig {
     pub regions: Vec<RegionSection>,
 }
 
-/// How regions replicate to each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LinkTransportSetting {
-    /// Node to node, over QUIC.
-    #[default]
-    Direct,
-    Kafka,
-}
-
 /// Settings that apply to all regions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,7 +28,7 @@ pub struct ClusterSection {
     #[serde(default = "default_shards")]
     pub shards: u16,
     #[serde(default)]
-    pub transport: LinkTransportSetting,
+    pub transport: LinkTransport,
     /// The maximum offset between the clocks of two nodes.
     #[serde(default = "default_max_offset")]
     pub max_offset: ConfigDuration,
@@ -186,7 +177,7 @@ impl ClusterConfig {
 
     /// Checks that the transport can connect all regions.
     fn check_transport(&self) -> Result<(), String> {
-        if self.cluster.transport != LinkTransportSetting::Kafka || self.regions.len() < 2 {
+        if self.cluster.transport != LinkTransport::Kafka || self.regions.len() < 2 {
             return Ok(());
         }
         if let Some(region) = self.regions.iter().find(|region| region.kafka.is_none()) {
@@ -216,7 +207,7 @@ impl ClusterConfig {
             cluster: ClusterSection {
                 name: "single".into(),
                 shards: default_shards(),
-                transport: LinkTransportSetting::Direct,
+                transport: LinkTransport::Direct,
                 max_offset: default_max_offset(),
                 max_future: default_max_future(),
                 secure: None,

@@ -1,10 +1,7 @@
 //! The credentials that a node presents to Kafka brokers and schema registries. They are only in the
 //! node's own file or environment; other settings refer to them by name.
 
-use super::{
-    NodeConfig,
-    region::{KafkaMechanism, KafkaSecurity},
-};
+use super::{NodeConfig, region::KafkaSecurity};
 use raft::registry::region::KafkaConfig;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -243,17 +240,9 @@ impl BrokerConfigInput<'_> {
 
     fn mechanism(&self) -> Result<SaslMechanism, BrokerConfigError> {
         let mechanism_name = self.kafka.mechanism.as_deref().unwrap_or_default();
-        let mut all_mechanisms = KafkaMechanism::ALL.into_iter();
+        let mut all_mechanisms = SaslMechanism::ALL.into_iter();
         let known_mechanism = all_mechanisms.find(|mechanism| mechanism.name() == mechanism_name);
-        Ok(
-            match known_mechanism
-                .ok_or_else(|| self.unknown_value_error("mechanism", mechanism_name))?
-            {
-                KafkaMechanism::Plain => SaslMechanism::Plain,
-                KafkaMechanism::ScramSha256 => SaslMechanism::ScramSha256,
-                KafkaMechanism::ScramSha512 => SaslMechanism::ScramSha512,
-            },
-        )
+        known_mechanism.ok_or_else(|| self.unknown_value_error("mechanism", mechanism_name))
     }
 }
 

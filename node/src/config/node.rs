@@ -7,6 +7,7 @@ use super::{
     units::{ByteSize, ConfigDuration},
 };
 use proto::{limits, name::Name};
+use raft::registry::region::Durability;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -273,17 +274,6 @@ pub struct TlsSection {
     pub client_ca_file: Option<PathBuf>,
 }
 
-/// When a write counts as durable on a replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DurabilitySetting {
-    /// When it is on the replica's disk.
-    Fsync,
-    /// When several replicas have it in memory. A replica that is alone in the in-sync set must
-    /// have it on disk.
-    Replicated,
-}
-
 /// Disk and memory of a node's store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -298,7 +288,7 @@ pub struct StoreSection {
     pub segment_bytes: ByteSize,
     /// When a write counts as durable. Must be the same on all nodes of a region, and cannot be
     /// changed later.
-    pub durability: DurabilitySetting,
+    pub durability: Durability,
     /// With `durability = "replicated"`: how long written data may wait for its sync.
     pub sync_within: ConfigDuration,
     /// With `durability = "replicated"`: how much written data may wait for its sync. Beyond it
@@ -321,7 +311,7 @@ impl Default for StoreSection {
             index_memory: ByteSize(4 << 30),
             row_cache: ByteSize(1 << 30),
             segment_bytes: ByteSize(64 << 20),
-            durability: DurabilitySetting::Fsync,
+            durability: Durability::Fsync,
             sync_within: ConfigDuration(Duration::from_millis(100)),
             sync_bytes: ByteSize(16 << 20),
             erase_within: ConfigDuration(limits::ERASE_WITHIN),

@@ -4,6 +4,7 @@ use super::units::ConfigDuration;
 use raft::registry::region;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use transport::region_log::kafka::SaslMechanism;
 
 /// The default retention of records.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -29,7 +30,7 @@ pub struct KafkaSection {
     pub security: KafkaSecurity,
     /// The SASL mechanism.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mechanism: Option<KafkaMechanism>,
+    pub mechanism: Option<SaslMechanism>,
     /// The name of a `[credentials.NAME]` section in each node's own file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,
@@ -47,18 +48,6 @@ pub enum KafkaSecurity {
     SaslPlaintext,
     /// TLS; authentication by password.
     SaslSsl,
-}
-
-/// The SASL mechanism that proves the password.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KafkaMechanism {
-    /// Sends the password itself.
-    #[serde(rename = "PLAIN")]
-    Plain,
-    #[serde(rename = "SCRAM-SHA-256")]
-    ScramSha256,
-    #[serde(rename = "SCRAM-SHA-512")]
-    ScramSha512,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,20 +99,6 @@ impl KafkaSecurity {
     }
 }
 
-impl KafkaMechanism {
-    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
-
-    /// The name in settings and in the registry.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "PLAIN",
-            Self::ScramSha256 => "SCRAM-SHA-256",
-            Self::ScramSha512 => "SCRAM-SHA-512",
-        }
-    }
-}
-
 impl KafkaSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
@@ -164,7 +139,7 @@ impl KafkaSection {
         match (self.security.requires_password(), self.mechanism) {
             (true, None) => Err(format!(
                 "kafka.security is \"{security}\" and kafka.mechanism is not set; choose {}",
-                KafkaMechanism::ALL
+                SaslMechanism::ALL
                     .map(|mechanism| format!("\"{}\"", mechanism.name()))
                     .join(" or ")
             )),

@@ -4,7 +4,7 @@ use super::{
     BrokerConfigError, NodeConfig,
     credentials::broker_config,
     loader,
-    region::{KafkaMechanism, KafkaSection, KafkaSecurity},
+    region::{KafkaSection, KafkaSecurity},
     units::ConfigDuration,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -15,7 +15,7 @@ use reqwest::{
 };
 use serde::{Deserialize, Serialize};
 use std::{fs, time::Duration};
-use transport::region_log::kafka::BrokerConfig;
+use transport::region_log::kafka::{BrokerConfig, SaslMechanism};
 
 /// How long a schema registry may take to answer.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub struct SourceBrokersSection {
     pub security: KafkaSecurity,
     /// The SASL mechanism.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mechanism: Option<KafkaMechanism>,
+    pub mechanism: Option<SaslMechanism>,
     /// The NAME of a section `[credentials.NAME]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,

@@ -107,11 +107,17 @@ impl FromStr for ConfigDuration {
     type Err = ParseUnitError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let expected = "a duration such as 500ms, 5s, 10m, 2h or 7d";
-        let micros = parse(text.trim(), &DURATION_UNITS).ok_or_else(|| ParseUnitError {
-            given: text.into(),
-            expected,
-        })?;
-        Ok(Self(Duration::from_micros(micros)))
+        // Only whole microseconds that fit 64 bits can be printed again.
+        let is_printable = |span: &Duration| {
+            span.subsec_nanos().is_multiple_of(1_000) && u64::try_from(span.as_micros()).is_ok()
+        };
+        proto::duration::parse(text)
+            .filter(is_printable)
+            .map(Self)
+            .ok_or_else(|| ParseUnitError {
+                given: text.into(),
+                expected,
+            })
     }
 }
 
@@ -213,7 +219,7 @@ mod tests {
 
     #[test]
     fn text_without_number_or_known_unit_is_refused_with_examples() {
-        for text in ["", "GiB", "5 parsecs", "-1s", "1.5GiB"] {
+        for text in ["", "GiB", "5 parsecs", "-1s", "0.5us", "1.5GiB"] {
             assert!(text.parse::<ByteSize>().is_err(), "{text:?} was accepted");
             assert!(
                 text.parse::<ConfigDuration>().is_err(),

@@ -2,8 +2,7 @@
 
 use super::gateway_runtime::NodeGatewayClock;
 use crate::{
-    admin::audit_log, metadata::registry_client::RegistryClient,
-    start::running_node::BackgroundTasks,
+    admin::audit_log, background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
 };
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use proto::id::Revision;

@@ -2,8 +2,8 @@
 //! write reaches a primary in this process with a schema that the primary does not know.
 
 use crate::{
-    metadata::registry_client::RegistryClient, shard::ShardDriverEvent,
-    start::running_node::BackgroundTasks,
+    background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
+    shard::ShardDriverEvent,
 };
 use gateway::{
     catalog::{CatalogProvider, GatewayCatalog},

@@ -1,10 +1,10 @@
 //! Decides whether this process is ready for traffic, and if not, what it waits for.
 
 use crate::{
+    background_tasks::BackgroundTasks,
     clock::monitored_clock::MonitoredClock,
     metadata::region_view::RegionView,
     shard::{ReplicaStatusMap, ShardStatusTable},
-    start::running_node::BackgroundTasks,
 };
 use gateway::Readiness;
 use proto::id::{NodeId, ProcessRunId, ShardId};

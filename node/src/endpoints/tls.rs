@@ -6,8 +6,9 @@
 //! answers that it is waiting to join.
 
 use crate::{
+    background_tasks::BackgroundTasks,
     config::{NodeConfig, TlsSection},
-    start::{StartError, running_node::BackgroundTasks},
+    start_error::StartError,
 };
 use std::{
     fs, io,
@@ -146,7 +147,7 @@ fn load_identity(
 ) -> Result<ServerTlsIdentity, StartError> {
     let read_file = |path: &Path| {
         let operation = format!("read {} of [tls]", path.display());
-        fs::read_to_string(path).map_err(crate::start::io(operation))
+        fs::read_to_string(path).map_err(crate::start_error::io(operation))
     };
     let ca = tls.client_ca_file.as_deref();
     let client_authorities = ca.map(read_file).transpose()?;

@@ -7,9 +7,9 @@ mod region;
 
 use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::{
+    background_tasks::BackgroundTasks,
     endpoints::gateway_runtime::NodeGatewayClock,
     shard::tests::{catalog_with, node::TestClock},
-    start::running_node::BackgroundTasks,
 };
 use gateway::{
     admission::{AdmissionController, RejectionMetrics},

@@ -8,7 +8,7 @@ use gateway::lookup::{
 };
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId, ShardId, StreamId, ViewId},
+    id::{RegionId, ShardId, StreamId, StreamKey, ViewId},
     record::RecordView,
     schema::{RowSchema, SchemaProvider},
     token::{ConsistencyToken, StreamPosition},
@@ -16,7 +16,7 @@ use proto::{
 use raft::{group::BlockingExecutor, registry::Catalog};
 use replication::{
     streams::StreamHead,
-    token::{TokenCoverage, TokenPosition, check_coverage},
+    token::{TokenCoverage, check_coverage},
 };
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowSink, ShardState, Store, StoredWatermark};
@@ -294,12 +294,7 @@ impl LocalShardReader {
     /// counts.
     fn token_coverage(&self, token: &ConsistencyToken, shard: ShardId) -> TokenCoverage {
         let mut worst = TokenCoverage::Covered;
-        for (stream, stream_position) in token.streams().filter(|(stream, _)| stream.shard == shard)
-        {
-            let position = TokenPosition {
-                incarnation: stream_position.incarnation,
-                sequence: stream_position.sequence,
-            };
+        for (stream, position) in token.streams().filter(|(stream, _)| stream.shard == shard) {
             match check_coverage(self.head(stream).as_ref(), position) {
                 TokenCoverage::Covered => {}
                 TokenCoverage::NotYet => worst = TokenCoverage::NotYet,
@@ -310,9 +305,8 @@ impl LocalShardReader {
     }
 
     fn head(&self, stream: StreamId) -> Option<StreamHead> {
-        let (store, origin_and_residency) = (&self.store, (stream.origin, stream.residency));
-        let watermark = store.applied_watermark(stream.shard, origin_and_residency)?;
-        let start = store.stream_start(stream.shard, origin_and_residency);
+        let watermark = self.store.applied_watermark(stream.shard, stream.into())?;
+        let start = self.store.stream_start(stream.shard, stream.into());
         Some(shard::stream_head(&watermark, start.as_deref()))
     }
 
@@ -324,7 +318,7 @@ impl LocalShardReader {
             self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
         for ReadWatermark {
             shard,
-            stream: (origin, residency),
+            stream: StreamKey { origin, residency },
             watermark,
         } in watermarks
         {
@@ -379,7 +373,7 @@ struct StoreRows {
 #[derive(Debug, Clone, Copy)]
 struct ReadWatermark {
     shard: ShardId,
-    stream: (RegionId, ResidencyId),
+    stream: StreamKey,
     watermark: StoredWatermark,
 }
 

@@ -184,13 +184,14 @@ impl PeerCallHandler for FetchHandler {
             .now()
             .monotonic_micros()
             .saturating_sub(started_at_micros);
-        let shard_count_and_trace = (
+        let (shard_count, trace) = (
             request.request.shard_indexes.len(),
             request.request.fetch.trace,
         );
         self.slow_log.record_shard_read(
             caller,
-            shard_count_and_trace,
+            shard_count,
+            trace,
             Duration::from_micros(elapsed_micros),
         );
         Ok(bytes)

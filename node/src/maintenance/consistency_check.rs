@@ -16,11 +16,12 @@ mod handler;
 mod local_digests;
 mod messages;
 mod repair;
-mod scrubber;
 
 use crate::{
     lookup::LocalShardReader,
-    metadata::{region_directory::RegionDirectory, region_view::RegionView},
+    metadata::{
+        region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
+    },
     shard::ShardDriverEvent,
 };
 use comparison::{
@@ -370,6 +371,38 @@ fn may_be_in_sync(unavailable: &ReplicaNode, digests: &BTreeMap<ReplicaNode, Sha
         .iter()
         .filter(|(replica, _)| replica.region == unavailable.region)
         .all(|(_, digest)| digest.in_sync.contains(&unavailable.node))
+}
+
+/// A node that has just started needs its time for other work.
+const SCRUBBER_START_DELAY: Duration = Duration::from_secs(60);
+/// The minimum pause between two shards. The pause is also at least `SCRUBBER_PAUSE_FACTOR` times
+/// as long as the last check took.
+const SCRUBBER_MIN_PAUSE: Duration = Duration::from_secs(2);
+const SCRUBBER_PAUSE_FACTOR: u32 = 20;
+
+impl ConsistencyChecker {
+    /// Runs the check in the background until the node stops: the leader of the global Raft group
+    /// checks one shard after the other, with a small share of its time.
+    pub async fn run_scrubber(self, global: Arc<RegistryClient>) {
+        sleep(SCRUBBER_START_DELAY).await;
+        let mut next = 0;
+        loop {
+            let count = self.shard_count();
+            let leads = global.group().status().is_leader;
+            let started = self.clock.now().monotonic_micros();
+            if leads && count > 0 {
+                let shard = ShardId(next % count);
+                // A shard with a single replica has nothing to compare.
+                if self.list_replicas(shard).len() > 1 {
+                    self.check_shard(shard, false).await;
+                }
+                next = (next + 1) % count;
+            }
+            let elapsed = self.clock.now().monotonic_micros().saturating_sub(started);
+            sleep(SCRUBBER_MIN_PAUSE.max(Duration::from_micros(elapsed) * SCRUBBER_PAUSE_FACTOR))
+                .await;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 
 use crate::{
     config::{
-        ClusterConfig, DurabilitySetting, KafkaSection, LinkTransportSetting, NodeConfig, NodeRole,
-        ObjectStoreSection, RegionSection, TlsSection,
+        ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
+        RegionSection, TlsSection,
     },
     peer::{dispatcher::PeerCallHandler, methods::PeerCall},
 };
@@ -227,7 +227,7 @@ pub fn check_can_init(settings: &NodeConfig, config: &ClusterConfig) -> Result<(
 
 /// Replicated durability counts copies in memory, so every region needs several of them.
 fn check_copies(settings: &NodeConfig, config: &ClusterConfig) -> Result<(), String> {
-    if settings.store.durability == DurabilitySetting::Fsync {
+    if settings.store.durability == Durability::Fsync {
         return Ok(());
     }
     let mut regions = config.regions.iter();
@@ -278,15 +278,15 @@ pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<()
     let name = &settings.node.region;
     let mut regions = registry.regions.values();
     let region = regions.find(|region| region.settings.name == *name);
-    let node_durability = durability(settings);
+    let node_durability = settings.store.durability;
     match region.map(|region| region.settings.durability) {
         Some(region_durability)
             if region_durability != node_durability
                 && settings.node.roles.contains(&NodeRole::Node) =>
         {
             let text = |durability| match durability {
-                region::Durability::Fsync => "fsync",
-                region::Durability::Replicated => "replicated",
+                Durability::Fsync => "fsync",
+                Durability::Replicated => "replicated",
             };
             Err(format!(
                 "store.durability is \"{}\" here, but region {name} was initialized with \"{}\", which cannot change; use that value in this node's settings",
@@ -295,13 +295,6 @@ pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<()
             ))
         }
         Some(_) | None => Ok(()),
-    }
-}
-
-fn durability(settings: &NodeConfig) -> region::Durability {
-    match settings.store.durability {
-        DurabilitySetting::Fsync => region::Durability::Fsync,
-        DurabilitySetting::Replicated => region::Durability::Replicated,
     }
 }
 
@@ -369,27 +362,21 @@ pub fn init_request(
                 seed: entropy.id(),
                 algorithm: ShardHashAlgorithm::Xxh3Multiply,
             },
-            transport: match cluster.transport {
-                LinkTransportSetting::Direct => region::LinkTransport::Direct,
-                LinkTransportSetting::Kafka => region::LinkTransport::Kafka,
-            },
+            transport: cluster.transport,
             max_offset_millis: millis(cluster.max_offset.0),
             max_future_millis: millis(cluster.max_future.0),
         },
         regions: config
             .regions
             .iter()
-            .map(|region| region_settings(region, durability(settings)))
+            .map(|region| region_settings(region, settings.store.durability))
             .collect(),
         security,
     }
 }
 
 /// Converts a region's settings to the form in the registry.
-pub fn region_settings(
-    region: &RegionSection,
-    durability: region::Durability,
-) -> region::RegionConfig {
+pub fn region_settings(region: &RegionSection, durability: Durability) -> region::RegionConfig {
     region::RegionConfig {
         name: region.name.clone(),
         copies: region.copies,
@@ -412,7 +399,7 @@ mod tests {
         let (mut node, mut config) =
             crate::start::single::config(std::path::Path::new("/tmp/x"), 6570);
         config.regions[0].copies = 2;
-        node.store.durability = DurabilitySetting::Replicated;
+        node.store.durability = Durability::Replicated;
         assert_eq!(check_can_init(&node, &config), Ok(()));
         let mut other = config.regions[0].clone();
         other.name = proto::name::Name::new("other").unwrap();
@@ -421,7 +408,7 @@ mod tests {
         config.regions[1].copies = 1;
         let reason = check_can_init(&node, &config).unwrap_err();
         assert!(reason.contains("region other has copies = 1"), "{reason}");
-        node.store.durability = DurabilitySetting::Fsync;
+        node.store.durability = Durability::Fsync;
         assert_eq!(check_can_init(&node, &config), Ok(()));
     }
 

@@ -326,7 +326,7 @@ fn has_valid_previous_certificate(
             certificate,
             at_millis: *at_millis,
         };
-        Some(previous.is_signed_by(authority, (cluster, request.node), &key))
+        Some(previous.is_signed_by(authority, cluster, request.node, &key))
     };
     check().unwrap_or(false)
 }

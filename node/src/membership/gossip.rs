@@ -7,7 +7,7 @@
 pub mod liveness;
 pub mod node_info;
 
-use crate::{metadata::region_view::RegionView, start::running_node::BackgroundTasks};
+use crate::{background_tasks::BackgroundTasks, metadata::region_view::RegionView};
 use async_trait::async_trait;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,

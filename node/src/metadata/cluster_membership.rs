@@ -2,6 +2,7 @@
 
 use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataError, MetadataStartup, NO_CLUSTER_MESSAGE};
 use crate::{
+    background_tasks::BackgroundTasks,
     config::ClusterConfig,
     membership::{
         cluster_init::{self, InitOptions, InitRequest, InitializedCluster},
@@ -10,7 +11,6 @@ use crate::{
     },
     metadata::group::MetadataGroup,
     peer::dispatcher::LocalRaftGroups,
-    start::running_node::BackgroundTasks,
 };
 use proto::id::ClusterId;
 use raft::registry::{Registry, RegistryRequest, access::ClusterSecurity};

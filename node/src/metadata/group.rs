@@ -6,8 +6,8 @@
 
 use super::state_feed::{MetadataStateRequest, MetadataStateResponse};
 use crate::{
+    background_tasks::BackgroundTasks,
     peer::{dispatcher::MeshRaftNetwork, methods::PeerCall},
-    start::running_node::BackgroundTasks,
 };
 use futures::future::join_all;
 use parking_lot::Mutex;

@@ -4,15 +4,15 @@
 
 use super::{group::MetadataGroup, region_view};
 use crate::{
-    admin::format_shards,
+    background_tasks::BackgroundTasks,
     metadata,
     peer::methods,
     region_link::stream_status::StreamStatusCache,
     shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
-    start::running_node::BackgroundTasks,
+    shard_list::format_shards,
 };
 use bytes::Bytes;
-use proto::id::{NodeId, ProcessRunId, ShardId};
+use proto::id::{NodeId, ProcessRunId, ReplicaId, ShardId};
 use raft::{
     group::PeerAddress,
     placement::{
@@ -21,12 +21,11 @@ use raft::{
         controller::{
             ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
         },
-        state::ReplicaId,
     },
     registry::Registry,
     state_machine::StateMachine,
 };
-use replication::{ConfigProposal, MemberId, ReplicaSetConfig};
+use replication::{ConfigProposal, ReplicaSetConfig};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -539,7 +538,7 @@ fn to_shard_change(config: &ShardConfig, proposal: &ConfigProposal) -> ShardChan
     if config.primary.node == proposal.primary.node && config.process_run != process_run {
         return ShardChange::Restart { process_run };
     }
-    let proposed: BTreeSet<ReplicaId> = proposal.in_sync.iter().map(replica_id).collect();
+    let proposed: BTreeSet<ReplicaId> = proposal.in_sync.iter().copied().collect();
     if let Some(joiner) = proposed.difference(&config.in_sync).next() {
         return ShardChange::Grow { joiner: *joiner };
     }
@@ -548,14 +547,6 @@ fn to_shard_change(config: &ShardConfig, proposal: &ConfigProposal) -> ShardChan
         (None, _) => ShardChange::Renew { process_run },
         (Some(leaver), 1) => ShardChange::Shrink { leaver: *leaver },
         (Some(_), _) => ShardChange::Leave { leavers },
-    }
-}
-
-fn replica_id(member: &MemberId) -> ReplicaId {
-    ReplicaId {
-        node: member.node,
-        store: member.store,
-        process_run: member.process_run,
     }
 }
 

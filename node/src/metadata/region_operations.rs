@@ -8,12 +8,12 @@
 
 use super::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use crate::{
+    background_tasks::BackgroundTasks,
     peer::{
         dispatcher::{PeerCallHandler, PeerDispatcher},
         methods::PeerCall,
     },
     shard::{RegionLinkEvent, ShardDriverEvent},
-    start::running_node::BackgroundTasks,
 };
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -2,11 +2,11 @@
 //! shard.
 
 use proto::{
-    id::{NodeId, RegionId, ShardId},
+    id::{NodeId, RegionId, ReplicaId, ShardId},
     limits::REFERENCE_SHARDS,
 };
-use raft::placement::{Placement, ReplicaId, ShardConfig};
-use replication::{FencingToken, MemberId, PrimaryId, ReplicaSetConfig};
+use raft::placement::{Placement, ShardConfig};
+use replication::{FencingToken, PrimaryId, ReplicaSetConfig};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -139,7 +139,11 @@ pub fn fence(config: &ShardConfig) -> FencingToken {
 /// The read replicas of a shard. Only reference shards have any: all other nodes that store rows
 /// and are not draining.
 #[must_use]
-pub fn read_replicas(shard: ShardId, config: &ShardConfig, placement: &Placement) -> Vec<MemberId> {
+pub fn read_replicas(
+    shard: ShardId,
+    config: &ShardConfig,
+    placement: &Placement,
+) -> Vec<ReplicaId> {
     let first_reference = placement.policy.map_or(u16::MAX, |policy| {
         policy.shards.saturating_sub(REFERENCE_SHARDS)
     });
@@ -153,8 +157,9 @@ pub fn read_replicas(shard: ShardId, config: &ShardConfig, placement: &Placement
     let others = placement.nodes.values();
     let others = others.filter(|other| !other.draining && !is_replica(other.node));
     let replicas = others.filter_map(|other| placement.replica_of(other.node));
-    let available = replicas.filter(|replica| placement.is_current(*replica));
-    available.map(replication_member).collect()
+    replicas
+        .filter(|replica| placement.is_current(*replica))
+        .collect()
 }
 
 /// Converts a shard's committed configuration to the form that its replicas use.
@@ -164,11 +169,6 @@ pub fn configuration(
     config: &ShardConfig,
     placement: &Placement,
 ) -> ReplicaSetConfig {
-    let members = |set: &std::collections::BTreeSet<ReplicaId>| {
-        set.iter()
-            .map(|replica_id| replication_member(*replica_id))
-            .collect()
-    };
     ReplicaSetConfig {
         fence: fence(config),
         revision: placement.revision,
@@ -176,25 +176,15 @@ pub fn configuration(
             node: config.primary.node,
             process_run: config.process_run,
         },
-        in_sync: members(&config.in_sync),
+        in_sync: config.in_sync.iter().copied().collect(),
         min_in_sync: placement
             .policy
             .map_or(1, |policy| usize::from(policy.min_in_sync)),
         replication_factor: placement
             .policy
             .map_or(1, |policy| usize::from(policy.copies)),
-        joining: members(&config.joining),
+        joining: config.joining.iter().copied().collect(),
         read_replicas: read_replicas(shard, config, placement),
-    }
-}
-
-/// Converts a replica's id to the form that the shard's replicas use.
-#[must_use]
-pub fn replication_member(replica_id: ReplicaId) -> MemberId {
-    MemberId {
-        node: replica_id.node,
-        store: replica_id.store,
-        process_run: replica_id.process_run,
     }
 }
 
@@ -267,7 +257,7 @@ mod tests {
             joining: BTreeSet::from([replica_id(2)]),
         };
         let replicas = |shard| read_replicas(ShardId(shard), &config, &placement);
-        assert_eq!(replicas(8), [replication_member(replica_id(3))]);
+        assert_eq!(replicas(8), [replica_id(3)]);
         assert!(replicas(7).is_empty(), "other shards have no read replicas");
     }
 }

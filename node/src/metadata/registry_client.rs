@@ -1,7 +1,7 @@
 //! Reads the newest committed registry on this node, and proposes changes to it.
 
 use super::group::MetadataGroup;
-use crate::start::running_node::BackgroundTasks;
+use crate::background_tasks::BackgroundTasks;
 use gateway::{access::Caller, error::ApiError};
 use proto::{id::Revision, reason::ErrorReason, request::RequestId};
 use raft::{

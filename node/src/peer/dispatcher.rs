@@ -2,7 +2,7 @@
 //! Raft messages over the mesh.
 
 use super::methods::{PeerCall, PeerMessage};
-use crate::shard::{ShardDriverEvent, message_codec};
+use crate::shard::{ShardDriverEvent, peer_messages};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -157,7 +157,7 @@ impl PeerDispatcher {
     }
 
     async fn handle_replication(&self, from: NodeId, payload: &Bytes) {
-        match message_codec::decode(payload) {
+        match peer_messages::decode(payload) {
             // The thread of the log stops only with the process.
             Ok(messages) => drop(
                 self.shards

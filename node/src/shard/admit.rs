@@ -2,13 +2,12 @@
 //! to the shard's replica piece by piece, and answers the caller once the replica has answered.
 
 use super::{
-    current_rows::PrimaryRows,
     driver::{PendingPart, PendingPiece, ShardDriver},
     effects::max_clock_lead,
     event::{PartWriteRequest, PartWriteResponse},
-    pieces::{PartPieces, PieceResponse},
+    pieces::{PartPieces, PieceResponse, fingerprint},
     prepare::{PreparedPart, ValidationContext, prepare},
-    request_fingerprint::fingerprint,
+    write_preparer::PrimaryRows,
 };
 use gateway::write::writer::{ReaderToken, WritePart, WriteRow};
 use proto::{

@@ -5,7 +5,7 @@
 //! background. A limit in time and bytes bounds what is not synced, and so what a power loss on all
 //! replicas can lose.
 
-use crate::config::{DurabilitySetting, StoreSection};
+use crate::config::{Durability, StoreSection};
 
 /// When written batches are synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +27,8 @@ impl SyncPolicy {
     #[must_use]
     pub fn from_config(store: &StoreSection) -> Self {
         match store.durability {
-            DurabilitySetting::Fsync => Self::EachBatch,
-            DurabilitySetting::Replicated => Self::Periodic {
+            Durability::Fsync => Self::EachBatch,
+            Durability::Replicated => Self::Periodic {
                 max_delay_micros: u64::try_from(store.sync_within.0.as_micros())
                     .unwrap_or(u64::MAX),
                 max_unsynced_bytes: store.sync_bytes.0,

@@ -41,11 +41,11 @@ impl DiskSpaceCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::id::{Epoch, Incarnation, ProcessRunId, Revision, StoreId};
-    use replication::{FencingToken, MemberId, PrimaryId};
+    use proto::id::{Epoch, Incarnation, ProcessRunId, ReplicaId, Revision, StoreId};
+    use replication::{FencingToken, PrimaryId};
 
-    fn members(nodes: &[u64]) -> Vec<MemberId> {
-        let member = |node: &u64| MemberId {
+    fn members(nodes: &[u64]) -> Vec<ReplicaId> {
+        let member = |node: &u64| ReplicaId {
             node: NodeId(*node),
             store: StoreId(*node),
             process_run: None,

@@ -181,9 +181,9 @@ pub struct ShardReport {
     /// The fencing token of the configuration that this replica follows.
     pub fence: FencingToken,
     /// The last position in this replica's log.
-    pub end: replication::LogPosition,
+    pub end: proto::id::LogPosition,
     /// The last position that this replica knows to be committed.
-    pub committed: replication::LogPosition,
+    pub committed: proto::id::LogPosition,
     /// Whether the disk has lost durable data of the shard.
     pub is_damaged: bool,
     /// The replication streams that the shard receives from other regions. Empty unless this

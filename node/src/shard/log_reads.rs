@@ -3,11 +3,11 @@
 
 use super::driver::{ShardDriver, step_time};
 use proto::{
-    id::{Position, RegionId, ResidencyId, Sequence, ShardId},
+    id::{Position, RegionId, ReplicaId, ResidencyId, Sequence, ShardId},
     token::StreamPosition,
 };
 use replication::{
-    FencingToken, LogEntry, MemberId, ReadLogResponse, ReplicaEvent, ReplicaProtocol,
+    FencingToken, LogEntry, ReadLogResponse, ReplicaEvent, ReplicaProtocol,
     limits::MAX_MESSAGE_BYTES,
 };
 use std::{collections::VecDeque, sync::Arc};
@@ -34,7 +34,7 @@ pub(super) struct LocalStreamId {
 enum LogRequester {
     /// Another replica. The shard's primary requested the entries under this fencing token.
     Replica {
-        peer: MemberId,
+        peer: ReplicaId,
         fence: FencingToken,
         max_bytes: usize,
     },
@@ -161,7 +161,7 @@ impl ShardDriver {
     pub(super) fn read_log_for_replica(
         &mut self,
         shard: ShardId,
-        peer: MemberId,
+        peer: ReplicaId,
         from: Position,
         max_bytes: usize,
     ) {

@@ -3,8 +3,8 @@
 //!
 //! The store ends a hold that retains more than a limit in bytes. Its reader then needs a snapshot.
 
-use proto::id::{Position, ResidencyId, ShardId};
-use replication::{MemberId, MonotonicMicros};
+use proto::id::{Position, ReplicaId, ResidencyId, ShardId};
+use replication::MonotonicMicros;
 use std::collections::BTreeMap;
 use store::{LogConsumerId, Store};
 
@@ -15,7 +15,7 @@ const HOLD_DURATION: MonotonicMicros = MonotonicMicros(60_000_000);
 #[derive(Default)]
 pub(super) struct LogRetention {
     next_consumer_id: u64,
-    peer_holds: BTreeMap<(ShardId, MemberId), PeerHold>,
+    peer_holds: BTreeMap<(ShardId, ReplicaId), PeerHold>,
     /// The holds for this region's own replication streams.
     stream_holds: BTreeMap<(ShardId, ResidencyId), LogConsumerId>,
 }
@@ -32,7 +32,7 @@ impl LogRetention {
         &mut self,
         store: &Store,
         shard: ShardId,
-        peer: MemberId,
+        peer: ReplicaId,
         from: Position,
         now: MonotonicMicros,
     ) {
@@ -47,7 +47,7 @@ impl LogRetention {
         &mut self,
         store: &Store,
         shard: ShardId,
-        peer: MemberId,
+        peer: ReplicaId,
         from: Position,
     ) {
         let hold = self.peer_hold(shard, peer);
@@ -57,7 +57,7 @@ impl LogRetention {
     }
 
     /// Starts the expiry of a peer's hold after its snapshot succeeded or failed.
-    pub(super) fn start_expiry(&mut self, shard: ShardId, peer: MemberId, now: MonotonicMicros) {
+    pub(super) fn start_expiry(&mut self, shard: ShardId, peer: ReplicaId, now: MonotonicMicros) {
         if let Some(hold) = self.peer_holds.get_mut(&(shard, peer)) {
             hold.expires_at = Some(now.plus(HOLD_DURATION));
         }
@@ -125,7 +125,7 @@ impl LogRetention {
     }
 
     /// Returns the hold of a peer, and creates it if necessary. A new hold has expired already.
-    fn peer_hold(&mut self, shard: ShardId, peer: MemberId) -> &mut PeerHold {
+    fn peer_hold(&mut self, shard: ShardId, peer: ReplicaId) -> &mut PeerHold {
         self.peer_holds.entry((shard, peer)).or_insert_with(|| {
             self.next_consumer_id += 1;
             PeerHold {

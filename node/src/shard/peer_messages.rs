@@ -1,10 +1,16 @@
-//! Collects the messages to peers during a turn of the driver, in one frame per peer.
+//! The frames of replica messages between peers. A frame collects the messages to one peer during a
+//! turn of the driver. Each has the shard (2 bytes), the length (4 bytes) and the message.
 
-use super::message_codec;
 use crate::peer::methods;
-use bytes::BytesMut;
-use proto::id::{NodeId, ShardId};
-use replication::ReplicaMessage;
+use bytes::{BufMut, Bytes, BytesMut};
+use proto::{
+    codec::{ByteReader, DecodeError},
+    id::{NodeId, ShardId},
+};
+use replication::{
+    ReplicaMessage,
+    codec::{decode_message, encode_message},
+};
 use std::{collections::BTreeMap, sync::Arc};
 use transport::peer::{Mesh, TrafficClass};
 
@@ -32,7 +38,7 @@ impl PeerMessageBuffer {
     /// Adds a message to the peer's frame.
     pub fn push(&mut self, to: NodeId, shard: ShardId, message: &ReplicaMessage) {
         let frame = self.frames.entry(to).or_default();
-        message_codec::encode(shard, message, frame);
+        encode(shard, message, frame);
         if frame.len() >= FRAME_BYTES {
             let full = std::mem::take(frame).freeze();
             self.mesh.send(to, TrafficClass::Replication, METHOD, full);
@@ -47,5 +53,54 @@ impl PeerMessageBuffer {
                     .send(to, TrafficClass::Replication, METHOD, frame.freeze());
             }
         }
+    }
+}
+
+/// Appends one shard's message to a frame.
+fn encode(shard: ShardId, message: &ReplicaMessage, out: &mut BytesMut) {
+    let bytes = encode_message(message);
+    out.put_u16_le(shard.0);
+    out.put_u32_le(u32::try_from(bytes.len()).expect("messages are limited to a few MiB"));
+    out.put_slice(&bytes);
+}
+
+/// Decodes the messages of a frame, and checks the checksums of their entries.
+pub fn decode(frame: &Bytes) -> Result<Vec<(ShardId, ReplicaMessage)>, DecodeError> {
+    let mut reader = ByteReader::new(frame, "replication frame");
+    let mut messages = Vec::new();
+    while !reader.rest().is_empty() {
+        let shard = ShardId(reader.u16()?);
+        let length = reader.u32()? as usize;
+        let bytes = frame.slice_ref(reader.take(length)?);
+        messages.push((shard, decode_message(&bytes)?));
+    }
+    Ok(messages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Epoch, Incarnation};
+    use replication::{FencingToken, message::ReplicaMessageBody};
+
+    #[test]
+    fn messages_round_trip_and_a_truncated_frame_is_rejected() {
+        let message = |epoch| {
+            let fence = FencingToken {
+                incarnation: Incarnation(1),
+                epoch: Epoch(epoch),
+            };
+            ReplicaMessage {
+                fence,
+                body: ReplicaMessageBody::RequestConfiguration,
+            }
+        };
+        let sent = vec![(ShardId(3), message(1)), (ShardId(900), message(2))];
+        let mut out = BytesMut::new();
+        sent.iter()
+            .for_each(|(shard, message)| encode(*shard, message, &mut out));
+        let frame = out.freeze();
+        assert_eq!(decode(&frame).unwrap(), sent);
+        assert!(decode(&frame.slice(..frame.len() - 1)).is_err());
     }
 }

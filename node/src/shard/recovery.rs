@@ -2,18 +2,16 @@
 
 use proto::{
     codec::DecodeError,
-    id::{Incarnation, Position, RegionId, ShardId},
+    id::{Incarnation, LogPosition, Position, RegionId, ShardId},
 };
 use replication::{
-    LogEntry, LogPosition, RecoveredLog, ShardCheckpoint,
+    LogEntry, RecoveredLog, ShardCheckpoint,
     codec::decode_checkpoint,
     deduplication::{DeduplicationTable, WriteReceipt},
     streams::{StreamHead, StreamHeadMap},
 };
 use std::collections::BTreeMap;
-use store::{
-    LogEnd, LogReadOutcome, RecentRequest, RecoveredShard, ShardState, Store, StoredWatermark,
-};
+use store::{LogReadOutcome, RecentRequest, RecoveredShard, ShardState, Store, StoredWatermark};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 4 << 20;
@@ -54,7 +52,7 @@ pub fn recover_shards(
 fn is_dropped(recovered: &RecoveredShard) -> bool {
     !recovered.needs_snapshot()
         && recovered.tail.is_empty()
-        && recovered.state.commit == LogEnd::default()
+        && recovered.state.commit == LogPosition::default()
 }
 
 /// Recovers only the shard's largest HLC timestamp, because the clock must never fall behind it.
@@ -86,10 +84,7 @@ fn recover_shard(
     let checkpoint =
         decode_snapshot_checkpoint(recovered).map_err(|error| format!("shard {shard}: {error}"))?;
     let base = ShardCheckpoint {
-        committed: LogPosition {
-            epoch: state.commit.epoch,
-            position: state.commit.position,
-        },
+        committed: state.commit,
         incarnation: find_incarnation(state, region).max(checkpoint.incarnation),
         heads: restore_stream_heads(state, region),
         requests: restore_requests(store, shard, recovered, checkpoint.requests)?,
@@ -114,10 +109,13 @@ fn decode_snapshot_checkpoint(recovered: &RecoveredShard) -> Result<ShardCheckpo
 /// numbers their entries.
 fn restore_stream_heads(state: &ShardState, region: RegionId) -> StreamHeadMap {
     let mut heads = StreamHeadMap::default();
-    for ((origin, residency), watermark) in &state.streams {
-        if *origin == region {
-            let start = state.stream_starts.get(&(*origin, *residency));
-            heads.restore(*residency, stream_head(watermark, start.map(AsRef::as_ref)));
+    for (stream, watermark) in &state.streams {
+        if stream.origin == region {
+            let start = state.stream_starts.get(stream);
+            heads.restore(
+                stream.residency,
+                stream_head(watermark, start.map(AsRef::as_ref)),
+            );
         }
     }
     heads
@@ -142,7 +140,7 @@ fn find_incarnation(state: &ShardState, region: RegionId) -> Incarnation {
     let own_streams = state
         .streams
         .iter()
-        .filter(|((origin, _), _)| *origin == region);
+        .filter(|(stream, _)| stream.origin == region);
     let newest = own_streams
         .map(|(_, watermark)| watermark.incarnation)
         .max()

@@ -1,10 +1,10 @@
 //! Reports the replication streams of the shards that this node leads. Operations on whole regions,
 //! such as a drain, use the report.
 
-use super::{driver::ShardDriver, streams::RemoteStreamKey};
+use super::driver::ShardDriver;
 use proto::{
     entry::EntryView,
-    id::{RegionId, ShardId},
+    id::{RegionId, ShardId, StreamKey},
 };
 use raft::regions::{NodeStreamReport, ShardStreamReport, StreamReport};
 use replication::{ReplicaProtocol, link::LinkState};
@@ -28,9 +28,9 @@ impl ShardDriver {
 
     fn shard_status(&self, shard: ShardId, replica: &ReplicaProtocol) -> ShardStreamReport {
         let links = self.link_reports(shard).into_iter();
-        let link_states: BTreeMap<RemoteStreamKey, LinkState> = links
+        let link_states: BTreeMap<StreamKey, LinkState> = links
             .map(|link| {
-                let stream = RemoteStreamKey {
+                let stream = StreamKey {
                     origin: link.origin,
                     residency: link.residency,
                 };
@@ -38,15 +38,11 @@ impl ShardDriver {
             })
             .collect();
         let stored_watermarks = self.writer.store().applied_watermarks(shard).into_iter();
-        let mut watermarks: BTreeMap<RemoteStreamKey, StoredWatermark> = stored_watermarks
-            .map(|((origin, residency), watermark)| {
-                (RemoteStreamKey { origin, residency }, watermark)
-            })
-            .collect();
+        let mut watermarks: BTreeMap<StreamKey, StoredWatermark> = stored_watermarks.collect();
         for stream in link_states.keys() {
             watermarks.entry(*stream).or_default();
         }
-        let to_stream_report = |(stream, watermark): (RemoteStreamKey, StoredWatermark)| {
+        let to_stream_report = |(stream, watermark): (StreamKey, StoredWatermark)| {
             let is_settled = match link_states.get(&stream) {
                 Some(state) => *state == LinkState::Live,
                 None => {
@@ -77,11 +73,11 @@ impl ShardDriver {
     }
 
     /// Whether the shard's log has uncommitted entries of a stream.
-    fn has_uncommitted_entries(&self, shard: ShardId, stream: RemoteStreamKey) -> bool {
+    fn has_uncommitted_entries(&self, shard: ShardId, stream: StreamKey) -> bool {
         self.writer.uncommitted_entries(shard).any(|bytes| {
             let view =
                 EntryView::parse(&bytes).expect("entries are validated when they are received");
-            RemoteStreamKey::from(view.header()) == stream
+            StreamKey::from(view.header()) == stream
         })
     }
 }

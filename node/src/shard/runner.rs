@@ -140,10 +140,8 @@ impl LogThreadEvents {
 /// was one.
 pub fn spawn_driver(
     driver: ShardDriver,
-    (event_sender, events): (
-        mpsc::Sender<ShardDriverEvent>,
-        mpsc::Receiver<ShardDriverEvent>,
-    ),
+    event_sender: mpsc::Sender<ShardDriverEvent>,
+    events: mpsc::Receiver<ShardDriverEvent>,
     clock: Arc<dyn Clock>,
     executor: BlockingExecutor,
     on_stop: impl FnOnce(Option<String>) + Send + 'static,

@@ -3,8 +3,8 @@
 //! not pass through this thread.
 
 use super::driver::{ShardDriver, step_time};
-use proto::id::{ProcessRunId, ShardId};
-use replication::{FencingToken, MemberId, ReplicaEvent, ShardCheckpoint};
+use proto::id::{ProcessRunId, ReplicaId, ShardId};
+use replication::{FencingToken, ReplicaEvent, ShardCheckpoint};
 use std::{collections::BTreeMap, mem};
 use store::{SnapshotInstaller, SnapshotReader};
 use tokio::sync::{mpsc, oneshot};
@@ -24,7 +24,7 @@ pub struct SnapshotId {
 pub struct SnapshotRequest {
     pub snapshot: SnapshotId,
     /// The replica that receives the snapshot.
-    pub to: MemberId,
+    pub to: ReplicaId,
     /// The process run of the receiver.
     pub process_run: ProcessRunId,
 }

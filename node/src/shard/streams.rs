@@ -17,18 +17,17 @@ mod outgoing_stream;
 mod own_stream_table;
 mod region_copy;
 mod remote_log;
-mod row_repair;
 mod shipping_progress;
 mod stream_map;
 mod stream_problem;
 
+pub use apply::RowRepairCommand;
 pub use backlog::{BacklogPermit, ReceiveBacklog};
 pub use counters::{RecordOutcome, ReplicationCounters, ReplicationCounts};
 pub use own_stream_table::OwnStreamTable;
 pub use region_copy::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent};
 pub use remote_log::{NodeHeartbeat, RemoteLogBatch, RemoteLogEvent};
-pub use row_repair::RowRepairCommand;
-pub use stream_map::{RemoteStreamKey, StreamMap};
+pub use stream_map::StreamMap;
 pub use stream_problem::StreamProblem;
 
 use super::{
@@ -38,7 +37,7 @@ use super::{
 use crate::write::confirmations::Confirmations;
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};
-use proto::id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId};
+use proto::id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId, StreamKey};
 use raft::regions::StreamCopyRequest;
 use remote_log::RemoteLog;
 use replication::{
@@ -108,7 +107,7 @@ pub struct RegionLinkDependencies {
 
 /// The streams of one shard.
 pub(super) struct ShardLinks {
-    incoming_streams: BTreeMap<RemoteStreamKey, IncomingStream>,
+    incoming_streams: BTreeMap<StreamKey, IncomingStream>,
     outgoing_streams: BTreeMap<ResidencyId, OutgoingStream>,
 }
 
@@ -122,9 +121,9 @@ pub(super) struct RegionLinks {
     heartbeats: HeartbeatProtocol,
     streams: StreamMap,
     shards: BTreeMap<ShardId, ShardLinks>,
-    remote_logs: BTreeMap<RemoteStreamKey, RemoteLog>,
+    remote_logs: BTreeMap<StreamKey, RemoteLog>,
     /// Streams with a batch that is not appended yet.
-    pending_batches: BTreeSet<(ShardId, RemoteStreamKey)>,
+    pending_batches: BTreeSet<(ShardId, StreamKey)>,
     outgoing_logs: BTreeMap<ResidencyId, OutgoingLog>,
     /// Shards that install a copy which also deletes rows. They accept nothing from other streams
     /// until the copy ends.
@@ -327,7 +326,7 @@ impl ShardDriver {
             let keys = links.incoming_streams.keys();
             keys.map(|stream| (*shard, *stream))
         });
-        let streams: Vec<(ShardId, RemoteStreamKey)> = streams.collect();
+        let streams: Vec<(ShardId, StreamKey)> = streams.collect();
         for (shard, stream) in streams {
             self.handle_local_event(shard, stream, event.clone());
         }

@@ -2,10 +2,11 @@
 //! once, with the name of its setting, and not only after the node has joined a cluster.
 //! It also decides how many connections the listeners accept.
 
-use super::{StartError, io, running_node::BackgroundTasks};
 use crate::{
+    background_tasks::BackgroundTasks,
     config::NodeConfig,
     endpoints::{listeners::SharedListener, tls::GatewayTls},
+    start_error::{StartError, io},
 };
 use gateway::MAX_CONNECTIONS;
 use std::{net::SocketAddr, sync::Arc};

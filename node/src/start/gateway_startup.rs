@@ -3,6 +3,7 @@
 use super::{NodeEnvironment, bound_listeners::ClientListeners, shard_runtime::ShardRuntime};
 use crate::{
     admin::{AdminHandler, registry_handler::RegistryHandler},
+    background_tasks::BackgroundTasks,
     backup::restore::{RestoreHandler, RestoreWriter},
     config::{FeastCompat, NodeConfig, NodeRole},
     endpoints::{
@@ -15,7 +16,6 @@ use crate::{
     metrics,
     peer::methods::PeerCall,
     shard::scans::{BackupReader, ShardScanner},
-    start::running_node::BackgroundTasks,
     write::{
         confirmations::ConfirmationWaiter,
         forwarding::{ForwardedWriteHandler, WriteForwarder},
@@ -298,13 +298,14 @@ impl<'a> GatewayStartup<'a> {
         let admin = AdminServiceServer::from_arc(admin).max_decoding_message_size(MESSAGE_BYTES);
         let services = gateway::grpc::services(gateway).add_service(admin);
         let router = gateway::http::router(gateway);
-        let access_and_admission = (self.guard.clone(), Arc::clone(gateway.admission()));
+        let (guard, admission) = (self.guard.clone(), Arc::clone(gateway.admission()));
         let (stop_grpc, stop_http) = (background.wait_for_stop(), background.wait_for_stop());
         background.serve(async move {
             let connections = listeners::connections(Box::new(grpc));
             gateway::grpc::serve(
                 services,
-                access_and_admission,
+                guard,
+                admission,
                 connections,
                 max_connections,
                 stop_grpc,

@@ -1,10 +1,11 @@
 //! Starts gossip: this node publishes its state, and observes the other nodes.
 
-use super::{NodeEnvironment, StartError, io, shard_runtime::ShardRuntime};
+use super::{NodeEnvironment, shard_runtime::ShardRuntime};
 use crate::{
+    background_tasks::BackgroundTasks,
     membership::gossip::{self, liveness::Liveness, node_info::NodeUsage},
     shard::{ShardDriverEvent, ShardStatusTable},
-    start::running_node::BackgroundTasks,
+    start_error::{StartError, io},
 };
 use proto::id::{ClusterId, NodeId};
 use raft::placement::RegisteredNode;

@@ -1,8 +1,11 @@
 //! Opens the files in a node's data directory: its identity, its store and the upper bound of its
 //! clock.
 
-use super::{StartError, io};
-use crate::{clock::hlc_bound::HlcBound, config::NodeConfig};
+use crate::{
+    clock::hlc_bound::HlcBound,
+    config::NodeConfig,
+    start_error::{StartError, io},
+};
 use proto::{
     hlc::{Hlc, HybridClock as HlcClock},
     id::{NodeId, StoreId},

@@ -1,9 +1,10 @@
 //! Starts the communication with other nodes: the listener, the connections, and the handlers of
 //! peer calls.
 
-use super::{NodeEnvironment, StartError};
+use super::NodeEnvironment;
 use crate::{
     admin::replica_positions::PositionCollector,
+    background_tasks::BackgroundTasks,
     clock::offsets::{ClockHandler, ClockOffsets},
     config::NodeConfig,
     membership::{
@@ -29,7 +30,7 @@ use crate::{
         methods::PeerCall,
     },
     shard::{self, ShardDriverEvent, snapshot_transfer::SnapshotProgressMap},
-    start::running_node::BackgroundTasks,
+    start_error::StartError,
     write::{router::LocalShardWriter, rpc::WriteHandler},
 };
 use proto::id::{ClusterId, ProcessRunId};

@@ -43,7 +43,8 @@ impl PreJoinServers {
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
         let grpc = gateway::grpc::serve(
             services,
-            (AccessGuard::new(clock), admission),
+            AccessGuard::new(clock),
+            admission,
             grpc,
             listeners.limits.connections,
             stopping(),

@@ -1,8 +1,9 @@
 //! Opens the transport for replication streams between regions: direct links or Kafka, as the
 //! cluster's founding record says.
 
-use super::{NodeEnvironment, StartError, io, shard_runtime::ShardRuntime};
+use super::{NodeEnvironment, shard_runtime::ShardRuntime};
 use crate::{
+    background_tasks::BackgroundTasks,
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     region_link::{
         direct_transport::{DirectLogServer, DirectRegionLogs},
@@ -12,7 +13,7 @@ use crate::{
         OwnStreamTable, RegionCopyCommand, RegionLinkDependencies, ShardDriverEvent,
         scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
     },
-    start::running_node::BackgroundTasks,
+    start_error::{StartError, io},
     write::confirmations::Confirmations,
 };
 use proto::id::RegionId;

@@ -1,25 +1,24 @@
-//! A running node, its background tasks, and how it stops.
+//! A running node, the loop that maintains its store, and how it stops.
 
 use crate::{
+    background_tasks::{BackgroundTasks, STOP_TIMEOUT},
     maintenance::store_maintenance::StoreMaintenance,
     metadata::MetadataGroups,
     shard::{ShardDriverEvent, ShardStatusTable},
 };
-use futures::future::{BoxFuture, join};
+use futures::future::join;
 use gateway::Readiness;
 use proto::id::NodeId;
 use raft::group::BlockingExecutor;
-use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use store::Store;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task::{JoinHandle, JoinSet},
-    time::{Instant, sleep, timeout, timeout_at},
+    task::JoinSet,
+    time::{sleep, timeout},
 };
 use transport::components::NodeStorage;
 
-/// How long a stop waits for running calls and for the disk.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stop waits until other nodes are primaries of this node's shards. This covers a few
 /// rounds of the controller and the group's log, including an election.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -169,46 +168,7 @@ impl RunningNode {
     }
 }
 
-/// Tasks that run in the background until the node stops.
-pub struct BackgroundTasks {
-    stop: watch::Sender<bool>,
-    servers: Vec<JoinHandle<()>>,
-    tasks: Vec<JoinHandle<()>>,
-}
-
-impl Default for BackgroundTasks {
-    fn default() -> Self {
-        Self {
-            stop: watch::Sender::new(false),
-            servers: Vec::new(),
-            tasks: Vec::new(),
-        }
-    }
-}
-
-/// Tokio's task machinery is compiled again for each type of future. This makes it one type.
-fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
-    tokio::spawn(task)
-}
-
 impl BackgroundTasks {
-    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.push(spawn_boxed(Box::pin(task)));
-    }
-
-    /// Runs a server. When the node stops, the server has to complete its running calls and return.
-    pub fn serve(&mut self, server: impl Future<Output = ()> + Send + 'static) {
-        self.servers.push(spawn_boxed(Box::pin(server)));
-    }
-
-    pub fn wait_for_stop(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut stop = self.stop.subscribe();
-        async move {
-            // A dropped sender means that the node stops, too.
-            let _ = stop.wait_for(|stop| *stop).await;
-        }
-    }
-
     /// Runs the store's maintenance, one step at a time.
     pub fn spawn_store_maintenance(
         &mut self,
@@ -246,18 +206,6 @@ impl BackgroundTasks {
                 });
             }
         }
-    }
-
-    /// Stops the servers, waits for running calls, then aborts all tasks.
-    pub(crate) async fn stop(self) {
-        self.stop.send_replace(true);
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for mut server in self.servers {
-            if timeout_at(deadline, &mut server).await.is_err() {
-                server.abort();
-            }
-        }
-        self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recovers the node's shards from its store and starts them.
 
 use super::{
-    NodeEnvironment, StartError, node_files::NodeFiles, peer_runtime::PeerRuntime,
+    NodeEnvironment, node_files::NodeFiles, peer_runtime::PeerRuntime,
     region_transport::RegionTransport,
 };
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
         lag_collector::LagCollector, replica_positions::PositionCollector,
         row_explainer::RowExplainer,
     },
+    background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
     endpoints::readiness::{self, ReadinessSources},
     ingest::{SourceConnector, SourceOperator, SourceProgressTable},
@@ -37,7 +38,7 @@ use crate::{
         scans::{BackupReader, ScanHandler},
         snapshot_transfer::{self, SnapshotProgressMap},
     },
-    start::running_node::BackgroundTasks,
+    start_error::StartError,
     write::{
         confirmations::{ConfirmationHandler, Confirmations},
         router::LocalShardWriter,
@@ -436,7 +437,8 @@ fn run_driver(
     }
     shard::runner::spawn_driver(
         driver,
-        (shard_events, shard_event_queue),
+        shard_events,
+        shard_event_queue,
         Arc::clone(&components.clock),
         components.blocking,
         report_end,

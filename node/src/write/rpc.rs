@@ -193,14 +193,12 @@ impl PeerCallHandler for WriteHandler {
             tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())
         })?;
-        let (shard_and_trace, started_at) = (
-            (message.part.shard, message.trace),
-            self.clock.now().monotonic,
-        );
+        let (shard, trace) = (message.part.shard, message.trace);
+        let started_at = self.clock.now().monotonic;
         let response = self.write(message, payload.len()).await;
         let elapsed = self.clock.now().monotonic.saturating_sub(started_at);
         self.slow_log
-            .record_shard_write(sender, shard_and_trace, elapsed);
+            .record_shard_write(sender, shard, trace, elapsed);
         Ok(encode_response(&response))
     }
 }

@@ -33,6 +33,12 @@ pub mod packed {
     include!(concat!(env!("OUT_DIR"), "/packed/atoll.v1.rs"));
 }
 
+/// The HTTP header or gRPC metadata key that marks writes as a bulk load.
+pub const CLASS_HEADER: &str = "atoll-class";
+
+/// The value of [`CLASS_HEADER`] for a bulk load.
+pub const BULK_CLASS: &str = "bulk";
+
 /// The public schema as an encoded `FileDescriptorSet`, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

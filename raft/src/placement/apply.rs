@@ -4,12 +4,11 @@
 use super::{
     command::{PlacementCommand, PlacementError, PlacementOutcome, ShardChange, ShardUpdate},
     state::{
-        OPERATOR_CHANGES, OperatorChange, Placement, PlacementPolicy, RegisteredNode, ReplicaId,
-        ShardConfig,
+        OPERATOR_CHANGES, OperatorChange, Placement, PlacementPolicy, RegisteredNode, ShardConfig,
     },
 };
 use crate::state_machine::IdempotencyKey;
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId};
 use std::{collections::BTreeSet, sync::Arc};
 
 type ApplyResult = Result<(), PlacementError>;

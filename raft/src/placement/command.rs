@@ -5,10 +5,12 @@
 
 use super::{
     source::{CheckpointUpdate, SourceCommand},
-    state::{PlacementPolicy, RegisteredNode, ReplicaId, ShardConfig},
+    state::{PlacementPolicy, RegisteredNode, ShardConfig},
 };
 use crate::state_machine::{self, IdempotencyKey};
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision, ShardId, SourceId, StoreId};
+use proto::id::{
+    Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId, SourceId, StoreId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

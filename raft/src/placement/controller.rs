@@ -10,11 +10,8 @@ mod drain;
 mod select;
 mod vote;
 
-use super::{
-    command::ShardUpdate,
-    state::{Placement, ReplicaId},
-};
-use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
+use super::{command::ShardUpdate, state::Placement};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -140,10 +140,11 @@ impl Placement {
         &self,
         source: SourceId,
         partition: SourcePartition,
-        fence: (Incarnation, Epoch),
+        incarnation: Incarnation,
+        epoch: Epoch,
     ) -> bool {
         let reader = self.reader_of_source(source, partition);
-        reader.is_some_and(|(_, config)| (config.incarnation, config.epoch) == fence)
+        reader.is_some_and(|(_, config)| config.incarnation == incarnation && config.epoch == epoch)
     }
 
     /// Stores checkpoints, except those of readers that were replaced. Such a reader learns that from
@@ -153,10 +154,10 @@ impl Placement {
             let CheckpointUpdate {
                 source,
                 partition,
-                fence,
+                fence: (incarnation, epoch),
                 checkpoint,
             } = update;
-            if self.is_current_reader(source, partition, fence) {
+            if self.is_current_reader(source, partition, incarnation, epoch) {
                 let state = Arc::make_mut(self.sources.entry(source).or_default());
                 state.checkpoints.insert(partition, checkpoint);
             }
@@ -172,10 +173,10 @@ impl Placement {
             SourceCommand::Pause => state.pause = Some(SourcePause::Requested),
             SourceCommand::Stop {
                 partition,
-                fence,
+                fence: (incarnation, epoch),
                 reason,
             } => {
-                if !self.is_current_reader(source, partition, fence) {
+                if !self.is_current_reader(source, partition, incarnation, epoch) {
                     return;
                 }
                 state.pause = Some(SourcePause::Refused { reason });

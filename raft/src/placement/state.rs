@@ -3,12 +3,12 @@
 use super::source::SourceState;
 use crate::state_machine::IdempotencyKey;
 use proto::id::{
-    Epoch, Incarnation, NodeId, ProcessRunId, RegionId, Revision, ShardId, SourceId, StoreId,
+    Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ReplicaId, Revision, ShardId, SourceId,
+    StoreId,
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
 };
 
@@ -106,17 +106,6 @@ pub struct NodeAddresses {
     pub gossip: String,
 }
 
-/// The id of a replica: its node *and* its store. A node whose disk was replaced is therefore
-/// another replica.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ReplicaId {
-    pub node: NodeId,
-    pub store: StoreId,
-    /// The process run; set if [`PlacementPolicy::identified_by_process_run`] is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub process_run: Option<ProcessRunId>,
-}
-
 /// The configuration of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -135,14 +124,6 @@ pub struct ShardConfig {
     pub in_sync: BTreeSet<ReplicaId>,
     /// The replicas that the controller has added and that are still catching up.
     pub joining: BTreeSet<ReplicaId>,
-}
-
-impl fmt::Debug for ReplicaId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.node, self.store)?;
-        self.process_run
-            .map_or(Ok(()), |process_run| write!(f, "/{process_run}"))
-    }
 }
 
 impl Placement {

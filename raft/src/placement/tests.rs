@@ -8,9 +8,9 @@ mod moves;
 mod rules;
 mod sources;
 
-use super::state::{NodeAddresses, Placement, PlacementPolicy, RegisteredNode, ReplicaId};
+use super::state::{NodeAddresses, Placement, PlacementPolicy, RegisteredNode};
 use super::{PlacementCommand, PlacementOutcome};
-use proto::id::{NodeId, ProcessRunId, RegionId, StoreId};
+use proto::id::{NodeId, ProcessRunId, RegionId, ReplicaId, StoreId};
 
 fn policy(shards: u16, copies: u8, min_in_sync: u8) -> PlacementPolicy {
     PlacementPolicy {

@@ -18,7 +18,7 @@ use crate::registry::{
     region::{Region, RegionState},
 };
 use proto::{
-    id::{NodeId, RegionId, ResidencyId, ShardId},
+    id::{NodeId, RegionId, ResidencyId, ShardId, StreamKey},
     token::StreamPosition,
 };
 use serde::{Deserialize, Serialize};
@@ -350,7 +350,7 @@ impl<'a> ProgressEvaluator<'a> {
                     let Some((to, report)) = self.shard_report(*region, shard) else {
                         continue;
                     };
-                    let copy = report.stream((origin, residency));
+                    let copy = report.stream(StreamKey::new(origin, residency));
                     let is_complete = copy.is_some_and(|there| there.position() >= stream.position);
                     let is_settled = copy.is_some_and(|there| there.is_up_to_date);
                     if !is_complete {

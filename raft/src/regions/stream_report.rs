@@ -1,7 +1,9 @@
 //! Reports of the primaries about their shards' replication streams.
 
 use proto::{
-    id::{Epoch, Incarnation, NodeId, RegionId, ResidencyId, Revision, Sequence, ShardId},
+    id::{
+        Epoch, Incarnation, NodeId, RegionId, ResidencyId, Revision, Sequence, ShardId, StreamKey,
+    },
     token::StreamPosition,
 };
 use serde::{Deserialize, Serialize};
@@ -47,8 +49,8 @@ pub struct StreamReport {
 }
 
 impl StreamReport {
-    pub(super) const fn key(&self) -> (RegionId, ResidencyId) {
-        (self.origin, self.residency)
+    pub(super) const fn key(&self) -> StreamKey {
+        StreamKey::new(self.origin, self.residency)
     }
 
     pub(super) const fn position(&self) -> StreamPosition {
@@ -67,7 +69,7 @@ impl ShardStreamReport {
         streams.filter(move |stream| stream.origin == origin && stream.sequence > Sequence(0))
     }
 
-    pub(super) fn stream(&self, key: (RegionId, ResidencyId)) -> Option<&StreamReport> {
+    pub(super) fn stream(&self, key: StreamKey) -> Option<&StreamReport> {
         self.streams.iter().find(|stream| stream.key() == key)
     }
 }

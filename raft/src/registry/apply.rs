@@ -126,8 +126,8 @@ impl Registry {
                 } else {
                     OmittedObjects::Keep
                 };
-                return self
-                    .apply_plan(self.draft(&definitions, omitted_objects), breaking_changes);
+                let (plan, next) = self.draft(&definitions, omitted_objects);
+                return self.apply_plan(plan, next, breaking_changes);
             }
             RegistryRequest::Rollback {
                 target_revision,
@@ -136,10 +136,10 @@ impl Registry {
             } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
                 self.check_revision(expect_revision)?;
-                let draft = self
+                let (plan, next) = self
                     .draft_rollback(target_revision)
                     .map_err(|error| vec![error])?;
-                return self.apply_plan(draft, breaking_changes);
+                return self.apply_plan(plan, next, breaking_changes);
             }
             RegistryRequest::CreateCluster {
                 settings: cluster,

@@ -108,7 +108,8 @@ impl Registry {
     /// Applies a plan if it is possible and either breaks no readers or is allowed to.
     pub(super) fn apply_plan(
         &mut self,
-        (plan, mut next): (RegistryPlan, Self),
+        plan: RegistryPlan,
+        mut next: Self,
         breaking_changes: BreakingChanges,
     ) -> Result<ChangeSummary, Vec<RequestError>> {
         if !plan.is_possible() {

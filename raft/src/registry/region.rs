@@ -28,10 +28,11 @@ pub struct ClusterSettings {
 }
 
 /// How entries travel between regions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkTransport {
     /// QUIC connections between the regions.
+    #[default]
     Direct,
     /// The Kafka cluster of each region.
     Kafka,
@@ -91,7 +92,8 @@ pub enum Durability {
     /// When it is on disk.
     #[default]
     Fsync,
-    /// When it is in memory in two zones.
+    /// When it is in memory in two zones. A replica that is alone in the in-sync set must have it
+    /// on disk.
     Replicated,
 }
 

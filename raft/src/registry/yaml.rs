@@ -86,8 +86,9 @@ pub fn parse_yaml(name: &str, text: &str) -> Result<Vec<DefinitionFile>, Definit
                 Some(message) => error(START, String::new(), message),
                 None => {
                     let message = describe_error(&yaml_error);
+                    let (line, column) = position;
                     let message =
-                        describe_missing_fields(text, position, &message).unwrap_or(message);
+                        describe_missing_fields(text, line, column, &message).unwrap_or(message);
                     error(position, String::new(), message)
                 }
             }
@@ -187,11 +188,7 @@ fn describe_foreign_file(text: &str) -> Option<String> {
 }
 
 /// The error message for a name in a list of objects, as in `keys: [user_id]`.
-fn describe_missing_fields(
-    text: &str,
-    (line, column): (u64, u64),
-    message: &str,
-) -> Option<String> {
+fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) -> Option<String> {
     const LISTS: [&str; 6] = [
         "entities", "keys", "sources", "views", "features", "services",
     ];

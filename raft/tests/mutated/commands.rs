@@ -6,8 +6,8 @@ use crate::mutations;
 use crate::mutations::SeededRandom;
 use proto::{
     id::{
-        ClusterId, Epoch, Incarnation, NodeId, ProcessRunId, RegionId, Revision, ShardId, StoreId,
-        TokenId, ViewId,
+        ClusterId, Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ReplicaId, Revision,
+        ShardId, StoreId, TokenId, ViewId,
     },
     name::Name,
     request::RequestId,
@@ -16,7 +16,7 @@ use proto::{
 };
 use raft::{
     placement::{
-        Placement, PlacementCommand, ReplicaId, ShardChange, ShardUpdate,
+        Placement, PlacementCommand, ShardChange, ShardUpdate,
         state::{NodeAddresses, PlacementPolicy, RegisteredNode},
     },
     registry::{

@@ -6,18 +6,8 @@
 //! so that all replicas have already applied it. Otherwise no row can be compared.
 
 use crate::injected_bug::{BugInjection, InjectedBug};
-use proto::hlc::Hlc;
+use proto::{hlc::Hlc, tombstone::TombstoneWatermarks};
 use serde::{Deserialize, Serialize};
-
-/// The state of a replica whose rows are compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ScanWatermarks {
-    /// Every entry of any region at or below this HLC timestamp was applied before the first row
-    /// was read.
-    pub complete: Hlc,
-    /// Tombstones through this HLC timestamp may have been collected when the last row was read.
-    pub collected: Hlc,
-}
 
 /// A row of one replica, as a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -48,8 +38,11 @@ pub struct RowComparer {
 
 impl RowComparer {
     /// Creates a comparer for replicas with these watermarks.
+    ///
+    /// A replica's `complete` must be from before its first row was read, and its `collected` from
+    /// after its last row was read.
     pub fn from_watermarks(
-        replicas: impl IntoIterator<Item = ScanWatermarks>,
+        replicas: impl IntoIterator<Item = TombstoneWatermarks>,
         injected_bug: BugInjection,
     ) -> Self {
         let (mut complete, mut collected) = (Hlc(u64::MAX), Hlc::ZERO);
@@ -102,8 +95,8 @@ pub fn can_repair(through: Hlc, collected: Hlc) -> bool {
 mod tests {
     use super::*;
 
-    fn watermarks(complete: u64, collected: u64) -> ScanWatermarks {
-        ScanWatermarks {
+    fn watermarks(complete: u64, collected: u64) -> TombstoneWatermarks {
+        TombstoneWatermarks {
             complete: Hlc(complete),
             collected: Hlc(collected),
         }

@@ -11,17 +11,17 @@ use super::{
     peer::{JoinProgress, Peer, TimestampBoundSource},
 };
 use crate::{
-    configuration::{ConfigProposal, MemberId, MemberRole, ReplicaSetConfig},
+    configuration::{ConfigProposal, MemberRole, ReplicaSetConfig},
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
     limits::PROPOSAL_RETRY,
     replica_core::ReplicaCore,
 };
-use proto::id::Position;
+use proto::id::{Position, ReplicaId};
 
 impl Primary {
     /// The members of the in-sync set that do not respond or make no progress.
-    pub(super) fn failed_in_sync_members(&self, now: MonotonicMicros) -> Vec<MemberId> {
+    pub(super) fn failed_in_sync_members(&self, now: MonotonicMicros) -> Vec<ReplicaId> {
         let is_failed_member =
             |peer: &&Peer| peer.role == MemberRole::InSync && peer.is_failed(now);
         let failed = self.peers.values().filter(is_failed_member);

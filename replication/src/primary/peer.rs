@@ -1,14 +1,14 @@
 //! The state of one other replica, as the primary knows it in one epoch.
 
 use crate::{
-    configuration::{MemberId, MemberRole},
+    configuration::MemberRole,
     context::{InFlightBudget, MonotonicMicros},
     limits::{DISCONNECTED_PEER_TIMEOUT, PEER_PROGRESS_TIMEOUT, PEER_TIMEOUT},
     message::AppendAck,
 };
 use proto::{
     hlc::Hlc,
-    id::{Position, ProcessRunId},
+    id::{Position, ProcessRunId, ReplicaId},
 };
 use std::collections::VecDeque;
 
@@ -63,7 +63,7 @@ pub(super) struct ReportedClock {
 
 #[derive(Debug)]
 pub(super) struct Peer {
-    pub(super) member: MemberId,
+    pub(super) member: ReplicaId,
     pub(super) role: MemberRole,
     pub(super) process_run: Option<ProcessRunId>,
     pub(super) transfer_mode: TransferMode,
@@ -88,7 +88,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(
-        member: MemberId,
+        member: ReplicaId,
         role: MemberRole,
         session: u32,
         next: Position,

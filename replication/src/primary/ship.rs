@@ -6,16 +6,16 @@ use super::{
     peer::{JoinProgress, Peer, TransferMode},
 };
 use crate::{
-    configuration::{MemberId, MemberRole},
+    configuration::MemberRole,
     context::StepContext,
     effect::ReplicaEffect,
-    entry::{LogEntry, LogPosition},
+    entry::LogEntry,
     event::ReadLogResponse,
     limits::{MAX_IN_FLIGHT_BYTES, MAX_MESSAGE_BYTES, REWIND_INTERVAL},
     message::{AppendRequest, CompleteRound, IgnoreReason, LogMismatch, ReplicaMessageBody},
     replica_core::ReplicaCore,
 };
-use proto::id::{NodeId, Position};
+use proto::id::{LogPosition, NodeId, Position, ReplicaId};
 
 impl Primary {
     /// Sends each peer the entries that it lacks, within the limit of bytes in flight.
@@ -37,7 +37,7 @@ impl Primary {
         &mut self,
         core: &ReplicaCore,
         ctx: &mut StepContext<'_>,
-        is_selected: impl Fn(MemberId) -> bool,
+        is_selected: impl Fn(ReplicaId) -> bool,
         effects: &mut Vec<ReplicaEffect>,
     ) {
         let last_complete_round = self.last_complete_round;
@@ -103,7 +103,7 @@ impl Primary {
         &mut self,
         core: &ReplicaCore,
         ctx: &mut StepContext<'_>,
-        member: MemberId,
+        member: ReplicaId,
         from: Position,
         response: ReadLogResponse,
         effects: &mut Vec<ReplicaEffect>,

@@ -1,10 +1,10 @@
 //! Compares regions while streams are active, and merges lost rows back.
 
 use super::region::{DeletionModelRegion, KEYS};
-use proto::{hlc::Hlc, id::RegionId, row::Row};
+use proto::{hlc::Hlc, id::RegionId, row::Row, tombstone::TombstoneWatermarks};
 use replication::{
     injected_bug::BugInjection,
-    link::{RowComparer, RowDifference, RowDigest, ScanWatermarks, can_repair},
+    link::{RowComparer, RowDifference, RowDigest, can_repair},
 };
 
 /// The versions of a row in two regions, to be merged into a region that may lack some of its
@@ -16,9 +16,9 @@ pub struct RowRepair {
     through: Hlc,
 }
 
-fn scan_watermarks(region: &DeletionModelRegion) -> ScanWatermarks {
+fn scan_watermarks(region: &DeletionModelRegion) -> TombstoneWatermarks {
     let closed = |region_id: &RegionId| region.closed.get(region_id).copied().unwrap_or_default();
-    ScanWatermarks {
+    TombstoneWatermarks {
         complete: region
             .known_region_ids
             .iter()

@@ -2,10 +2,8 @@
 //! records and a random part of the following ones remain.
 
 use crate::rng::Rng;
-use proto::id::{Position, StoreId};
-use replication::{
-    LogEntry, LogPosition, LogWriteId, RecoveredLog, ReplicaEffect, ShardCheckpoint,
-};
+use proto::id::{LogPosition, Position, StoreId};
+use replication::{LogEntry, LogWriteId, RecoveredLog, ReplicaEffect, ShardCheckpoint};
 use std::collections::BTreeMap;
 
 #[derive(Clone)]

@@ -7,12 +7,11 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position, ProcessRunId, ResidencyId, StoreId},
+    id::{NodeId, Position, ProcessRunId, ReplicaId, ResidencyId, StoreId},
 };
 use replication::{
-    ConfigProposal, FencingToken, LogWriteId, MemberId, ReadLogResponse, ReplicaEffect,
-    ReplicaEvent, ReplicaMessage, ReplicaRole, message::ReplicaMessageBody,
-    write::ShardWriteOutcome,
+    ConfigProposal, FencingToken, LogWriteId, ReadLogResponse, ReplicaEffect, ReplicaEvent,
+    ReplicaMessage, ReplicaRole, message::ReplicaMessageBody, write::ShardWriteOutcome,
 };
 
 impl ReplicaSimulation {
@@ -269,7 +268,7 @@ impl ReplicaSimulation {
         }
     }
 
-    fn read_log(&mut self, node: usize, peer: MemberId, from: Position) {
+    fn read_log(&mut self, node: usize, peer: ReplicaId, from: Position) {
         let node_state = &self.nodes[node];
         let committed = node_state
             .replica

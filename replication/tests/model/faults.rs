@@ -8,8 +8,8 @@ use crate::{
     node::{MemberIdentity, Node},
     simulation::{ReplicaSimulation, ReplicaSimulationAction},
 };
-use proto::id::NodeId;
-use replication::{MemberId, PrimaryId, ReplicaEvent};
+use proto::id::{NodeId, ReplicaId};
+use replication::{PrimaryId, ReplicaEvent};
 
 impl ReplicaSimulation {
     pub fn inject_fault(&mut self) -> Result<(), String> {
@@ -92,7 +92,7 @@ impl ReplicaSimulation {
     /// Whether the current and each proposed in-sync set have a member with all data besides this
     /// node.
     fn can_lose_data(&self, node: usize) -> bool {
-        let is_other_complete_member = |member: &MemberId| {
+        let is_other_complete_member = |member: &ReplicaId| {
             let other = self.index_of(member.node);
             let other_node = &self.nodes[other];
             let lost_memory =
@@ -203,7 +203,7 @@ impl ReplicaSimulation {
 
     fn promote(&mut self) {
         let current = self.placement_group.current.clone();
-        let is_reachable = |member: &&MemberId| {
+        let is_reachable = |member: &&ReplicaId| {
             let member_node = &self.nodes[self.index_of(member.node)];
             let is_running = member_node.replica.is_some() && !member_node.is_paused;
             is_running

@@ -3,12 +3,12 @@
 use crate::{disk::ModelDisk, rng::Rng};
 use proto::{
     hlc::{Hlc, HybridClock},
-    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId},
+    id::{NodeId, Position, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},
 };
 use replication::{
-    FencingToken, InFlightBudget, LogWriteId, MemberId, MonotonicMicros, ReplicaEffect,
-    ReplicaEvent, ReplicaProtocol, ShardReplicaId, StepContext, StepTime,
-    closed_timestamps::ClosedTimestamp, injected_bug::BugInjection, streams::DrainState,
+    FencingToken, InFlightBudget, LogWriteId, MonotonicMicros, ReplicaEffect, ReplicaEvent,
+    ReplicaProtocol, ShardReplicaId, StepContext, StepTime, closed_timestamps::ClosedTimestamp,
+    injected_bug::BugInjection, streams::DrainState,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -86,8 +86,8 @@ impl Node {
         }
     }
 
-    pub fn member(&self) -> MemberId {
-        MemberId {
+    pub fn member(&self) -> ReplicaId {
+        ReplicaId {
             node: self.id,
             store: self.disk.store,
             process_run: (self.identity == MemberIdentity::ProcessRun).then_some(self.process_run),

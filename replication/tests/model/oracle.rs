@@ -8,11 +8,11 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryKind, EntryView},
     hlc::Hlc,
-    id::{Incarnation, Position, ResidencyId, Sequence},
+    id::{Incarnation, LogPosition, Position, ResidencyId, Sequence},
     request::{RequestId, RequestPartNumber},
 };
 use replication::{
-    LogEntry, LogPosition,
+    LogEntry,
     closed_timestamps::ClosedTimestamp,
     deduplication::WriteReceipt,
     streams::{DrainState, StreamHeadMap},

@@ -1,8 +1,8 @@
 //! Simulates the region's placement group: one replica set configuration, which is changed by
 //! compare-and-set.
 
-use proto::id::{Epoch, Incarnation, ProcessRunId, Revision};
-use replication::{ConfigProposal, FencingToken, MemberId, PrimaryId, ReplicaSetConfig};
+use proto::id::{Epoch, Incarnation, ProcessRunId, ReplicaId, Revision};
+use replication::{ConfigProposal, FencingToken, PrimaryId, ReplicaSetConfig};
 
 pub struct PlacementGroup {
     pub current: ReplicaSetConfig,
@@ -10,7 +10,7 @@ pub struct PlacementGroup {
 
 impl PlacementGroup {
     /// The first configuration: one in-sync replica, and the others joining.
-    pub fn new(members: &[MemberId], process_run: ProcessRunId, min_in_sync: usize) -> Self {
+    pub fn new(members: &[ReplicaId], process_run: ProcessRunId, min_in_sync: usize) -> Self {
         let current = ReplicaSetConfig {
             fence: FencingToken {
                 incarnation: Incarnation(1),
@@ -32,7 +32,7 @@ impl PlacementGroup {
 
     /// Applies the proposal if it is based on the current configuration. `member_ids` are the
     /// current members of the nodes.
-    pub fn apply(&mut self, proposal: ConfigProposal, member_ids: &[MemberId]) -> bool {
+    pub fn apply(&mut self, proposal: ConfigProposal, member_ids: &[ReplicaId]) -> bool {
         if proposal.expected != self.current.fence {
             return false;
         }
@@ -44,7 +44,7 @@ impl PlacementGroup {
     }
 
     /// Makes all current members that are not in sync joining replicas.
-    pub fn update_joining(&mut self, member_ids: &[MemberId]) {
+    pub fn update_joining(&mut self, member_ids: &[ReplicaId]) {
         self.current.revision.0 += 1;
         let in_sync = &self.current.in_sync;
         self.current.joining = member_ids

@@ -10,11 +10,10 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position, ProcessRunId},
+    id::{NodeId, Position, ProcessRunId, ReplicaId},
 };
 use replication::{
-    ConfigProposal, FencingToken, LogWriteId, MemberId, ReplicaEvent, ReplicaSetConfig,
-    ShardCheckpoint,
+    ConfigProposal, FencingToken, LogWriteId, ReplicaEvent, ReplicaSetConfig, ShardCheckpoint,
     injected_bug::{BugInjection, InjectedBug},
     streams::DrainState,
 };
@@ -160,7 +159,7 @@ impl ReplicaSimulation {
         let nodes: Vec<_> = (1..=3)
             .map(|number| Node::new(number, identity, &mut rng))
             .collect();
-        let first_run = |node: &Node| MemberId {
+        let first_run = |node: &Node| ReplicaId {
             process_run: node
                 .member()
                 .process_run
@@ -399,10 +398,10 @@ impl ReplicaSimulation {
         }
     }
 
-    fn record_change(&mut self, before: &ReplicaSetConfig, member_ids: &[MemberId]) {
+    fn record_change(&mut self, before: &ReplicaSetConfig, member_ids: &[ReplicaId]) {
         let after = self.placement_group.current.clone();
         let grew = after.in_sync.len() > before.in_sync.len();
-        let is_new = |member: &&MemberId| !before.in_sync.contains(member);
+        let is_new = |member: &&ReplicaId| !before.in_sync.contains(member);
         let mut added = after.in_sync.iter().filter(is_new);
         if added.any(|member| !member_ids.contains(member)) {
             self.record_state("wiped joining replica was added to the in-sync set");

@@ -1,14 +1,14 @@
 //! Snapshots between replicas: started, received, and installed or aborted.
 
 use crate::simulation::{ReplicaSimulation, ReplicaSimulationAction, Snapshot};
-use proto::id::ProcessRunId;
-use replication::{FencingToken, MemberId, ReplicaEvent};
+use proto::id::{ProcessRunId, ReplicaId};
+use replication::{FencingToken, ReplicaEvent};
 
 impl ReplicaSimulation {
     pub fn send_snapshot(
         &mut self,
         from: usize,
-        to: MemberId,
+        to: ReplicaId,
         process_run: ProcessRunId,
         fence: FencingToken,
         session: u32,

@@ -5,16 +5,16 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::{Hlc, HybridClock},
     id::{
-        Epoch, Incarnation, NodeId, Position, ProcessRunId, RegionId, ResidencyId, Revision,
-        Sequence, ShardId, StoreId,
+        Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, RegionId, ReplicaId,
+        ResidencyId, Revision, Sequence, ShardId, StoreId,
     },
     record::UnsealedRecord,
     request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
 };
 use replication::{
-    FencingToken, InFlightBudget, LogEntry, LogPosition, LogWriteId, MemberId, MonotonicMicros,
-    PrimaryId, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol,
-    ReplicaSetConfig, ShardReplicaId, StepContext, StepTime,
+    FencingToken, InFlightBudget, LogEntry, LogWriteId, MonotonicMicros, PrimaryId, RecoveredLog,
+    ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId,
+    StepContext, StepTime,
     closed_timestamps::CloseRound,
     message::{AppendAck, AppendRequest, CompleteRound, LogMismatch, ReplicaMessageBody},
     write::{PreparedRow, ReplyId, ShardWrite, ShardWriteOutcome, WriteOrder},
@@ -39,8 +39,8 @@ pub fn log_position(epoch: u32, position: u64) -> LogPosition {
 }
 
 /// The member with a node's first disk.
-pub fn member(node: u64) -> MemberId {
-    MemberId {
+pub fn member(node: u64) -> ReplicaId {
+    ReplicaId {
         node: NodeId(node),
         store: StoreId(node * 10),
         process_run: None,
@@ -66,8 +66,8 @@ pub fn configuration(epoch: u32, primary: u64, in_sync: &[u64]) -> ReplicaSetCon
 }
 
 /// The member of a node that is identified by its process run.
-pub fn member_in_run(node: u64, process_run: u64) -> MemberId {
-    MemberId {
+pub fn member_in_run(node: u64, process_run: u64) -> ReplicaId {
+    ReplicaId {
         process_run: Some(ProcessRunId(process_run)),
         ..member(node)
     }
@@ -265,7 +265,7 @@ impl ReplicaHarness {
     /// An acknowledgement of a replica that promises everything that it is asked for.
     pub fn ack(
         &mut self,
-        from: MemberId,
+        from: ReplicaId,
         epoch: u32,
         durable: u64,
         promised_round: u64,
@@ -275,7 +275,7 @@ impl ReplicaHarness {
 
     pub fn ack_with_promise(
         &mut self,
-        from: MemberId,
+        from: ReplicaId,
         epoch: u32,
         durable: u64,
         promised_round: u64,

@@ -4,14 +4,14 @@
 use super::harness::{
     ReplicaHarness, acks, configuration, entries, fence, log_position, member_in_run, request_id,
 };
-use proto::id::Position;
+use proto::id::{Position, ReplicaId};
 use replication::{
-    MemberId, ReplicaEffect, ReplicaRole, ReplicaSetConfig,
+    ReplicaEffect, ReplicaRole, ReplicaSetConfig,
     message::{AppendRequest, CompleteRound, ReplicaMessageBody},
 };
 
 /// The configuration of these members. Node 1 is the replica under test, in its process run 1.
-fn config_of(epoch: u32, primary: u64, in_sync: &[MemberId]) -> ReplicaSetConfig {
+fn config_of(epoch: u32, primary: u64, in_sync: &[ReplicaId]) -> ReplicaSetConfig {
     ReplicaSetConfig {
         in_sync: in_sync.to_vec(),
         joining: Vec::new(),
@@ -19,7 +19,7 @@ fn config_of(epoch: u32, primary: u64, in_sync: &[MemberId]) -> ReplicaSetConfig
     }
 }
 
-fn two_members() -> [MemberId; 2] {
+fn two_members() -> [ReplicaId; 2] {
     [member_in_run(1, 1), member_in_run(2, 1)]
 }
 
@@ -29,7 +29,7 @@ fn secondary() -> ReplicaHarness {
     harness
 }
 
-fn append(harness: &mut ReplicaHarness, to: MemberId) -> Vec<ReplicaEffect> {
+fn append(harness: &mut ReplicaHarness, to: ReplicaId) -> Vec<ReplicaEffect> {
     let append = AppendRequest {
         member: to,
         session: 0,

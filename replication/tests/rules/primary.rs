@@ -6,10 +6,10 @@ use super::harness::{
 };
 use proto::{
     entry::{EntryKind, HEADER_BYTES},
-    id::{Incarnation, NodeId, Position, ProcessRunId, StoreId},
+    id::{Incarnation, NodeId, Position, ProcessRunId, ReplicaId, StoreId},
 };
 use replication::{
-    MemberId, ReadLogResponse, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaRole,
+    ReadLogResponse, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaRole,
     message::ReplicaMessageBody,
     write::{PreparedRow, WriteOrder},
 };
@@ -62,7 +62,7 @@ fn commits_wait_for_the_primarys_own_disk() {
 
 #[test]
 fn acknowledgements_count_only_from_members_by_disk_and_epoch() {
-    let other_disk = MemberId {
+    let other_disk = ReplicaId {
         store: StoreId(21),
         ..member(2)
     };

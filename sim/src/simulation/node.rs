@@ -4,7 +4,7 @@
 use super::machine::SimulatedMachine;
 use node::{
     RunningNode, StartError,
-    config::{AdvertiseSection, ClusterConfig, DurabilitySetting, NodeConfig, RegionSection},
+    config::{AdvertiseSection, ClusterConfig, Durability, NodeConfig, RegionSection},
     single,
 };
 use proto::name::Name;
@@ -53,7 +53,7 @@ pub fn node_name(index: usize) -> String {
 pub fn region_node_config(
     index: usize,
     node_count: usize,
-    durability: DurabilitySetting,
+    durability: Durability,
     dedup_window: Duration,
 ) -> NodeConfig {
     let (mut node, _) = single_node_config();
@@ -86,7 +86,7 @@ pub fn multi_region_node_config(
     region: &str,
     dedup_window: Duration,
 ) -> NodeConfig {
-    let mut node = region_node_config(index, node_count, DurabilitySetting::Fsync, dedup_window);
+    let mut node = region_node_config(index, node_count, Durability::Fsync, dedup_window);
     node.node.region = region_name(region);
     node
 }

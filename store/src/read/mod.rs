@@ -220,7 +220,7 @@ impl Store {
                     return true;
                 }
                 let bytes = result.map(|()| &*buffer);
-                self.check_candidate(request, views, (tracked, *location), bytes, &mut newest);
+                self.check_candidate(request, views, tracked, *location, bytes, &mut newest);
                 false
             });
             if is_cold {
@@ -267,8 +267,14 @@ impl Store {
                     Err(error) => {
                         let (request, newest) =
                             (&requests[request_index], &mut newest_records[row].1);
-                        let candidate = (&tracked, location);
-                        self.check_candidate(request, views, candidate, Err(error), newest);
+                        self.check_candidate(
+                            request,
+                            views,
+                            &tracked,
+                            location,
+                            Err(error),
+                            newest,
+                        );
                     }
                 }
             }
@@ -279,7 +285,7 @@ impl Store {
             let (request_index, newest) = &mut newest_records[*row];
             let bytes = read.result.map(|()| read.buffer.as_slice());
             let request = &requests[*request_index];
-            self.check_candidate(request, views, (tracked, *location), bytes, newest);
+            self.check_candidate(request, views, tracked, *location, bytes, newest);
         }
         for (request_index, newest) in newest_records {
             newest.pass_on(request_index, sink);
@@ -414,7 +420,8 @@ impl Store {
         &self,
         request: &ReadRequest<'_>,
         views: &[ViewId],
-        (tracked, location): (&Arc<TrackedSegment>, RecordLocation),
+        tracked: &Arc<TrackedSegment>,
+        location: RecordLocation,
         bytes: io::Result<&[u8]>,
         newest: &mut NewestRecord,
     ) {

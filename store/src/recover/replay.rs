@@ -6,14 +6,14 @@ use crate::{
     group_prefix::LogGroupPrefix,
     segment::{CorruptRange, SegmentId, WriteGroup},
     segment_table::TrackedSegment,
-    state::{LogEnd, RecentRequest, ShardState, StateRecord, decode_truncate},
+    state::{RecentRequest, ShardState, StateRecord, decode_truncate},
     store::Store,
     uncommitted::UncommittedEntry,
     writer::ShardWriteState,
 };
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
-    id::{Position, ShardId},
+    id::{LogPosition, Position, ShardId},
     request::RequestId,
 };
 use std::{
@@ -270,7 +270,7 @@ impl ReplayedStoreLog {
         if replayed.suspicion == LossSuspicion::Unchecked {
             replayed.suspicion = LossSuspicion::Continued;
         }
-        replayed.state.last = LogEnd {
+        replayed.state.last = LogPosition {
             epoch: header.epoch,
             position: header.position,
         };
@@ -311,7 +311,7 @@ impl ReplayedStoreLog {
             };
             for entry in replayed.entries {
                 entry.segment.lifecycle.lock().uncommitted_entries += 1;
-                write_state.last = LogEnd {
+                write_state.last = LogPosition {
                     epoch: entry.header.epoch,
                     position: entry.header.position,
                 };

@@ -13,13 +13,13 @@ use crate::{
     maintenance::{BaseSegmentWriter, PublishedSegment, RelocatedRow},
     segment,
     shard::{Shard, ShardRows},
-    state::{LogEnd, ShardHealth, ShardState, SnapshotAttachment, StateRecord},
+    state::{ShardHealth, ShardState, SnapshotAttachment, StateRecord},
     store::Store,
     writer::StoreWriter,
 };
 use proto::{
     codec::DecodeError,
-    id::{Position, ShardId},
+    id::{LogPosition, Position, ShardId},
     record::RecordView,
 };
 use std::{io, sync::Arc};
@@ -149,7 +149,7 @@ impl SnapshotInstaller {
 
     /// The last entry that the snapshot contains. `None` before the header was received.
     #[must_use]
-    pub fn log_end(&self) -> Option<LogEnd> {
+    pub fn log_end(&self) -> Option<LogPosition> {
         self.state.as_ref().map(|state| state.commit)
     }
 

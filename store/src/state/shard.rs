@@ -9,18 +9,16 @@
 //!            attachment 1: 0, or 1 and (file 8, crc-32c 4)
 //! ```
 
-use super::{LogEnd, ShardHealth, ShardState, SnapshotAttachment, StoredWatermark};
+use super::{ShardHealth, ShardState, SnapshotAttachment, StoredWatermark};
 use bytes::Bytes;
 use proto::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
-    id::{Epoch, Incarnation, Position, RegionId, ResidencyId, Sequence},
+    id::{Epoch, Incarnation, LogPosition, Position, RegionId, ResidencyId, Sequence, StreamKey},
 };
 
 /// The size of a request in version 1.
 const REQUEST_BYTES: usize = 34;
-
-type RemoteStreamKey = (RegionId, ResidencyId);
 
 impl ShardState {
     /// Writes the state in version 2.
@@ -67,7 +65,7 @@ impl ShardState {
     /// Reads a state of the given version.
     pub(crate) fn decode(reader: &mut ByteReader<'_>, version: u16) -> Result<Self, DecodeError> {
         let mut end = || {
-            Ok(LogEnd {
+            Ok(LogPosition {
                 epoch: Epoch(reader.u32()?),
                 position: Position(reader.u64()?),
             })
@@ -113,18 +111,21 @@ impl ShardState {
     }
 }
 
-fn put_stream(out: &mut Vec<u8>, (origin, residency): RemoteStreamKey) {
-    out.extend(origin.0.to_le_bytes());
-    out.extend(residency.0.to_le_bytes());
+fn put_stream(out: &mut Vec<u8>, stream: StreamKey) {
+    out.extend(stream.origin.0.to_le_bytes());
+    out.extend(stream.residency.0.to_le_bytes());
 }
 
-fn decode_stream(reader: &mut ByteReader<'_>) -> Result<RemoteStreamKey, DecodeError> {
-    Ok((RegionId(reader.u16()?), ResidencyId(reader.u16()?)))
+fn decode_stream(reader: &mut ByteReader<'_>) -> Result<StreamKey, DecodeError> {
+    Ok(StreamKey {
+        origin: RegionId(reader.u16()?),
+        residency: ResidencyId(reader.u16()?),
+    })
 }
 
 fn decode_watermark(
     reader: &mut ByteReader<'_>,
-) -> Result<(RemoteStreamKey, StoredWatermark), DecodeError> {
+) -> Result<(StreamKey, StoredWatermark), DecodeError> {
     let stream = decode_stream(reader)?;
     let watermark = StoredWatermark {
         incarnation: Incarnation(reader.u32()?),
@@ -136,7 +137,7 @@ fn decode_watermark(
     Ok((stream, watermark))
 }
 
-fn decode_start(reader: &mut ByteReader<'_>) -> Result<(RemoteStreamKey, Bytes), DecodeError> {
+fn decode_start(reader: &mut ByteReader<'_>) -> Result<(StreamKey, Bytes), DecodeError> {
     let stream = decode_stream(reader)?;
     let length = reader.u32()? as usize;
     Ok((stream, Bytes::copy_from_slice(reader.take(length)?)))

@@ -7,13 +7,12 @@ use crate::{
     group_prefix::LogGroupPrefix,
     segment::{self, WriteGroupLocation},
     segment_table::TrackedSegment,
-    state::LogEnd,
     uncommitted::{UncommittedEntry, UncommittedRow},
 };
 use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryView},
-    id::{Position, ShardId},
+    id::{LogPosition, Position, ShardId},
 };
 use smallvec::SmallVec;
 use std::{
@@ -101,7 +100,7 @@ impl StoreWriter {
             .push(header.shard, header.position, bytes.clone());
         self.store.shard_or_new(header.shard);
         let shard = self.shards.entry(header.shard).or_default();
-        shard.last = LogEnd {
+        shard.last = LogPosition {
             epoch: header.epoch,
             position: header.position,
         };

@@ -14,13 +14,13 @@ use crate::{
     error::{StoreOpenError, TruncateError},
     segment::{self, SegmentLogWriter, SegmentWriteError},
     segment_table::{SegmentLifecycle, TrackedSegment},
-    state::{LogEnd, ShardState, StateRecord},
+    state::{ShardState, StateRecord},
     store::Store,
     uncommitted::UncommittedQueue,
 };
 use bytes::Bytes;
 use proto::{
-    id::{Position, ShardId, ViewId},
+    id::{LogPosition, Position, ShardId, ViewId},
     time::EventTime,
 };
 use std::{
@@ -47,7 +47,7 @@ pub struct StoreWriter {
 /// The state of a shard that only the writer knows.
 #[derive(Default)]
 pub(crate) struct ShardWriteState {
-    pub(crate) last: LogEnd,
+    pub(crate) last: LogPosition,
     pub(crate) uncommitted: UncommittedQueue,
 }
 
@@ -91,10 +91,10 @@ impl StoreWriter {
 
     /// The last entry of a shard that was appended and not truncated.
     #[must_use]
-    pub fn log_end(&self, shard: ShardId) -> LogEnd {
+    pub fn log_end(&self, shard: ShardId) -> LogPosition {
         self.shards
             .get(&shard)
-            .map_or(LogEnd::default(), |shard| shard.last)
+            .map_or(LogPosition::default(), |shard| shard.last)
     }
 
     /// The newest uncommitted image of a row, which a merge must start from. `None` if the

@@ -6,9 +6,9 @@ use crate::{
     error::TruncateError,
     hint::HintTruncation,
     segment,
-    state::{LogEnd, ShardHealth, ShardState, StateRecord, truncate_entry},
+    state::{ShardHealth, ShardState, StateRecord, truncate_entry},
 };
-use proto::id::{Position, ShardId};
+use proto::id::{LogPosition, Position, ShardId};
 use std::sync::Arc;
 
 impl StoreWriter {
@@ -34,7 +34,7 @@ impl StoreWriter {
         Ok(())
     }
 
-    fn remove_uncommitted_after(&mut self, shard: ShardId, after: Position, commit: LogEnd) {
+    fn remove_uncommitted_after(&mut self, shard: ShardId, after: Position, commit: LogPosition) {
         let write_state = self.shards.entry(shard).or_default();
         while let Some(entry) = write_state.uncommitted.pop_after(after) {
             entry.segment.lifecycle.lock().uncommitted_entries -= 1;
@@ -43,7 +43,7 @@ impl StoreWriter {
             .uncommitted
             .iter()
             .last()
-            .map_or(commit, |entry| LogEnd {
+            .map_or(commit, |entry| LogPosition {
                 epoch: entry.header.epoch,
                 position: entry.header.position,
             });
@@ -68,7 +68,7 @@ impl StoreWriter {
         let state = ShardState::reset(health);
         let (_, location) =
             self.append_internal(&[StateRecord::Shard(shard, state.clone()).to_entry()])?;
-        self.remove_uncommitted_after(shard, Position(0), LogEnd::default());
+        self.remove_uncommitted_after(shard, Position(0), LogPosition::default());
         self.unlogged_commits.remove(&shard);
         for tracked in self.store.segments.all() {
             let content = &mut tracked.lifecycle.lock().unwritten_hint;

@@ -4,7 +4,7 @@
 use crate::common::*;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
-    id::{Incarnation, RegionId, ResidencyId, Sequence},
+    id::{Incarnation, RegionId, ResidencyId, Sequence, StreamKey},
 };
 use std::sync::Arc;
 use store::{NewEntry, Store, StoreWriter, disk::FaultDisk};
@@ -30,7 +30,7 @@ fn write_extras(writer: &mut StoreWriter, header: EntryHeader, extras: &[u8]) {
 
 fn start_extras(store: &Store) -> Option<Vec<u8>> {
     store
-        .stream_start(SHARD, (RegionId(1), ResidencyId(1)))
+        .stream_start(SHARD, StreamKey::new(RegionId(1), ResidencyId(1)))
         .map(|extras| extras.to_vec())
 }
 

@@ -13,6 +13,7 @@ pub use topics::{TopicConfig, TopicError, topic_name};
 pub use writer::KafkaWriter;
 
 use rdkafka::{ClientConfig, ClientContext, config::RDKafkaLogLevel, error::KafkaError};
+use serde::{Deserialize, Serialize};
 use std::{fmt, path::PathBuf};
 
 /// The addresses of a region's brokers, and how to connect to them.
@@ -68,16 +69,23 @@ impl fmt::Debug for BrokerCredentials {
 }
 
 /// The SASL mechanism that proves the password.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SaslMechanism {
     /// Sends the password itself.
+    #[serde(rename = "PLAIN")]
     Plain,
+    #[serde(rename = "SCRAM-SHA-256")]
     ScramSha256,
+    #[serde(rename = "SCRAM-SHA-512")]
     ScramSha512,
 }
 
 impl SaslMechanism {
-    const fn name(self) -> &'static str {
+    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
+
+    /// The name in settings and in the registry.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::ScramSha256 => "SCRAM-SHA-256",

@@ -22,7 +22,8 @@ impl PreviousCertificate<'_> {
     pub fn is_signed_by(
         &self,
         authority: &str,
-        (cluster, node): (ClusterId, NodeId),
+        cluster: ClusterId,
+        node: NodeId,
         public_key: &[u8],
     ) -> bool {
         let checked = || {
@@ -81,7 +82,7 @@ mod tests {
                 certificate: &credentials.certificate,
                 at_millis,
             };
-            earlier.is_signed_by(authority, (ClusterId(cluster), NodeId(node)), key)
+            earlier.is_signed_by(authority, ClusterId(cluster), NodeId(node), key)
         };
         assert!(check(&issuing_authority, 1, 7, LONG_AGO, &key));
         assert!(!check(&other_authority, 1, 7, LONG_AGO, &key));

@@ -33,7 +33,9 @@ const WRITE_BODY: &str = r#"{ "feature_view_name": "customer_activity", "df": {
 
 /// All Feast endpoints.
 pub fn operations() -> Vec<HttpOperation> {
-    let mut all: Vec<HttpOperation> = MATERIALIZE_OPERATIONS.map(materialize_operation).into();
+    let mut all: Vec<HttpOperation> = MATERIALIZE_OPERATIONS
+        .map(|(path, id)| materialize_operation(path, id))
+        .into();
     all.extend(endpoints_at(
         [
             "/get-online-features",
@@ -72,7 +74,7 @@ const MATERIALIZE_OPERATIONS: [(&str, &str); 4] = [
     ),
 ];
 
-fn materialize_operation((path, id): (&'static str, &'static str)) -> HttpOperation {
+fn materialize_operation(path: &'static str, id: &'static str) -> HttpOperation {
     HttpOperation {
         endpoint: post(path, Open),
         handler: axum::routing::post(materialize),

@@ -1,12 +1,10 @@
 //! Parses and formats times in Feast's formats.
 
 use super::FeastCompatibility;
-use crate::http::text::format_timestamp;
+use crate::time_format::format_timestamp;
 use jiff::{SignedDuration, civil::DateTime, tz::Offset};
-use proto::time::TimeUnit;
+use proto::time::{EPOCH, TimeUnit};
 use serde_json::Value;
-
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Parses an event time into microseconds: ISO 8601 with a time zone, or without one in UTC.
 pub fn parse_event_time(value: &Value) -> Result<i64, String> {

@@ -1,6 +1,6 @@
 //! The JSON response of a write.
 
-use crate::http::text::{encode_bytes, format_timestamp};
+use crate::{http::text::encode_bytes, time_format::format_timestamp};
 use axum::{
     Json,
     http::StatusCode,

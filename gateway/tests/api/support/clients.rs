@@ -29,10 +29,8 @@ impl GatewayHarness {
         let services = gateway::grpc::services(&self.gateway);
         tokio::spawn(gateway::grpc::serve(
             services,
-            (
-                self.gateway.guard().clone(),
-                Arc::clone(self.gateway.admission()),
-            ),
+            self.gateway.guard().clone(),
+            Arc::clone(self.gateway.admission()),
             connections,
             gateway::MAX_CONNECTIONS,
             std::future::pending(),

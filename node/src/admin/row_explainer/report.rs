@@ -2,7 +2,7 @@
 
 use super::{ReplicaRowRequest, ReplicaRowResponse};
 use crate::maintenance::consistency_check::ReplicaNode;
-use client::value_json;
+use ingest::value_json;
 use proto::{
     id::RegionId,
     record::RecordView,

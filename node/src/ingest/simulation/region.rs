@@ -9,13 +9,13 @@ use gateway::write::writer::{
 };
 use parking_lot::Mutex;
 use proto::{
-    id::{NodeId, ProcessRunId, RegionId, ShardId, SourceId, StoreId, ViewId},
+    id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber, WriteOutcome},
 };
 use raft::placement::{
-    Placement, PlacementCommand, RegisteredNode, ReplicaId, ShardChange, ShardConfig,
+    Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
     state::{NodeAddresses, PlacementPolicy},
 };
 use replication::FencingToken;

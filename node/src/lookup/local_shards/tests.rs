@@ -7,7 +7,7 @@ use bytes::Bytes;
 use gateway::environment::Deadline;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
-    id::{Epoch, Incarnation, Position, ProjectId, Revision, Sequence},
+    id::{Epoch, Incarnation, Position, ProjectId, ResidencyId, Revision, Sequence},
     request::{RequestId, RequestPartNumber},
 };
 use replication::{

@@ -6,10 +6,10 @@ use super::{
     ReplicaNode,
     messages::{RowListing, RowSetDigest, ShardDigest},
 };
-use proto::{hlc::Hlc, id::ResidencyId};
+use proto::{hlc::Hlc, id::ResidencyId, tombstone::TombstoneWatermarks};
 use replication::{
     injected_bug::BugInjection,
-    link::{RowComparer, RowDifference, RowDigest, ScanWatermarks},
+    link::{RowComparer, RowDifference, RowDigest},
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{HASH_RANGES, HashRangeSet};
@@ -169,10 +169,12 @@ pub(super) fn compare_rows(
     if !are_equal(listings.values().map(|listing| listing.revision)) {
         return Err(DIFFERENT_DEFINITIONS.into());
     }
-    let watermarks = listings.iter().map(|(replica, listing)| ScanWatermarks {
-        complete: complete_through(replica, listing, listings),
-        collected: listing.collected,
-    });
+    let watermarks = listings
+        .iter()
+        .map(|(replica, listing)| TombstoneWatermarks {
+            complete: complete_through(replica, listing, listings),
+            collected: listing.collected,
+        });
     let comparer = RowComparer::from_watermarks(watermarks, BugInjection::NONE);
     let mut comparison = ListingComparison {
         compared_through: comparer.through(),

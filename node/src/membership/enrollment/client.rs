@@ -2,7 +2,7 @@
 //! with a join token.
 
 use super::EnrollmentRequest;
-use crate::{config::NodeConfig, peer::methods::PeerCall, start::StartError};
+use crate::{config::NodeConfig, peer::methods::PeerCall, start_error::StartError};
 use bytes::Bytes;
 use proto::id::NodeId;
 use std::{io, path::Path, sync::Arc, time::Duration};

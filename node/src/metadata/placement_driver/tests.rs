@@ -21,11 +21,7 @@ fn check(process_run: u64, in_sync: &[u64], expected: &ShardChange) {
         in_sync: [1, 2, 3].map(replica).into(),
         joining: BTreeSet::new(),
     };
-    let member = |node: &u64| MemberId {
-        node: NodeId(*node),
-        store: StoreId(*node),
-        process_run: None,
-    };
+    let member = |node: &u64| replica(*node);
     let proposal = ConfigProposal {
         expected: FencingToken {
             incarnation: Incarnation(1),

@@ -356,11 +356,13 @@ impl ReaderSession<'_> {
             if let Some(cursor) = self.cursors.get_mut(&shard) {
                 cursor.read_through = batch.read_through;
             }
-            let (stream, sent) = (
-                (shard, self.residency),
-                (batch.read_through, batch.frames.len()),
+            self.server.table.record_sent(
+                shard,
+                self.residency,
+                self.region.0,
+                batch.read_through,
+                batch.frames.len(),
             );
-            self.server.table.record_sent(stream, self.region.0, sent);
         }
         Ok(true)
     }
@@ -393,9 +395,12 @@ impl ReaderSession<'_> {
             return Ok(());
         };
         let closed_timestamp = |(shard, cursor): (&ShardId, &ShardCursor)| {
-            let stream = (*shard, self.residency);
-            let table = &self.server.table;
-            table.closed_timestamp(stream, cursor.read_through, heartbeat.clock_micros)
+            self.server.table.closed_timestamp(
+                *shard,
+                self.residency,
+                cursor.read_through,
+                heartbeat.clock_micros,
+            )
         };
         heartbeat.closed_timestamps = self.cursors.iter().filter_map(closed_timestamp).collect();
         let positions = self

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::{
-    id::{NodeId, RegionId, ResidencyId, ShardId, ViewId},
+    id::{NodeId, ShardId, StreamKey, ViewId},
     token::StreamPosition,
 };
 use raft::group::BlockingExecutor;
@@ -168,20 +168,16 @@ impl ScanHandler {
             );
             let stream_watermarks = store.applied_watermarks(shard).into_iter();
             let to_stream_watermark =
-                |((origin, residency), watermark): ((RegionId, ResidencyId), StoredWatermark)| {
-                    StreamWatermark {
-                        origin,
-                        residency,
-                        stream_position: StreamPosition {
-                            incarnation: watermark.incarnation,
-                            sequence: watermark.sequence,
-                        },
-                        hlc: watermark.hlc,
-                        start: store
-                            .stream_start(shard, (origin, residency))
-                            .unwrap_or_default(),
-                        transport_position: watermark.transport_position,
-                    }
+                |(stream, watermark): (StreamKey, StoredWatermark)| StreamWatermark {
+                    origin: stream.origin,
+                    residency: stream.residency,
+                    stream_position: StreamPosition {
+                        incarnation: watermark.incarnation,
+                        sequence: watermark.sequence,
+                    },
+                    hlc: watermark.hlc,
+                    start: store.stream_start(shard, stream).unwrap_or_default(),
+                    transport_position: watermark.transport_position,
                 };
             let streams = stream_watermarks.map(to_stream_watermark).collect();
             ShardScanResponse::Watermarks(ReplicaWatermarks {

@@ -119,7 +119,9 @@ impl SnapshotUploader {
     ) -> Result<(), String> {
         let region = self.region.name();
         for source in &plan.sources {
-            let folder = stored_snapshot::folder(&plan.objects, self.cluster, &region, *source);
+            let (shard, residency) = *source;
+            let folder =
+                stored_snapshot::folder(&plan.objects, self.cluster, &region, shard, residency);
             let folder = folder.map_err(|error| error.to_string())?;
             let last = match newest.get(source) {
                 Some(last) => Some(*last),

@@ -64,7 +64,8 @@ pub fn folder(
     objects: &ObjectStoreConfig,
     cluster: ClusterId,
     region: &str,
-    (shard, residency): SnapshotSource,
+    shard: ShardId,
+    residency: ResidencyId,
 ) -> Result<ObjectLocation, ObjectStoreError> {
     let location = ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())?;
     let name = format!(
@@ -223,7 +224,7 @@ mod tests {
             url: url.to_owned(),
             endpoint: None,
         };
-        folder(&objects, ClusterId(5), "eu", SOURCE).unwrap()
+        folder(&objects, ClusterId(5), "eu", SOURCE.0, SOURCE.1).unwrap()
     }
 
     #[tokio::test]

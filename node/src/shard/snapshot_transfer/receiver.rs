@@ -12,10 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::id::{NodeId, ProcessRunId};
 use raft::group::BlockingExecutor;
-use replication::{
-    LogPosition,
-    codec::{decode_checkpoint, encode_checkpoint},
-};
+use replication::codec::{decode_checkpoint, encode_checkpoint};
 use std::{collections::BTreeMap, time::Duration};
 use store::SnapshotInstaller;
 use tokio::{
@@ -217,11 +214,7 @@ impl ReceiveTask {
         let (Some(end), Some(scan_end)) = (installer.log_end(), installer.scan_end()) else {
             return Err("the snapshot's rows are incomplete; begin a new one".into());
         };
-        let rows_end = LogPosition {
-            epoch: end.epoch,
-            position: end.position,
-        };
-        if rows_end != checkpoint.committed {
+        if end != checkpoint.committed {
             return Err(
                 "the snapshot's checkpoint and rows have different log positions; begin a new one"
                     .into(),

@@ -1,26 +1,29 @@
 //! Merges rows of other regions with the current rows, and appends the merged rows to the shard's
-//! log.
+//! log. A repair merges the rows of other replicas in the same way.
 
-use super::{RemoteStreamKey, ShardDriver, step_time};
+use super::{ShardDriver, region_copy::parse_page, step_time};
 use crate::shard::{
-    current_rows::PrimaryRows,
     prepare::{CurrentRows, IndexedRowKey, KnownRowState},
     row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
+    write_preparer::PrimaryRows,
 };
+use bytes::Bytes;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId, ShardId, ViewId},
+    id::{RegionId, ResidencyId, ShardId, StreamKey, ViewId},
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     reason::RequestError,
     record::{RecordView, UnsealedRecord},
 };
 use raft::registry::catalog::CatalogView;
 use replication::{
-    MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol, limits::MAX_UNCOMMITTED_BYTES,
-    link::RegionCopy,
+    MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol,
+    limits::MAX_UNCOMMITTED_BYTES,
+    link::{RegionCopy, can_repair},
 };
 use smallvec::SmallVec;
 use std::{collections::BTreeMap, mem, sync::Arc};
+use tokio::sync::oneshot;
 
 /// How long entries that could not be appended wait before they are read again.
 pub(super) const RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(250_000);
@@ -135,7 +138,7 @@ impl ShardDriver {
     pub(super) fn append_transport_position(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         position: u64,
     ) {
         // The position implies that everything before it is in the log.
@@ -269,5 +272,51 @@ impl ShardDriver {
             return Err("too many bytes wait for their commit on this node".into());
         }
         Ok(())
+    }
+}
+
+/// A command to merge the versions that several replicas have of some rows.
+pub struct RowRepairCommand {
+    pub shard: ShardId,
+    /// The residency of the rows' views.
+    pub residency: ResidencyId,
+    /// The replicas that sent the rows had applied all writes up to here.
+    pub through: Hlc,
+    /// The records, one after another.
+    pub records: Bytes,
+    /// Receives the result once the merged rows are appended.
+    pub reply: oneshot::Sender<Result<(), String>>,
+}
+
+impl ShardDriver {
+    /// Repairs rows that differ permanently between replicas. The primary merges the versions of
+    /// all replicas and logs every merged row, even if its own row does not change, so that the
+    /// secondaries get the same row.
+    pub(super) fn repair_rows(&mut self, command: RowRepairCommand) {
+        let merged = self.merge_replica_rows(&command);
+        // The requester may no longer exist.
+        let _ = command.reply.send(merged);
+    }
+
+    fn merge_replica_rows(&mut self, command: &RowRepairCommand) -> Result<(), String> {
+        let shard = command.shard;
+        let collected = self.writer.store().tombstone_watermarks(shard).collected;
+        if self.links.paused_shards.contains(&shard) || !can_repair(command.through, collected) {
+            return Err(
+                "tombstones were collected during the check; run the consistency check again"
+                    .into(),
+            );
+        }
+        let (records, hlc) = parse_page(&command.records, self.now, self.clock.max_offset())?;
+        let source = RowOrigin {
+            shard,
+            origin: self.host.region,
+            residency: command.residency,
+            hlc,
+            complete_copy: None,
+            always_write: true,
+        };
+        let last_rows = self.merge_rows(&source, records.into_iter())?;
+        self.append_merged_rows(&source, last_rows)
     }
 }

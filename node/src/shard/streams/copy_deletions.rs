@@ -4,8 +4,8 @@
 
 use super::{ShardDriver, apply::RowOrigin, region_copy::RegionCopyCommand};
 use crate::shard::{
-    current_rows::PrimaryRows,
     row_merge::{remove_cells_deleted_at_source, row_hash},
+    write_preparer::PrimaryRows,
 };
 use bytes::Bytes;
 use proto::{

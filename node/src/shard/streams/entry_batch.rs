@@ -3,14 +3,18 @@
 //! rows, and not as the number of writes.
 
 use super::{
-    RemoteStreamKey, ShardDriver,
+    ShardDriver,
     apply::{RETRY_INTERVAL, RowOrigin},
     counters::RecordOutcome,
     step_time,
 };
 use crate::failpoint;
 use proto::{
-    hlc::Hlc, id::ShardId, limits::ROWS_PER_ENTRY, link::LinkEntry, token::StreamPosition,
+    hlc::Hlc,
+    id::{ShardId, StreamKey},
+    limits::ROWS_PER_ENTRY,
+    link::LinkEntry,
+    token::StreamPosition,
 };
 use replication::{RemoteEntry, ReplicaEvent, link::follows};
 use std::mem;
@@ -63,7 +67,7 @@ impl ShardDriver {
     pub(super) fn add_to_batch(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         entry: LinkEntry,
         position: u64,
     ) {
@@ -110,7 +114,7 @@ impl ShardDriver {
     }
 
     /// Appends the batch of a stream. If this fails, the entries are read again after a moment.
-    pub(super) fn append_batch(&mut self, shard: ShardId, stream: RemoteStreamKey) {
+    pub(super) fn append_batch(&mut self, shard: ShardId, stream: StreamKey) {
         let incoming_stream = self.links.incoming_stream(shard, stream);
         let Some(batch) = incoming_stream.and_then(|incoming_stream| incoming_stream.batch.take())
         else {

@@ -2,7 +2,7 @@
 //! links' effects.
 
 use super::{
-    RegionLinks, RemoteStreamKey, ShardDriver,
+    RegionLinks, ShardDriver,
     counters::RecordOutcome,
     entry_batch::EntryBatch,
     remote_log::{NodeHeartbeat, RemoteLog, RemoteLogBatch, RemoteLogEvent},
@@ -12,7 +12,7 @@ use super::{
 use proto::{
     entry::{EntryKind, EntryView},
     hlc::Hlc,
-    id::{Sequence, ShardId, StreamId},
+    id::{Sequence, ShardId, StreamId, StreamKey},
     link::{Heartbeat, LinkEntry, LinkRecord, LinkRecordError, LinkRecordHeader},
     schema::SchemaProvider,
     token::StreamPosition,
@@ -33,7 +33,7 @@ const FOREIGN_CLUSTER_WARNING_INTERVAL: MonotonicMicros = MonotonicMicros(600_00
 /// The source of received records.
 #[derive(Clone, Copy)]
 struct RecordSource {
-    stream: RemoteStreamKey,
+    stream: StreamKey,
     /// See [`RemoteLogBatch::read_generation`].
     read_generation: u64,
 }
@@ -64,7 +64,7 @@ impl ShardDriver {
     pub(super) fn open_incoming_stream(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
     ) -> IncomingStream {
         let (watermark, committed_through) = self.logged_watermark(shard, stream);
         let now = step_time(self.now);
@@ -97,12 +97,12 @@ impl ShardDriver {
     pub(super) fn logged_watermark(
         &self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
     ) -> (AppliedWatermark, StreamPosition) {
         let committed = self
             .writer
             .store()
-            .applied_watermark(shard, stream.to_store_key())
+            .applied_watermark(shard, stream)
             .unwrap_or_default();
         let committed_through = StreamPosition {
             incarnation: committed.incarnation,
@@ -120,7 +120,7 @@ impl ShardDriver {
     }
 
     /// Stops reading a stream's partition if no shard of this node needs it any more.
-    pub(super) fn stop_unused_reader(&mut self, stream: RemoteStreamKey, shard: ShardId) {
+    pub(super) fn stop_unused_reader(&mut self, stream: StreamKey, shard: ShardId) {
         let partition = self.links.partition(stream.origin, shard);
         let is_needed = self.links.shards.values().any(|links| {
             let incoming_stream = links.incoming_streams.get(&stream);
@@ -152,7 +152,7 @@ impl ShardDriver {
 
     pub(super) fn handle_remote_records(&mut self, batch: RemoteLogBatch) {
         let source = RecordSource {
-            stream: RemoteStreamKey {
+            stream: StreamKey {
                 origin: batch.origin,
                 residency: batch.residency,
             },
@@ -230,7 +230,7 @@ impl ShardDriver {
             Err(LinkRecordError::Unsupported { head, .. }) => {
                 let stream_id = head.stream;
                 if stream_id.shard != LinkRecordHeader::NO_SHARD
-                    && RemoteStreamKey::from(stream_id) == source.stream
+                    && StreamKey::from(stream_id) == source.stream
                 {
                     self.handle_remote_event(source, stream_id.shard, LinkEvent::UnsupportedRecord);
                 }
@@ -246,7 +246,7 @@ impl ShardDriver {
         let stream_id = entry.stream();
         // A region's log has only entries that the region itself accepted. Any other entry is
         // ignored.
-        if RemoteStreamKey::from(stream_id) != stream {
+        if StreamKey::from(stream_id) != stream {
             return;
         }
         let block_reason = find_block_reason(&entry, &self.catalog);
@@ -286,12 +286,7 @@ impl ShardDriver {
     }
 
     /// Whether the shard's log or the pending batch has an entry of a stream.
-    fn is_logged(
-        &mut self,
-        shard: ShardId,
-        stream: RemoteStreamKey,
-        position: StreamPosition,
-    ) -> bool {
+    fn is_logged(&mut self, shard: ShardId, stream: StreamKey, position: StreamPosition) -> bool {
         let incoming_stream = self.links.incoming_stream(shard, stream);
         incoming_stream.is_some_and(|incoming_stream| position <= incoming_stream.position)
     }
@@ -387,7 +382,7 @@ impl ShardDriver {
     pub(super) fn handle_local_event(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         event: LinkEvent,
     ) {
         self.report_refused_entry(shard, stream);
@@ -395,7 +390,7 @@ impl ShardDriver {
     }
 
     /// Reports a refused entry to its link, once it is time to retry.
-    fn report_refused_entry(&mut self, shard: ShardId, stream: RemoteStreamKey) {
+    fn report_refused_entry(&mut self, shard: ShardId, stream: StreamKey) {
         let now = step_time(self.now).monotonic;
         let incoming_stream = self.links.incoming_stream(shard, stream);
         let is_due = |incoming_stream: &&mut IncomingStream| {
@@ -411,7 +406,7 @@ impl ShardDriver {
     }
 
     /// Steps one link and carries out its effects.
-    fn step_link_protocol(&mut self, shard: ShardId, stream: RemoteStreamKey, event: LinkEvent) {
+    fn step_link_protocol(&mut self, shard: ShardId, stream: StreamKey, event: LinkEvent) {
         let now = step_time(self.now);
         let mut effects = Vec::new();
         let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
@@ -463,7 +458,7 @@ impl RegionLinks {
     pub(super) fn incoming_stream(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
     ) -> Option<&mut IncomingStream> {
         self.shards
             .get_mut(&shard)?
@@ -473,14 +468,10 @@ impl RegionLinks {
 }
 
 /// Advances `watermark` by an uncommitted entry of the shard's log.
-fn apply_uncommitted_entry(
-    watermark: &mut AppliedWatermark,
-    entry: &[u8],
-    stream: RemoteStreamKey,
-) {
+fn apply_uncommitted_entry(watermark: &mut AppliedWatermark, entry: &[u8], stream: StreamKey) {
     let view = EntryView::parse(entry).expect("entries are validated when they are received");
     let header = view.header();
-    if RemoteStreamKey::from(header) != stream {
+    if StreamKey::from(header) != stream {
         return;
     }
     match header.kind {

@@ -4,14 +4,14 @@
 //! session ends, another one begins, and each stream sends its unconfirmed entries again.
 
 use super::{
-    RegionLinks, RemoteStreamKey, ShardDriver, counters::RecordOutcome,
-    incarnation_recovery::StreamRecovery, step_time,
+    RegionLinks, ShardDriver, counters::RecordOutcome, incarnation_recovery::StreamRecovery,
+    step_time,
 };
 use crate::failpoint;
 use proto::{
     entry::{EntryKind, EntryView},
     hlc::Hlc,
-    id::{Position, ResidencyId, ShardId},
+    id::{Position, ResidencyId, ShardId, StreamKey},
     token::StreamPosition,
 };
 use replication::{
@@ -172,7 +172,7 @@ impl ShardDriver {
                 incarnation: header.incarnation,
                 sequence: header.sequence,
             };
-            let stream = RemoteStreamKey::from(&header);
+            let stream = StreamKey::from(&header);
             self.handle_committed_remote_entry(shard, stream, position);
         }
     }

@@ -126,7 +126,8 @@ impl OwnStreamTable {
     #[must_use]
     pub fn closed_timestamp(
         &self,
-        (shard, residency): (ShardId, ResidencyId),
+        shard: ShardId,
+        residency: ResidencyId,
         sent_through: Position,
         clock_micros: u64,
     ) -> Option<HeartbeatClosedTimestamp> {
@@ -153,15 +154,17 @@ impl OwnStreamTable {
     /// Records that a region was sent the log up to a position, and the number of entries sent.
     pub fn record_sent(
         &self,
-        stream: (ShardId, ResidencyId),
+        shard: ShardId,
+        residency: ResidencyId,
         region: u16,
-        (through, entry_count): (Position, usize),
+        through: Position,
+        entry_count: usize,
     ) {
         let mut content = self.0.content.write();
         content.sent_entry_count += entry_count as u64;
         content
             .sent_through
-            .entry(stream)
+            .entry((shard, residency))
             .or_default()
             .insert(region, through);
     }
@@ -176,11 +179,12 @@ impl OwnStreamTable {
     /// sent nothing.
     pub(super) fn sent_to_all(
         &self,
-        stream: (ShardId, ResidencyId),
+        shard: ShardId,
+        residency: ResidencyId,
         region_count: usize,
     ) -> Option<Position> {
         let content = self.0.content.read();
-        let positions = content.sent_through.get(&stream)?;
+        let positions = content.sent_through.get(&(shard, residency))?;
         if positions.len() < region_count {
             return None;
         }

@@ -1,12 +1,12 @@
 //! Merges a copy of another region's rows, page by page. The stream's watermark is appended last,
 //! so an incomplete copy does not advance the stream.
 
-use super::{RemoteStreamKey, ShardDriver, apply::RowOrigin};
+use super::{ShardDriver, apply::RowOrigin};
 use crate::failpoint;
 use bytes::Bytes;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId, ShardId},
+    id::{RegionId, ResidencyId, ShardId, StreamKey},
     record::RecordView,
     token::StreamPosition,
     tombstone::TombstoneWatermarks,
@@ -101,8 +101,8 @@ pub struct CopiedStreamPosition {
 impl ShardDriver {
     /// Requests a copy from the stream's origin. A copy that is already in progress is not
     /// requested again.
-    pub(super) fn request_copy(&self, shard: ShardId, stream: RemoteStreamKey) {
-        let RemoteStreamKey { origin, residency } = stream;
+    pub(super) fn request_copy(&self, shard: ShardId, stream: StreamKey) {
+        let StreamKey { origin, residency } = stream;
         tracing::warn!(
             %shard,
             origin = origin.0,
@@ -230,7 +230,7 @@ impl ShardDriver {
             watermark,
             start,
         } = copied;
-        let stream = RemoteStreamKey { origin, residency };
+        let stream = StreamKey { origin, residency };
         let has_shared_log = self.links.has_shared_log();
         let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
             return self.resume_ended_stream(shard, stream, watermark, start);
@@ -270,11 +270,11 @@ impl ShardDriver {
     fn resume_ended_stream(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         watermark: AppliedWatermark,
         start: Bytes,
     ) {
-        let RemoteStreamKey { origin, residency } = stream;
+        let StreamKey { origin, residency } = stream;
         let is_ahead =
             || watermark.stream_position > self.logged_watermark(shard, stream).0.stream_position;
         if origin == self.host.region || !self.has_region_stopped_writing(origin) || !is_ahead() {
@@ -292,7 +292,7 @@ impl ShardDriver {
     pub(super) fn handle_committed_remote_entry(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         position: StreamPosition,
     ) {
         let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {

@@ -1,8 +1,8 @@
 //! The logs of other regions. One reader per log serves all shards of this node.
 
-use super::{RegionLinks, RemoteStreamKey, backlog::BacklogPermit};
+use super::{RegionLinks, backlog::BacklogPermit};
 use proto::{
-    id::{RegionId, ResidencyId, ShardId},
+    id::{RegionId, ResidencyId, ShardId, StreamKey},
     link::{Heartbeat, LinkRecord, LinkRecordError},
 };
 use replication::link::ReadStart;
@@ -133,7 +133,7 @@ fn earlier(one: ReadStart, other: ReadStart) -> ReadStart {
 
 impl RegionLinks {
     /// Starts a reader for a log, unless it has one.
-    pub(super) fn start_reader(&mut self, stream: RemoteStreamKey) {
+    pub(super) fn start_reader(&mut self, stream: StreamKey) {
         let Some(logs) = &self.logs else {
             return;
         };
@@ -150,7 +150,7 @@ impl RegionLinks {
     /// generation; the link ignores records of older ones.
     pub(super) fn request_read(
         &mut self,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         partition: LogPartition,
         from: ReadStart,
     ) -> u64 {
@@ -164,7 +164,7 @@ impl RegionLinks {
     pub(super) fn set_partition_flow(
         &mut self,
         shard: ShardId,
-        stream: RemoteStreamKey,
+        stream: StreamKey,
         flow: PartitionFlow,
     ) {
         let incoming_stream = self.incoming_stream(shard, stream);

@@ -9,7 +9,7 @@ use crate::{
 };
 use proto::{
     entry::EntryView,
-    id::{Position, ResidencyId, Sequence, ShardId},
+    id::{Position, ResidencyId, Sequence, ShardId, StreamKey},
     token::StreamPosition,
 };
 use replication::{
@@ -42,7 +42,7 @@ impl ShardDriver {
         let watermark = self
             .writer
             .store()
-            .applied_watermark(shard, (self.host.region, residency))
+            .applied_watermark(shard, StreamKey::new(self.host.region, residency))
             .unwrap_or_default();
         let head = self
             .replicas
@@ -169,7 +169,7 @@ impl ShardDriver {
             .filter(|stream| stream.residency == residency)
             .count();
         let own_streams = &self.links.own_streams;
-        let Some(position) = own_streams.sent_to_all((shard, residency), region_count) else {
+        let Some(position) = own_streams.sent_to_all(shard, residency, region_count) else {
             return;
         };
         let Some(stream) = self.links.outgoing_stream(shard, residency) else {

@@ -1,49 +1,11 @@
 //! Derives the replication streams from the cluster's regions and the residencies of views.
 
-use proto::{
-    entry::EntryHeader,
-    id::{RegionId, ResidencyId, StreamId},
-};
+use proto::id::{RegionId, ResidencyId, StreamKey};
 use raft::registry::{Registry, region::Region, state::ALL_REGIONS};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-
-/// Identifies another region's stream within a shard, and also the log that carries the stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RemoteStreamKey {
-    /// The region that writes the stream.
-    pub origin: RegionId,
-    /// The residency of the stream's views.
-    pub residency: ResidencyId,
-}
-
-impl RemoteStreamKey {
-    /// Returns the key that the store uses for the stream.
-    #[must_use]
-    pub const fn to_store_key(self) -> (RegionId, ResidencyId) {
-        (self.origin, self.residency)
-    }
-}
-
-impl From<StreamId> for RemoteStreamKey {
-    fn from(stream: StreamId) -> Self {
-        Self {
-            origin: stream.origin,
-            residency: stream.residency,
-        }
-    }
-}
-
-impl From<&EntryHeader> for RemoteStreamKey {
-    fn from(header: &EntryHeader) -> Self {
-        Self {
-            origin: header.origin,
-            residency: header.residency,
-        }
-    }
-}
 
 /// For each residency that includes this region, the other regions in it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -85,9 +47,9 @@ impl StreamMap {
     }
 
     /// Returns the streams of other regions.
-    pub fn remote_streams(&self) -> impl Iterator<Item = RemoteStreamKey> + '_ {
+    pub fn remote_streams(&self) -> impl Iterator<Item = StreamKey> + '_ {
         self.0.iter().flat_map(|(residency, regions)| {
-            regions.iter().map(|origin| RemoteStreamKey {
+            regions.iter().map(|origin| StreamKey {
                 origin: *origin,
                 residency: *residency,
             })

@@ -1,7 +1,8 @@
 //! Why a replication stream makes no progress. `atoll lag`, `atoll status`, the log and the metrics
 //! report it.
 
-use super::{RegionLinks, RemoteStreamKey, incoming_stream::IncomingStream};
+use super::{RegionLinks, incoming_stream::IncomingStream};
+use proto::id::StreamKey;
 use replication::{
     MonotonicMicros,
     link::{BlockReason, LinkState},
@@ -91,7 +92,7 @@ impl RegionLinks {
     /// Returns why an incoming stream makes no progress, if it makes none.
     pub(super) fn find_problem(
         &self,
-        key: RemoteStreamKey,
+        key: StreamKey,
         stream: &IncomingStream,
         now: MonotonicMicros,
     ) -> Option<StreamProblem> {

@@ -6,15 +6,18 @@ use super::{
     node::{SHARD, TestNode},
 };
 use crate::shard::stream_head;
-use proto::id::{Incarnation, RegionId, ResidencyId, Sequence};
-use replication::token::{TokenCoverage, TokenPosition, check_coverage};
+use proto::{
+    id::{Incarnation, RegionId, ResidencyId, Sequence, StreamKey},
+    token::StreamPosition,
+};
+use replication::token::{TokenCoverage, check_coverage};
 
 const CUSTOMERS: i64 = 1_500;
 
 /// Checks three tokens against a node's store: the last surviving entry of the first incarnation,
 /// the entry after it, and an entry of the second incarnation.
 fn token_coverages(node: &TestNode, last_sequence: Sequence) -> [TokenCoverage; 3] {
-    let stream = (RegionId(1), ResidencyId(0));
+    let stream = StreamKey::new(RegionId(1), ResidencyId(0));
     let store = &node.running().store;
     let watermark = store.applied_watermark(SHARD, stream).unwrap();
     let applied = stream_head(&watermark, store.stream_start(SHARD, stream).as_deref());
@@ -25,7 +28,7 @@ fn token_coverages(node: &TestNode, last_sequence: Sequence) -> [TokenCoverage; 
     ];
     positions.map(|(incarnation, sequence)| {
         let incarnation = Incarnation(incarnation);
-        let position = TokenPosition {
+        let position = StreamPosition {
             incarnation,
             sequence,
         };

@@ -26,11 +26,14 @@ use gateway::write::writer::WriteRow;
 use parking_lot::Mutex;
 use proto::{
     hlc::HybridClock as HlcClock,
-    id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId, StoreId},
+    id::{
+        ClusterId, NodeId, ProcessRunId, RegionId, ReplicaId, ResidencyId, ShardId, StoreId,
+        StreamKey,
+    },
     token::StreamPosition,
 };
 use raft::{group::BlockingExecutor, registry::Catalog};
-use replication::{MemberId, MonotonicMicros, injected_bug::BugInjection, link::AppliedWatermark};
+use replication::{MonotonicMicros, injected_bug::BugInjection, link::AppliedWatermark};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use store::{
     ReadRequest, RowState, SnapshotChunk, StagingBuffer, Store, StoreConfig,
@@ -153,8 +156,8 @@ impl TestNode {
         }
     }
 
-    pub fn member(&self) -> MemberId {
-        MemberId {
+    pub fn member(&self) -> ReplicaId {
+        ReplicaId {
             node: self.id,
             store: self.store_id,
             process_run: None,
@@ -339,7 +342,7 @@ impl TestNode {
     pub fn region_copy(&self, origin: RegionId) -> links::TestRegionCopy {
         let store = &self.running().store;
         let tombstone_watermarks = store.tombstone_watermarks(SHARD);
-        let stream = (origin, ResidencyId(0));
+        let stream = StreamKey::new(origin, ResidencyId(0));
         let watermark = store.applied_watermark(SHARD, stream).unwrap();
         let watermark = AppliedWatermark {
             stream_position: StreamPosition {

@@ -7,14 +7,14 @@ use crate::{
     shard::{ShardDriverEvent, ShardProposal},
 };
 use parking_lot::Mutex;
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, Revision};
-use replication::{ConfigProposal, FencingToken, MemberId, PrimaryId, ReplicaSetConfig};
+use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision};
+use replication::{ConfigProposal, FencingToken, PrimaryId, ReplicaSetConfig};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::mpsc;
 
 struct State {
     configuration: ReplicaSetConfig,
-    member_ids: Vec<MemberId>,
+    member_ids: Vec<ReplicaId>,
     subscribers: BTreeMap<NodeId, mpsc::Sender<ShardDriverEvent>>,
 }
 
@@ -24,7 +24,7 @@ pub struct TestRegionalGroup(Arc<Mutex<State>>);
 
 impl TestRegionalGroup {
     /// Creates a shard with the replicas `in_sync`, of which the first is the primary.
-    pub fn new(in_sync: &[MemberId], process_run: ProcessRunId) -> Self {
+    pub fn new(in_sync: &[ReplicaId], process_run: ProcessRunId) -> Self {
         let fence = FencingToken {
             incarnation: Incarnation(1),
             epoch: Epoch(1),
@@ -74,7 +74,7 @@ impl TestRegionalGroup {
     }
 
     /// Sets the replicas of the shard. Those that are not in sync start to join.
-    pub async fn set_replicas(&self, member_ids: &[MemberId]) {
+    pub async fn set_replicas(&self, member_ids: &[ReplicaId]) {
         self.change(|state| {
             state.member_ids = member_ids.to_vec();
             true
@@ -83,7 +83,7 @@ impl TestRegionalGroup {
     }
 
     /// Removes a replica from the shard.
-    pub async fn remove(&self, removed_member: MemberId) {
+    pub async fn remove(&self, removed_member: ReplicaId) {
         self.change(|state| {
             state.member_ids.retain(|member| *member != removed_member);
             state
@@ -97,12 +97,12 @@ impl TestRegionalGroup {
     }
 
     /// Accepts the loss of all other replicas: `survivor` continues alone, in the next incarnation.
-    pub async fn accept_loss(&self, survivor: MemberId, process_run: ProcessRunId) {
+    pub async fn accept_loss(&self, survivor: ReplicaId, process_run: ProcessRunId) {
         self.accept_loss_among(&[survivor], process_run).await;
     }
 
     /// The same with several replicas: the first one continues, and the others join it.
-    pub async fn accept_loss_among(&self, member_ids: &[MemberId], process_run: ProcessRunId) {
+    pub async fn accept_loss_among(&self, member_ids: &[ReplicaId], process_run: ProcessRunId) {
         let survivor = member_ids[0];
         self.change(|state| {
             let configuration = &mut state.configuration;
@@ -148,7 +148,7 @@ impl TestRegionalGroup {
                 member_ids,
                 subscribers,
             } = &mut *state;
-            let is_joining = |member: &&MemberId| !configuration.in_sync.contains(member);
+            let is_joining = |member: &&ReplicaId| !configuration.in_sync.contains(member);
             configuration.joining = member_ids.iter().filter(is_joining).copied().collect();
             configuration.revision.0 += 1;
             (configuration.clone(), subscribers.clone())
@@ -161,7 +161,7 @@ impl TestRegionalGroup {
 
 /// Applies a proposal if it expects the current configuration. Returns whether it was applied.
 fn apply_proposal(configuration: &mut ReplicaSetConfig, proposal: ConfigProposal) -> bool {
-    let is_known = |member: &MemberId| configuration.role_of(*member).is_some();
+    let is_known = |member: &ReplicaId| configuration.role_of(*member).is_some();
     if proposal.expected != configuration.fence || !proposal.in_sync.iter().all(is_known) {
         return false;
     }

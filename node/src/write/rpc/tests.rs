@@ -15,7 +15,7 @@ use proto::{
     hlc::Hlc,
     id::{
         ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId,
-        ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId,
+        ReplicaId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId,
     },
     key::EntityKey,
     request::{RequestId, RequestPartNumber, WriteOutcome},
@@ -26,7 +26,7 @@ use proto::{
 };
 use raft::{
     group::BlockingExecutor,
-    placement::{Placement, ShardConfig, state::ReplicaId},
+    placement::{Placement, ShardConfig},
     registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region},
 };
 use replication::{FencingToken, deduplication::WriteReceipt};

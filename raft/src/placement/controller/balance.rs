@@ -5,11 +5,8 @@
 //! more, so balancing ends. It never reduces the number of zones of a shard.
 
 use super::{ControllerEffect, DiskSpace, PlacementController, decide::DecisionRound};
-use crate::placement::{
-    command::ShardChange,
-    state::{ReplicaId, ShardConfig},
-};
-use proto::id::{NodeId, ShardId};
+use crate::placement::{command::ShardChange, state::ShardConfig};
+use proto::id::{NodeId, ReplicaId, ShardId};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},

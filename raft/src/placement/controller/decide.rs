@@ -4,9 +4,9 @@
 use super::{ControllerEffect, DiskSpace, PlacementController, select::ReplicaCounts};
 use crate::placement::{
     command::{ShardChange, ShardUpdate},
-    state::{PlacementPolicy, ReplicaId, ShardConfig},
+    state::{PlacementPolicy, ShardConfig},
 };
-use proto::id::{Epoch, Incarnation, NodeId, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, ReplicaId, ShardId};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},

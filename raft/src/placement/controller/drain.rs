@@ -6,11 +6,8 @@
 //! configuration.
 
 use super::{PlacementController, decide::DecisionRound};
-use crate::placement::{
-    command::ShardChange,
-    state::{ReplicaId, ShardConfig},
-};
-use proto::id::{NodeId, ShardId};
+use crate::placement::{command::ShardChange, state::ShardConfig};
+use proto::id::{NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl PlacementController {

@@ -1,8 +1,8 @@
 //! Selects nodes for replicas: spread over zones first, then by load.
 
 use super::PlacementController;
-use crate::placement::state::{Placement, ReplicaId, ShardConfig};
-use proto::id::{NodeId, ShardId};
+use crate::placement::state::{Placement, ShardConfig};
+use proto::id::{NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of replicas and primaries on each node, including those that were just proposed.

@@ -72,7 +72,7 @@ fn run_until_balanced(harness: &mut ControllerHarness, nodes: &[u64]) -> Vec<Sha
 fn count_replicas(harness: &ControllerHarness, nodes: &[u64]) -> (Vec<usize>, Vec<usize>) {
     let shards = || harness.placement.shards.values();
     let copies = |node: &u64| {
-        let holds = |member: &crate::placement::ReplicaId| member.node == NodeId(*node);
+        let holds = |member: &proto::id::ReplicaId| member.node == NodeId(*node);
         shards()
             .filter(|config| config.in_sync.iter().any(holds))
             .count()

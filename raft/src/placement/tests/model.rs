@@ -13,13 +13,13 @@
 
 use super::{policy, registered_node, replica};
 use crate::placement::{
-    ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController, ReplicaId,
+    ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController,
     ShardChange, ShardConfig,
     controller::{
         ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
     },
 };
-use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -3,13 +3,13 @@
 use super::{apply_successfully, policy, region, registered_node, replica};
 use crate::{
     placement::{
-        Placement, PlacementCommand, PlacementOutcome, ReplicaId, ShardChange, ShardUpdate,
+        Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardUpdate,
         command::PlacementError, state::OPERATOR_CHANGES,
     },
     state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
 };
 use proto::{
-    id::{Epoch, Incarnation, NodeId, ProcessRunId, ShardId, StoreId},
+    id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, ShardId, StoreId},
     request::RequestId,
 };
 

@@ -12,7 +12,10 @@ use crate::{
         },
     },
 };
-use proto::{id::ViewId, token::StreamPosition};
+use proto::{
+    id::{StreamKey, ViewId},
+    token::StreamPosition,
+};
 use replication::{limits::GAP_READ_MARGIN, link::RegionCopy};
 use std::sync::Arc;
 
@@ -46,9 +49,14 @@ impl RegionCopyFetcher {
         if command.source_region != command.origin {
             return Ok(None);
         }
-        let source = (command.shard, command.residency);
         let region_name = settings.name.as_str();
-        let folder = stored_snapshot::folder(objects, self.cluster, region_name, source);
+        let folder = stored_snapshot::folder(
+            objects,
+            self.cluster,
+            region_name,
+            command.shard,
+            command.residency,
+        );
         let folder = folder.map_err(|error| error.to_string())?;
         let newest = stored_snapshot::newest_snapshot(&folder).await;
         let Some(began_at_us) = newest.map_err(|error| error.to_string())? else {
@@ -66,9 +74,10 @@ impl RegionCopyFetcher {
         let Some(watermark) = stored.stream(command.origin, command.residency) else {
             return Ok(None);
         };
-        let own_watermark = self
-            .store
-            .applied_watermark(command.shard, (command.origin, command.residency));
+        let own_watermark = self.store.applied_watermark(
+            command.shard,
+            StreamKey::new(command.origin, command.residency),
+        );
         let applied = own_watermark.map_or_else(StreamPosition::default, |own| StreamPosition {
             incarnation: own.incarnation,
             sequence: own.sequence,

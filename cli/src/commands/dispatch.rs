@@ -1,0 +1,213 @@
+//! The list of commands, and the call of the one that the command line names.
+
+use super::{
+    apply::ApplyArguments,
+    arguments::{CONNECTION, GlobalArguments},
+    audit_log::AuditLogArguments,
+    backup::BackupArguments,
+    context::CommandContext,
+    debug::DebugArguments,
+    delete::DeleteArguments,
+    demo::DemoArguments,
+    erase::EraseArguments,
+    explain::ExplainArguments,
+    export::ExportArguments,
+    get::GetArguments,
+    health::HealthArguments,
+    import::ImportArguments,
+    ingest::IngestArguments,
+    init::InitArguments,
+    inspect::InspectArguments,
+    lag::LagArguments,
+    load::LoadArguments,
+    node::NodeArguments,
+    plan::PlanArguments,
+    quota::QuotaArguments,
+    recover::RecoverArguments,
+    region::RegionArguments,
+    registry::RegistryArguments,
+    restore::RestoreArguments,
+    serve::ServeArguments,
+    shards::ShardsArguments,
+    size::SizeArguments,
+    status::StatusArguments,
+    token::TokenArguments,
+    verify::VerifyArguments,
+    write::WriteArguments,
+};
+use clap::{Parser, Subcommand};
+
+/// Atoll, an online feature store: write features from streams and batches in any region, and read
+/// them for one user and many items in one call
+#[derive(Debug, Parser)]
+#[command(name = "atoll", version, propagate_version = true)]
+pub struct Cli {
+    #[command(flatten)]
+    pub globals: GlobalArguments,
+
+    /// Access token; for `get`, give it before the command, because `get --token` takes a
+    /// consistency token
+    #[arg(
+        long,
+        env = "ATOLL_TOKEN",
+        value_name = "TOKEN",
+        hide_env_values = true,
+        help_heading = CONNECTION
+    )]
+    pub token: Option<String>,
+
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Try Atoll: start a cluster with sample data on this machine
+    Demo(DemoArguments),
+    /// Start a server (--single: one server, nothing to set up)
+    Serve(ServeArguments),
+    /// Readiness of the node on this machine
+    Health(HealthArguments),
+    /// Create a new cluster, once
+    Init(InitArguments),
+    /// Read features of one or many entities
+    Get(GetArguments),
+    /// Write rows from JSON lines
+    Write(WriteArguments),
+    /// Delete one row
+    Delete(DeleteArguments),
+    /// Erase an entity key from all views and regions, and print a receipt
+    Erase(EraseArguments),
+    /// Load a Parquet, CSV or JSON lines file; run it again to resume
+    Load(LoadArguments),
+    /// Kafka topics that feed views: lag, pause, replay
+    Ingest(IngestArguments),
+    /// Export a view to Parquet files; run it again to resume
+    Export(ExportArguments),
+    /// Back up the cluster; run it again to resume
+    Backup(BackupArguments),
+    /// Restore a backup into an empty cluster; run it again to resume
+    Restore(RestoreArguments),
+    /// Show what apply would change
+    Plan(PlanArguments),
+    /// Create or change entities, views and services from definition files
+    Apply(ApplyArguments),
+    /// List, show, export and roll back definitions
+    Registry(RegistryArguments),
+    /// List, drain and remove the nodes of a region
+    Node(NodeArguments),
+    /// List, add, drain and remove regions
+    Region(RegionArguments),
+    /// Convert a Feast repository to a definition file
+    Import(ImportArguments),
+    /// Health of the cluster: nodes, Raft groups and replicas
+    Status(StatusArguments),
+    /// Shard map: the primary and the replicas of each shard
+    Shards(ShardsArguments),
+    /// Replication lag between regions
+    Lag(LagArguments),
+    /// Consistency check: compare all replicas in all regions
+    Verify(VerifyArguments),
+    /// Values and versions of a row on each replica
+    Explain(ExplainArguments),
+    /// Give up what no replica has any more (data loss)
+    Recover(RecoverArguments),
+    /// Access tokens, and tokens with which nodes join
+    Token(TokenArguments),
+    /// Rate limits of projects
+    Quota(QuotaArguments),
+    /// Audit log of a node, newest entries first
+    AuditLog(AuditLogArguments),
+    /// Contents of stored files, without a cluster
+    Inspect(InspectArguments),
+    /// Estimate of the hardware for a load
+    Size(SizeArguments),
+    /// Diagnostics for support in one file
+    Debug(DebugArguments),
+}
+
+/// Runs the command. An access token after the command takes precedence over one before it or in
+/// the environment.
+pub async fn run(cli: Cli) -> anyhow::Result<()> {
+    let command_token = cli.command.access_token().map(str::to_owned);
+    let token = command_token.or(cli.token);
+    let context = CommandContext::new(&cli.globals, token.as_deref())?;
+    match cli.command {
+        Command::Demo(arguments) => super::demo::run(arguments).await,
+        Command::Serve(arguments) => super::serve::run(arguments).await,
+        Command::Health(arguments) => {
+            super::health::run(context.output, &cli.globals, arguments).await
+        }
+        Command::Init(arguments) => super::init::run(context.output, arguments).await,
+        Command::Get(arguments) => super::get::run(&context, arguments).await,
+        Command::Write(arguments) => super::write::run(&context, arguments).await,
+        Command::Delete(arguments) => super::delete::run(&context, arguments).await,
+        Command::Erase(arguments) => super::erase::run(&context, arguments).await,
+        Command::Load(arguments) => super::load::run(&context, arguments).await,
+        Command::Ingest(arguments) => super::ingest::run(&context, arguments).await,
+        Command::Export(arguments) => super::export::run(&context, arguments).await,
+        Command::Backup(arguments) => super::backup::run(&context, arguments).await,
+        Command::Restore(arguments) => super::restore::run(&context, &cli.globals, arguments).await,
+        Command::Plan(arguments) => super::plan::run(&context, arguments).await,
+        Command::Apply(arguments) => super::apply::run(&context, arguments).await,
+        Command::Registry(arguments) => super::registry::run(&context, arguments).await,
+        Command::Node(arguments) => super::node::run(&context, arguments).await,
+        Command::Region(arguments) => super::region::run(&context, arguments).await,
+        Command::Import(arguments) => super::import::run(&context, &arguments),
+        Command::Status(_) => super::status::run(&context).await,
+        Command::Shards(arguments) => super::shards::run(&context, arguments).await,
+        Command::Lag(_) => super::lag::run(&context).await,
+        Command::Verify(arguments) => super::verify::run(&context, arguments).await,
+        Command::Explain(arguments) => super::explain::run(&context, arguments).await,
+        Command::Recover(arguments) => super::recover::run(&context, arguments).await,
+        Command::Token(arguments) => super::token::run(&context, arguments).await,
+        Command::Quota(arguments) => super::quota::run(&context, arguments).await,
+        Command::AuditLog(arguments) => super::audit_log::run(&context, arguments).await,
+        Command::Inspect(arguments) => super::inspect::run(context.output, arguments),
+        Command::Size(arguments) => super::size::run(context.output, &arguments),
+        Command::Debug(arguments) => {
+            let token = token.as_deref();
+            super::debug::run(&context, &cli.globals, token, arguments).await
+        }
+    }
+}
+
+impl Command {
+    fn access_token(&self) -> Option<&str> {
+        let access = match self {
+            Self::Get(_)
+            | Self::Demo(_)
+            | Self::Serve(_)
+            | Self::Health(_)
+            | Self::Init(_)
+            | Self::Import(_)
+            | Self::Inspect(_)
+            | Self::Size(_) => return None,
+            Self::Registry(arguments) => return arguments.access.token.as_deref(),
+            Self::Node(arguments) => return arguments.access.token.as_deref(),
+            Self::Region(arguments) => return arguments.access.token.as_deref(),
+            Self::Ingest(arguments) => return arguments.access.token.as_deref(),
+            Self::Write(arguments) => &arguments.access,
+            Self::Delete(arguments) => &arguments.access,
+            Self::Erase(arguments) => &arguments.access,
+            Self::Load(arguments) => &arguments.access,
+            Self::Export(arguments) => &arguments.access,
+            Self::Backup(arguments) => return arguments.access.token.as_deref(),
+            Self::Restore(arguments) => &arguments.access,
+            Self::Plan(arguments) => &arguments.access,
+            Self::Apply(arguments) => &arguments.access,
+            Self::Status(arguments) => &arguments.access,
+            Self::Shards(arguments) => &arguments.access,
+            Self::Lag(arguments) => &arguments.access,
+            Self::Verify(arguments) => &arguments.access,
+            Self::Explain(arguments) => &arguments.access,
+            Self::Recover(arguments) => &arguments.access,
+            Self::Token(arguments) => return arguments.access.token.as_deref(),
+            Self::Quota(arguments) => return arguments.access.token.as_deref(),
+            Self::AuditLog(arguments) => &arguments.access,
+            Self::Debug(arguments) => return arguments.token(),
+        };
+        access.token.as_deref()
+    }
+}

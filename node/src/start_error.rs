@@ -1,0 +1,43 @@
+//! The error of a node's start, which the modules that `start` connects also return.
+
+use crate::metadata::MetadataError;
+use transport::{data_dir::DataDirError, security::CredentialsError};
+
+/// Why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The store cannot be opened.
+    #[error("could not open the store: {0}")]
+    Store(#[from] store::StoreOpenError),
+    /// A file or an address cannot be used.
+    #[error("could not {operation}: {source}")]
+    Io {
+        /// The operation that failed, as a verb phrase.
+        operation: String,
+        source: std::io::Error,
+    },
+    /// The metadata groups did not start.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// A setting is not valid.
+    #[error("{0}")]
+    Setting(String),
+    /// The gateway cannot load the definitions.
+    #[error("could not load the definitions into the gateway: {0}")]
+    Definitions(#[from] gateway::error::ApiError),
+    /// A key or a certificate cannot be used.
+    #[error(transparent)]
+    Security(#[from] CredentialsError),
+    /// The shards cannot be recovered, because the contents of the store are inconsistent.
+    #[error("could not recover the shards: {0}")]
+    Recover(String),
+}
+
+/// Converts the error of a file or network operation. `operation` is a verb phrase.
+pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError {
+    let operation = operation.into();
+    move |source| StartError::Io { operation, source }
+}
