@@ -130,10 +130,10 @@ impl TestCluster {
         self.region.promote(primary).await;
     }
 
-    /// Creates a request with one part, which sets one feature of some customers to a new value.
+    /// Creates a request with one part, which gives some customers a new value of feature `b`.
     pub fn batch(&mut self, customers: Range<i64>) -> Arc<WriteBatch> {
         let value = self.writes + 1;
-        self.request(customers, &|number| set(&[(1, value), (2, number)]))
+        self.request(customers, &|number| set(&[(0, number), (1, value)]))
     }
 
     /// Creates a request with one part, which changes some customers.

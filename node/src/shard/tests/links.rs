@@ -184,7 +184,7 @@ async fn writes_in_two_regions_converge() {
     let mut regions = LinkedTestRegions::new().await;
     regions.eu.write_all(300).await;
     regions.us.write_all(500).await;
-    let partial: &dyn Fn(i64) -> RowChange = &|customer| set(&[(2, -customer)]);
+    let partial: &dyn Fn(i64) -> RowChange = &|customer| set(&[(0, -customer)]);
     let batch = regions.eu.request(250..320, partial);
     regions.eu.send(&batch).await;
     let deletion = regions.us.request(10..20, &|_| RowChange::Delete);
