@@ -37,10 +37,7 @@ pub const LONG_TESTS: TestList = &[
             "regions::",
         ],
     ),
-    (
-        "cli kafka",
-        &["links_over_kafka", "source_is_read_with_its_credentials"],
-    ),
+    ("cli kafka", &["source_is_read_with_its_credentials"]),
     (
         "cli links",
         &[

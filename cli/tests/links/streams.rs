@@ -431,22 +431,11 @@ fn start_brokers() -> Option<Vec<KafkaBroker>> {
 }
 
 #[test]
-fn rows_reach_all_regions_over_kafka() {
-    let Some(brokers) = start_brokers() else {
-        return;
-    };
-    let cluster = start_cluster(&kafka_settings(&brokers));
-    check_streams(&cluster);
-    check_local_rows_stay_in_their_region(&cluster, &brokers);
-}
-
-#[test]
 fn replication_over_kafka_recovers_from_lost_brokers_and_records() {
     let Some(mut brokers) = start_brokers() else {
         return;
     };
     let mut cluster = start_cluster(&kafka_settings(&brokers));
-    // The steps below need the rows that these two write.
     check_streams(&cluster);
     check_local_rows_stay_in_their_region(&cluster, &brokers);
     deletions::check_old_records_restore_no_rows(&cluster, &brokers[0]);
