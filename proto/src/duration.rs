@@ -1,4 +1,4 @@
-//! The grammar of durations in commands, settings, definitions and HTTP requests: `250ms`, `1.5s`,
+//! The grammar of durations in commands, settings and HTTP requests: `250ms`, `1.5s`,
 //! `1m30s`, `7d`. Each of them adds its own limits and its own error message.
 
 use jiff::SignedDuration;
@@ -15,11 +15,17 @@ const UNITS: [(&str, u128); 6] = [
 ];
 
 /// Parses one or more numbers, each with a unit. Also accepts the spellings of [`SignedDuration`],
-/// such as `2 hours` and `PT2H`. Returns `None` for any other text and for a negative duration.
+/// such as `2 hours` and `PT2H`. Returns `None` for any other text, for a negative duration, and for
+/// one whose microseconds do not fit 64 bits.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     let text = text.trim();
-    parse_terms(text).or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok())
+    // jiff takes a comma for a decimal point, so `86,400s` would be 86.4 seconds.
+    if text.contains(',') {
+        return None;
+    }
+    let span = parse_terms(text).or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok());
+    span.filter(|span| *span <= Duration::from_micros(u64::MAX))
 }
 
 /// jiff alone is not enough: its durations have no days.
@@ -100,6 +106,8 @@ mod tests {
             "1e3s",
             "30 days",
             "soon",
+            "86,400s",
+            "10000000000000000000s",
             "99999999999999999999s",
         ] {
             assert_eq!(parse(text), None, "{text:?}");

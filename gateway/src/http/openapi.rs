@@ -60,7 +60,7 @@ pub fn document() -> Value {
 
 const ABOUT: &str = "Values in JSON: integers are exact numbers (strings are accepted), NaN, Infinity and -Infinity \
     are strings, bytes are base64, timestamps are RFC 3339 and never numbers, lists and \
-    vectors are arrays, durations are a number and us, ms, s, m or h. Bodies are read as JSON whatever their \
+    vectors are arrays, durations are a number and us, ms, s, m, h or d. Bodies are read as JSON whatever their \
     Content-Type says. An unknown path returns 404 and a wrong method 405, both with the error body.";
 
 /// The name of the security scheme.

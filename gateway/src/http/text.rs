@@ -47,7 +47,7 @@ pub fn parse_optional_duration(
     let parsed = text.map(|text| {
         parse_duration(text).ok_or_else(|| {
             let error = format!(
-                "{text:?} is not a duration; write a number and us, ms, s, m or h, as \"1.5s\""
+                "{text:?} is not a duration; write a number and us, ms, s, m, h or d, as \"1.5s\""
             );
             RequestError::for_field(ErrorReason::InvalidRequest, field, error)
         })
