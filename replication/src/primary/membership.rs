@@ -53,8 +53,8 @@ impl Primary {
         }
     }
 
-    /// Makes commits wait for a joining replica that has caught up, and no longer for one that
-    /// failed before it was proposed. Only one replica joins at a time.
+    /// Makes commits wait for a joining replica that has nearly caught up, and no longer for one
+    /// that failed before it was proposed. Only one replica joins at a time.
     ///
     /// If the epoch entry waits for a failed member that cannot be removed because of
     /// `min_in_sync`, a joining replica that has the entry can replace that member. This is safe:
@@ -68,17 +68,17 @@ impl Primary {
         } else {
             0
         };
-        let required_position = core
-            .log
-            .committed()
-            .position
-            .max(self.epoch_entry_position.unwrap_or_default());
+        let committed = core.log.committed().position;
+        let epoch_entry_position = self.epoch_entry_position.unwrap_or_default();
         let mut is_another_joining = self
             .peers
             .values()
             .any(|peer| peer.join_progress != JoinProgress::None && !peer.is_failed(now));
         for peer in self.peers.values_mut() {
             let cannot_join = peer.is_failed(now) || peer.role != MemberRole::Joining;
+            let required_position = peer
+                .update_join_target(committed, now)
+                .max(epoch_entry_position);
             match peer.join_progress {
                 JoinProgress::Required { .. } if cannot_join => {
                     peer.join_progress = JoinProgress::None;

@@ -3,7 +3,7 @@
 use crate::{
     configuration::MemberRole,
     context::{InFlightBudget, MonotonicMicros},
-    limits::{DISCONNECTED_PEER_TIMEOUT, PEER_PROGRESS_TIMEOUT, PEER_TIMEOUT},
+    limits::{DISCONNECTED_PEER_TIMEOUT, MAX_JOIN_LAG, PEER_PROGRESS_TIMEOUT, PEER_TIMEOUT},
     message::AppendAck,
 };
 use proto::{
@@ -82,6 +82,8 @@ pub(super) struct Peer {
     last_response_at: MonotonicMicros,
     /// Since when the peer has made no progress although it lacks entries.
     behind_since: Option<MonotonicMicros>,
+    /// A recent commit point that a joining peer has to reach, and when it was set.
+    join_target: Option<(Position, MonotonicMicros)>,
     in_flight: VecDeque<(Position, usize)>,
     last_rewind: Option<(Position, MonotonicMicros)>,
 }
@@ -116,6 +118,7 @@ impl Peer {
             cannot_catch_up: false,
             last_response_at: previous.map_or(now, |previous| previous.last_response_at),
             behind_since: None,
+            join_target: None,
             in_flight: VecDeque::new(),
             last_rewind: None,
         }
@@ -142,6 +145,19 @@ impl Peer {
         self.cannot_catch_up
             || now.since(self.last_response_at) >= response_timeout
             || self.behind_since.is_some_and(stalled)
+    }
+
+    /// Returns the position that the peer has to reach before commits wait for it: the commit point
+    /// of at most [`MAX_JOIN_LAG`] ago. Under continuous writes it would never reach the present
+    /// one, which advances while its acknowledgement is on the way.
+    pub(super) fn update_join_target(
+        &mut self,
+        committed: Position,
+        now: MonotonicMicros,
+    ) -> Position {
+        self.join_target
+            .take_if(|(_, set_at)| now.since(*set_at) > MAX_JOIN_LAG);
+        self.join_target.get_or_insert((committed, now)).0
     }
 
     pub(super) fn record_response(&mut self, now: MonotonicMicros) {

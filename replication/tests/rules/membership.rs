@@ -1,8 +1,8 @@
 //! How the in-sync set grows and shrinks.
 
 use super::harness::{
-    ReplicaHarness, append_requests, configuration, entries, member, message_bodies,
-    proposed_in_sync_sets, request_id,
+    ReplicaHarness, append_requests, appended_headers, configuration, entries, member,
+    message_bodies, proposed_in_sync_sets, request_id,
 };
 use proto::id::{NodeId, Revision, StoreId};
 use replication::{ReplicaEffect, ReplicaEvent, ReplicaSetConfig, message::ReplicaMessageBody};
@@ -60,6 +60,38 @@ fn commits_require_a_joining_replica_before_it_is_proposed() {
     );
     harness.ack(member(2), 2, 4, 0);
     assert_eq!(harness.committed(), 4);
+}
+
+/// Commits a write every 100 ms for six seconds. Joining replica 2 acknowledges each one `lag`
+/// writes later. Returns whether it was proposed.
+fn is_proposed_under_continuous_writes(lag: usize) -> bool {
+    let mut harness = primary(configuration(2, 1, &[1]));
+    let mut log_ends = Vec::new();
+    let mut write = |harness: &mut ReplicaHarness| {
+        let number = log_ends.len() as u64 + 1;
+        let effects = harness.write(2, request_id(number.into()), 1, number);
+        log_ends.push(appended_headers(&effects)[0].position.0);
+        harness.complete_syncs();
+        log_ends[..log_ends.len().saturating_sub(lag)]
+            .last()
+            .copied()
+    };
+    (0..60).any(|_| {
+        let durable = write(&mut harness).unwrap_or(0);
+        let mut effects = harness.advance_time(100);
+        effects.extend(harness.ack(member(2), 2, durable, u64::MAX));
+        proposed_in_sync_sets(&effects).contains(&vec![1, 2])
+    })
+}
+
+#[test]
+fn replica_joins_although_writes_are_committed_faster_than_it_acknowledges() {
+    assert!(is_proposed_under_continuous_writes(3));
+}
+
+#[test]
+fn replica_that_stays_seconds_behind_does_not_join() {
+    assert!(!is_proposed_under_continuous_writes(20));
 }
 
 #[test]
