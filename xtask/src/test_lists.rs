@@ -64,7 +64,7 @@ pub const LONG_TESTS: TestList = &[
             "slow_requests::",
         ],
     ),
-    ("cli regions", &["region_losses::"]),
+    ("cli regions", &["demo::nine_members", "region_losses::"]),
     (
         "cli single_node",
         &[
@@ -136,7 +136,7 @@ pub const REAL_TIME_TESTS: TestList = &[
 
 /// The tests that keep two cores busy, besides the scenarios of `chaos`. Nothing runs beside them at
 /// normal priority.
-pub const EXCLUSIVE_TESTS: TestList = &[("cli regions", &["demo_recovers_from_outages"])];
+pub const EXCLUSIVE_TESTS: TestList = &[("cli regions", &["demo::"])];
 
 /// The programs with the largest clusters and the longest tests. One slot runs them in this order,
 /// while the other slot runs the small tests.

@@ -256,7 +256,7 @@ impl RegionClient {
                 region: *region,
                 gateways: Arc::new(GatewayClient::new(std::slice::from_ref(&address), None)?),
                 address,
-                meter: Arc::new(LoadMeter::new(Instant::now())),
+                meter: Arc::default(),
             })
         };
         cluster.layout().regions().iter().map(connect).collect()

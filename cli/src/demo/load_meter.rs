@@ -92,22 +92,13 @@ pub enum LookupKind {
 }
 
 /// Collects the counts of concurrent tasks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LoadMeter {
     counts: Mutex<LoadCounts>,
-    last_write: Mutex<Instant>,
+    last_write: Mutex<Option<Instant>>,
 }
 
 impl LoadMeter {
-    /// Starts at `now`, which counts as the time of the last write.
-    #[must_use]
-    pub fn new(now: Instant) -> Self {
-        Self {
-            counts: Mutex::default(),
-            last_write: Mutex::new(now),
-        }
-    }
-
     /// Returns the counts since the last call, and resets them.
     #[must_use]
     pub fn take(&self) -> LoadCounts {
@@ -121,7 +112,7 @@ impl LoadMeter {
                 .last_write
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            std::mem::replace(&mut *last, now)
+            last.replace(now).unwrap_or(now)
         };
         let mut counts = self.counts();
         counts.events += events;
@@ -276,7 +267,7 @@ mod tests {
             row_count: 3,
             ..Default::default()
         };
-        let meter = LoadMeter::new(Instant::now());
+        let meter = LoadMeter::default();
         meter.record_lookup(LookupKind::Items, Duration::from_millis(2), &response);
         let counts = meter.take();
         assert_eq!(counts.with_status(ValueStatus::Present), 1 + 3 + 1);
@@ -295,7 +286,7 @@ mod tests {
             }],
             ..Default::default()
         };
-        let meter = LoadMeter::new(Instant::now());
+        let meter = LoadMeter::default();
         let mut total = LoadCounts::default();
         for micros in [Some(400_000), None, Some(300_000)] {
             meter.record_lookup(LookupKind::Items, Duration::ZERO, &response(micros));
@@ -312,7 +303,7 @@ mod tests {
     fn longest_gap_between_writes_spans_several_takes() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
-        let meter = LoadMeter::new(start);
+        let meter = LoadMeter::default();
         meter.record_write(100, 400, 0, at(50));
         let mut total = meter.take();
         meter.record_write(100, 400, 1, at(2_050));

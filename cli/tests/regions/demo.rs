@@ -1,8 +1,11 @@
-//! Runs `atoll demo` with less load. `--cut` selects three regions.
+//! Runs `atoll demo` with less load. All members share one process and are not optimized, so nine of
+//! them keep two cores busy. The other tests use three.
 
 use std::{
     net::{Ipv4Addr, TcpListener},
-    process, thread,
+    process,
+    sync::{Mutex, PoisonError},
+    thread,
 };
 use test_harness::process::{CommandOutput, atoll, wait_for};
 
@@ -38,13 +41,17 @@ fn has_written_purchases(port: u16) -> bool {
     sources.is_ok_and(|sources| sources[0]["written"] != 0 && sources[0]["refused"] == 0)
 }
 
-#[test]
-fn demo_recovers_from_outages_and_ends_with_equal_replicas() {
+/// Runs the demo until its outages are over. Checks that its topic fed a view and that all replicas
+/// are equal at the end, and returns its output.
+fn run_demo(arguments: &[&str]) -> String {
+    // A demo binds its ports only later, so another one could choose the same.
+    static RUNNING: Mutex<()> = Mutex::new(());
+    let _running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
     let port = find_free_ports();
     let mut demo = atoll();
-    demo.args(["demo", "--port", &port.to_string()])
-        .args(["--events-per-second", "300", "--lookups-per-second", "30"])
-        .args(["--duration", "1s", "--kill", "eu/1:3s", "--cut", "us:8s"]);
+    demo.args(["demo", "--port", &port.to_string(), "--duration", "1s"])
+        .args(["--events-per-second", "100", "--lookups-per-second", "20"])
+        .args(arguments);
     let output = thread::scope(|scope| {
         let demo = scope.spawn(|| demo.output());
         let has_rows = wait_for("rows from the demo's topic", || {
@@ -56,27 +63,7 @@ fn demo_recovers_from_outages_and_ends_with_equal_replicas() {
         output
     });
     let text = CommandOutput::from(output.unwrap()).expect_success();
-    let line = |prefix: &str| {
-        let line = text.lines().find(|line| line.starts_with(prefix));
-        line.unwrap_or_else(|| panic!("no line begins with {prefix:?}:\n{text}"))
-    };
-    let outage = line("--- while eu/1 was stopped and rejoined: ");
-    assert!(
-        outage.contains("; all shards were fully replicated again "),
-        "{outage}"
-    );
-    for region in ["eu", "us", "ap"] {
-        let during_partition = line(&format!("  {region}: "));
-        assert!(
-            parse_number_before(during_partition, " lookups answered") > 0,
-            "{text}"
-        );
-        assert!(
-            parse_number_before(during_partition, " rows written") > 0,
-            "{text}"
-        );
-    }
-    let verification = line("Consistency check: ");
+    let verification = find_line(&text, "Consistency check: ");
     // Customers without recent purchases have expired. All articles remain.
     assert!(
         parse_number_before(verification, " rows: ") > 9_874,
@@ -86,6 +73,46 @@ fn demo_recovers_from_outages_and_ends_with_equal_replicas() {
         verification.ends_with(" 0 different, 0 not compared."),
         "{text}"
     );
+    text
+}
+
+fn find_line<'a>(text: &'a str, prefix: &str) -> &'a str {
+    let line = text.lines().find(|line| line.starts_with(prefix));
+    line.unwrap_or_else(|| panic!("no line begins with {prefix:?}:\n{text}"))
+}
+
+fn assert_node_rejoined(text: &str) {
+    let outage = find_line(text, "--- while eu/1 was stopped and rejoined: ");
+    assert!(
+        outage.contains("; all shards were fully replicated again "),
+        "{text}"
+    );
+}
+
+fn assert_all_regions_served_during_partition(text: &str) {
+    for region in ["eu", "us", "ap"] {
+        let line = find_line(text, &format!("  {region}: "));
+        assert!(parse_number_before(line, " lookups answered") > 0, "{text}");
+        assert!(parse_number_before(line, " rows written") > 0, "{text}");
+    }
+}
+
+#[test]
+fn stopped_node_rejoins_under_load() {
+    assert_node_rejoined(&run_demo(&["--kill", "eu/1:3s"]));
+}
+
+#[test]
+fn regions_serve_while_one_is_isolated() {
+    let text = run_demo(&["--nodes", "1", "--cut", "us:8s"]);
+    assert_all_regions_served_during_partition(&text);
+}
+
+#[test]
+fn nine_members_recover_from_both_outages() {
+    let text = run_demo(&["--kill", "eu/1:3s", "--cut", "us:8s"]);
+    assert_node_rejoined(&text);
+    assert_all_regions_served_during_partition(&text);
 }
 
 #[test]
