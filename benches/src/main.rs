@@ -19,6 +19,7 @@ use lookup::report::{self, ReportScope};
 use mimalloc::MiMalloc;
 use results::ResultRow;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use test_harness::broker::TransportArgument;
 
 /// The same allocator as in the `atoll` command, so that results are comparable.
 #[global_allocator]
@@ -83,7 +84,7 @@ struct BenchmarkArguments {
 
     /// For `links`: transport between the regions [default: measure both]
     #[arg(long, value_enum)]
-    transport: Option<links::TransportArgument>,
+    transport: Option<TransportArgument>,
 
     /// For `quick`, `report` and `load`: the `atoll` program of another build to compare with
     #[arg(long, value_name = "PROGRAM")]

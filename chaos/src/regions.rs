@@ -3,7 +3,7 @@
 //! the rows that `sim::conflicts` expects. During the run, the staleness that responses claim and
 //! the tokens are checked against the acknowledged writes.
 //!
-//! `docs/chaos.md` describes the faults and the checks.
+//! `docs/reference/fault-scenarios.md` describes the faults and the checks.
 
 mod clocks;
 mod cluster;
@@ -12,9 +12,9 @@ mod final_checks;
 mod load;
 mod usage_history;
 
-pub use cluster::TransportArgument;
 pub use faults::RegionFault;
 pub use sim::conflicts::ConflictWorkloadConfig;
+pub use test_harness::broker::TransportArgument;
 
 use crate::{
     atoll_binary::AtollBinary,

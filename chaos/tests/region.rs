@@ -1,5 +1,5 @@
 //! A region of three real processes loses nodes under load: the short form of `chaos region`, with
-//! every kind of fault. `docs/chaos.md` describes the long form.
+//! every kind of fault. `docs/reference/fault-scenarios.md` describes the long form.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

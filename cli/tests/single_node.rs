@@ -19,6 +19,7 @@ mod single_node {
     mod limited_resources;
     mod merge;
     mod metrics;
+    mod metrics_reference;
     mod object_stores;
     mod oversized_merges;
     mod process_kills;

@@ -7,7 +7,10 @@ use super::{
     calls::COMMAND_DEADLINE,
     gateway_client::{ClientError, GatewayClient},
 };
-use proto::types::{FeatureType, ScalarType};
+use proto::{
+    types::{FeatureType, ScalarType},
+    version::OrderBy,
+};
 use serde::Deserialize;
 use wire::v1;
 
@@ -37,7 +40,7 @@ pub struct ClientView {
     pub entity: String,
     /// Decides which of two writes wins.
     #[serde(default)]
-    pub order_by: ClientOrderBy,
+    pub order_by: OrderBy,
     pub features: Vec<ClientFeature>,
 }
 
@@ -47,17 +50,6 @@ pub struct ClientFeature {
     pub name: String,
     #[serde(rename = "type")]
     pub ty: FeatureType,
-}
-
-/// Decides which of two writes of a cell wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClientOrderBy {
-    /// The write with the later event time.
-    #[default]
-    EventTime,
-    /// The write with the later write time.
-    WriteTime,
 }
 
 /// A view with the join keys of its entity. Together they define the columns of a row.
@@ -193,7 +185,7 @@ mod tests {
             "features": [{"name": "embedding", "type": "vector<float32, 8>", "deprecated": true},
                          {"name": "orders_30d", "type": "int64", "default": 0}]}"#;
         let view: ClientView = serde_json::from_str(text).unwrap();
-        assert_eq!((view.version, view.order_by), (2, ClientOrderBy::WriteTime));
+        assert_eq!((view.version, view.order_by), (2, OrderBy::WriteTime));
         assert_eq!(view.features[0].ty, "vector<float32, 8>".parse().unwrap());
 
         let text = r#"{"name": "customer", "keys": [{"name": "customer_id", "type": "int64"}], "copies": "sharded"}"#;
@@ -205,6 +197,6 @@ mod tests {
     fn version_and_order_have_the_registrys_defaults() {
         let text = r#"{"name": "v", "entity": "e", "features": []}"#;
         let view: ClientView = serde_json::from_str(text).unwrap();
-        assert_eq!((view.version, view.order_by), (1, ClientOrderBy::EventTime));
+        assert_eq!((view.version, view.order_by), (1, OrderBy::EventTime));
     }
 }

@@ -9,6 +9,7 @@ use super::{
     gateway_error::GatewayError,
     tls::{self, GatewayTlsConnector, TlsOptions},
 };
+use net::tls::CredentialsError;
 use proto::reason::{CallerAction, ErrorReason};
 use std::{
     error::Error as _,
@@ -20,7 +21,6 @@ use tonic::{
     metadata::{Ascii, MetadataValue},
     transport::{Channel, Endpoint},
 };
-use transport::security::CredentialsError;
 use wire::{BULK_CLASS, CLASS_HEADER};
 
 /// How long opening a connection may take. After that the client tries the next gateway.
@@ -73,10 +73,7 @@ impl ClientError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(error) => {
-                matches!(
-                    error.action(),
-                    CallerAction::Retry | CallerAction::RetryElsewhere
-                )
+                matches!(error.action(), CallerAction::Retry | CallerAction::FailOver)
             }
             Self::Unreachable { .. } => true,
         }
@@ -309,9 +306,7 @@ impl GatewayConnection {
 fn allows_next_gateway(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } => true,
-        ClientError::Refused(gateway_error) => {
-            gateway_error.action() == CallerAction::RetryElsewhere
-        }
+        ClientError::Refused(gateway_error) => gateway_error.action() == CallerAction::FailOver,
     }
 }
 

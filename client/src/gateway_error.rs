@@ -63,7 +63,7 @@ impl GatewayError {
     pub fn action(&self) -> CallerAction {
         match (self.known_reason(), self.code) {
             (Some(reason), _) => reason.action(),
-            (None, Code::Unavailable | Code::Cancelled) => CallerAction::RetryElsewhere,
+            (None, Code::Unavailable | Code::Cancelled) => CallerAction::FailOver,
             (None, Code::DeadlineExceeded | Code::ResourceExhausted | Code::Aborted) => {
                 CallerAction::Retry
             }
@@ -166,7 +166,7 @@ mod tests {
         let error = GatewayError::from_status(&Status::unavailable("no leader"));
         assert_eq!(
             (error.action(), error.to_string().as_str()),
-            (CallerAction::RetryElsewhere, "no leader")
+            (CallerAction::FailOver, "no leader")
         );
         let error = GatewayError::from_status(&Status::internal(""));
         assert_eq!(error.action(), CallerAction::Stop);

@@ -18,8 +18,7 @@ pub mod rows;
 pub mod test_gateway;
 pub mod tls;
 
-// Records of streams are converted by the same rules.
-pub use ingest::{invalid_value::InvalidValueError, value_json, value_text};
+pub use proto::conversion::{InvalidValueError, value_json, value_text};
 
 pub mod export;
 pub mod load;

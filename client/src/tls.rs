@@ -3,13 +3,13 @@
 
 use super::{gateway_address::GatewayAddress, gateway_client::ClientSetupError};
 use hyper_util::rt::TokioIo;
+use net::tls::{ClientCertificate, client_config, client_config_without_roots};
 use rustls::pki_types::ServerName;
 use std::{fmt, future::Future, io, pin::Pin, sync::Arc, time::Duration};
 use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::Uri;
 use tower::{Service, service_fn};
-use transport::security::{ClientCertificate, client_config, client_config_without_roots};
 
 /// How long a gateway may take for a handshake, or to say why it closed a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,33 +1,30 @@
 //! Access control: identifies callers and checks their permissions. No caller reads or writes a
 //! project without permission.
 //!
-//! `secret` turns the text of a token into a hash, [`AccessGuard`] knows the token hashes of the
-//! cluster, and [`Caller`] says what a caller may do. Every endpoint declares the access that it
+//! [`TokenSecret`] turns the text of a token into a hash, [`AccessGuard`] knows the token hashes of
+//! the cluster, and [`Caller`] says what a caller may do. Every endpoint declares the access that it
 //! requires: gRPC methods in `endpoints`, HTTP paths where their route is defined. The handler that
 //! parses the request checks the permission for its project, because only the request names it.
 
 mod audit_log;
 mod endpoints;
-mod secret;
 
 pub use audit_log::{AuditLog, AuditLogEntry, AuditNote, AuditOutcome};
 pub use endpoints::{AccessRequirement, AuditLogging, Endpoint, grpc_endpoints};
-pub use secret::{InvalidTokenError, TokenSecret};
 
 pub(crate) use endpoints::find_endpoint;
 
-use crate::{
-    call_log::CallRecorder, environment::GatewayClock, error::ApiError, trace::TraceContext,
-};
+use crate::{call_log::CallRecorder, error::ApiError, trace::TraceContext};
 use axum::http::{HeaderMap, header::AUTHORIZATION};
 use parking_lot::RwLock;
 use proto::{
+    environment::Clock,
     id::{ClusterId, TokenId},
     reason::ErrorReason,
 };
 use raft::registry::{
     Registry,
-    access::{AccessRole, AccessToken, RoleGrant, TokenPurpose},
+    access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
 };
 use std::{
     collections::HashMap,
@@ -81,7 +78,7 @@ impl TokenSnapshot {
 #[derive(Clone)]
 pub struct AccessGuard {
     snapshot: Arc<RwLock<Arc<TokenSnapshot>>>,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     audit_log: Option<Arc<AuditLog>>,
     calls: CallRecorder,
 }
@@ -101,7 +98,7 @@ impl From<RejectedCall> for ApiError {
 impl AccessGuard {
     /// Creates a guard that rejects all calls until it receives the first snapshot.
     #[must_use]
-    pub fn new(clock: Arc<dyn GatewayClock>) -> Self {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             snapshot: Arc::default(),
             calls: CallRecorder::new(Arc::clone(&clock)),
@@ -112,7 +109,7 @@ impl AccessGuard {
 
     /// Creates a guard for a cluster without access control.
     #[must_use]
-    pub fn unrestricted(clock: Arc<dyn GatewayClock>) -> Self {
+    pub fn unrestricted(clock: Arc<dyn Clock>) -> Self {
         let guard = Self::new(clock);
         guard.update_tokens(TokenSnapshot::Open);
         guard
@@ -136,7 +133,7 @@ impl AccessGuard {
     }
 
     pub(crate) fn wall_millis(&self) -> u64 {
-        self.clock.wall_micros() / 1_000
+        self.clock.now().wall_millis()
     }
 
     /// Identifies the caller from the headers of its call.

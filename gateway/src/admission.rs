@@ -23,14 +23,14 @@ pub(crate) use memory::{ResponseSize, TrackedResponseBody};
 pub(crate) use metrics::AdmissionMetrics;
 pub(crate) use start_limiter::StartLimiter;
 
-use crate::{api_method::ApiMethod, environment::GatewayClock, error::ApiError};
+use crate::{api_method::ApiMethod, error::ApiError};
 use axum::{
     body::{Body, HttpBody as _},
     http::{HeaderMap, HeaderValue, Response},
 };
 use memory::PendingResponses;
 use parking_lot::Mutex;
-use proto::reason::ErrorReason;
+use proto::{environment::Clock, reason::ErrorReason};
 use queue::{
     AdmissionQueue, AdmissionQueueConfig, ConcurrencyLimitConfig, DequeuedCalls, LoadSample,
     QueueDecision, QueueTicket,
@@ -171,7 +171,7 @@ pub struct AdmissionController {
     pending_responses: PendingResponses,
     /// When the last lookup or write arrived.
     last_foreground_micros: AtomicU64,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     rejections: RejectionMetrics,
 }
 
@@ -201,7 +201,7 @@ pub(crate) enum AdmissionDecision {
 impl AdmissionController {
     /// Creates a controller without calls.
     #[must_use]
-    pub fn new(clock: Arc<dyn GatewayClock>, rejections: RejectionMetrics) -> Arc<Self> {
+    pub fn new(clock: Arc<dyn Clock>, rejections: RejectionMetrics) -> Arc<Self> {
         let create_queue = |class| {
             Mutex::new(AdmissionQueue::new(match class {
                 RequestClass::Lookup => LOOKUP_QUEUE_CONFIG,
@@ -235,7 +235,7 @@ impl AdmissionController {
         class: RequestClass,
         timeout: Duration,
     ) -> AdmissionDecision {
-        let now_micros = self.clock.monotonic_micros();
+        let now_micros = self.clock.now().monotonic_micros();
         let deadline_micros =
             now_micros.saturating_add(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX));
         if class == RequestClass::Lookup && !self.pending_responses.has_capacity(now_micros) {
@@ -369,7 +369,7 @@ impl AdmissionController {
 
     /// Returns the time of the clock that deadlines refer to.
     pub(crate) fn now_micros(&self) -> u64 {
-        self.clock.monotonic_micros()
+        self.clock.now().monotonic_micros()
     }
 
     fn queue(&self, class: RequestClass) -> &Mutex<AdmissionQueue<AdmissionSender>> {
@@ -398,7 +398,7 @@ impl AdmissionController {
 
     fn release(&self, class: RequestClass, duration_micros: u64) {
         let sample = LoadSample {
-            at_micros: self.clock.monotonic_micros(),
+            at_micros: self.clock.now().monotonic_micros(),
             worker_busy_micros: self.clock.worker_busy_micros(),
         };
         let dequeued = self.queue(class).lock().release(sample, duration_micros);
@@ -447,7 +447,7 @@ pub struct AdmissionPermit {
 impl AdmissionPermit {
     /// Fails if the deadline passed before the call started.
     pub(crate) fn check_deadline(&self) -> Result<(), ApiError> {
-        let now_micros = self.controller.clock.monotonic_micros();
+        let now_micros = self.controller.clock.now().monotonic_micros();
         if now_micros < self.deadline_micros {
             return Ok(());
         }
@@ -464,7 +464,7 @@ fn deadline_error() -> ApiError {
 
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        let (class, now_micros) = (self.class, self.controller.clock.monotonic_micros());
+        let (class, now_micros) = (self.class, self.controller.clock.now().monotonic_micros());
         let duration_micros = now_micros.saturating_sub(self.admitted_at_micros);
         let must_yield =
             class == RequestClass::Bulk && self.controller.has_foreground_calls(now_micros);
@@ -497,14 +497,14 @@ pub(crate) struct QueuedCall {
 
 impl QueuedCall {
     fn create_permit(&self) -> AdmissionPermit {
-        let now_micros = self.controller.clock.monotonic_micros();
+        let now_micros = self.controller.clock.now().monotonic_micros();
         self.controller
             .create_permit(self.class, now_micros, self.deadline_micros)
     }
 
     /// The error for a call that was not admitted within its time limit.
     fn rejection_error(&self) -> ApiError {
-        let failure = if self.controller.clock.monotonic_micros() < self.deadline_micros {
+        let failure = if self.controller.clock.now().monotonic_micros() < self.deadline_micros {
             let retry_micros = self
                 .controller
                 .queue(self.class)

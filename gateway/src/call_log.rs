@@ -7,7 +7,6 @@
 use crate::{
     access::Caller,
     api_method::ApiMethod,
-    environment::GatewayClock,
     error::ApiError,
     lookup::{LookupProfile, fetch::FetchAttemptProfile},
     metrics::{RejectionMetrics, StatusTotals},
@@ -16,6 +15,7 @@ use crate::{
 };
 use parking_lot::Mutex;
 use proto::{
+    environment::Clock,
     id::{NodeId, ShardId},
     reason::{CallerAction, ErrorReason},
 };
@@ -35,7 +35,7 @@ const SECOND_MICROS: u64 = 1_000_000;
 pub struct SlowLog {
     /// Calls that take this long or longer are slow; `None` logs none.
     threshold: Option<Duration>,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     window: Mutex<LogWindow>,
 }
 
@@ -66,7 +66,7 @@ impl LogWindow {
 impl SlowLog {
     /// Logs calls that take `threshold` or longer.
     #[must_use]
-    pub fn new(threshold: Option<Duration>, clock: Arc<dyn GatewayClock>) -> Self {
+    pub fn new(threshold: Option<Duration>, clock: Arc<dyn Clock>) -> Self {
         Self {
             threshold,
             clock,
@@ -78,7 +78,7 @@ impl SlowLog {
     /// were dropped since the last line.
     fn next_line(&self, elapsed: Duration) -> Option<u64> {
         self.threshold.filter(|threshold| elapsed >= *threshold)?;
-        self.window.lock().next(self.clock.monotonic_micros())
+        self.window.lock().next(self.clock.now().monotonic_micros())
     }
 
     /// Logs a slow read of rows for another node's lookup.
@@ -258,12 +258,12 @@ const MESSAGE_CHARACTERS: usize = 300;
 #[derive(Clone)]
 pub(crate) struct CallRecorder {
     counts: RejectionMetrics,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     window: Arc<Mutex<LogWindow>>,
 }
 
 impl CallRecorder {
-    pub fn new(clock: Arc<dyn GatewayClock>) -> Self {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             counts: RejectionMetrics::default(),
             clock,
@@ -297,9 +297,10 @@ impl CallRecorder {
         self.counts.record_rejection(method, reason);
         match reason.action() {
             CallerAction::Correct | CallerAction::Stop => {}
-            CallerAction::Retry | CallerAction::RetryElsewhere | CallerAction::Refresh => return,
+            CallerAction::Retry | CallerAction::FailOver | CallerAction::Refresh => return,
         }
-        let Some(omitted_lines) = self.window.lock().next(self.clock.monotonic_micros()) else {
+        let now_micros = self.clock.now().monotonic_micros();
+        let Some(omitted_lines) = self.window.lock().next(now_micros) else {
             return;
         };
         let message: String = message.chars().take(MESSAGE_CHARACTERS).collect();

@@ -17,13 +17,6 @@ use proto::{
 use raft::registry::quota::Quota;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Provides the newest catalog.
-pub trait CatalogProvider: Send + Sync {
-    /// The newest committed catalog that this process knows; [`ErrorReason::NotReady`] before there
-    /// is one.
-    fn current(&self) -> Result<Arc<GatewayCatalog>, ApiError>;
-}
-
 /// All definitions at one revision.
 #[derive(Debug)]
 pub struct GatewayCatalog {

@@ -29,7 +29,7 @@ pub fn build_receipt(
     let mut holding_regions = retentions
         .iter()
         .filter(|remains| remains.cache_retention.is_none());
-    let is_confirmed_by_holders = holding_regions.all(|remains| confirmed(&remains.region));
+    let is_confirmed_by_all = holding_regions.all(|remains| confirmed(&remains.region));
     let micros_after = |span: Duration| {
         let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         i64::try_from(now_micros.saturating_add(micros)).unwrap_or(i64::MAX)
@@ -38,7 +38,7 @@ pub fn build_receipt(
         // A region that only caches rows receives no more of them once all regions that hold the
         // view have the deletion.
         let is_confirmed = match retention.cache_retention {
-            Some(_) => is_confirmed_by_holders,
+            Some(_) => is_confirmed_by_all,
             None => confirmed(&retention.region),
         };
         let cached = retention.cache_retention.unwrap_or_default();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn caching_region_serves_rows_for_a_while_after_all_holders_confirmed() {
+    fn caching_region_serves_rows_for_a_while_after_all_holding_regions_confirmed() {
         let ap = ErasureRetention {
             region: "ap".into(),
             topic_retention: None,

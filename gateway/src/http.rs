@@ -23,7 +23,6 @@ mod lookup;
 mod lookup_format;
 mod lookup_response;
 mod registry;
-mod scalar;
 mod text;
 mod values;
 mod write;

@@ -9,7 +9,7 @@
 pub mod access;
 pub mod admission;
 mod api_method;
-pub mod environment;
+pub mod deadline;
 pub mod error;
 pub(crate) use proto::suggestion;
 
@@ -30,9 +30,6 @@ pub use service::{ClientTraffic, Gateway, GatewayConfig, GatewayDependencies, Re
 
 mod body_time_limit;
 pub mod call_log;
-mod connection_limits;
-pub use connection_limits::{ConnectionSlot, ConnectionTasks, MAX_CONNECTIONS};
 pub mod grpc;
 pub mod http;
-mod time_format;
 pub mod trace;

@@ -14,7 +14,7 @@ pub use select::{EntityGroup, FeatureSelection, SelectedColumn, SelectedView, Se
 use crate::{
     admission::PendingRequests,
     catalog::GatewayCatalog,
-    environment::{Deadline, GatewayClock, MonotonicInstant},
+    deadline::{Deadline, MonotonicInstant},
     error::ApiError,
     trace::TraceContext,
 };
@@ -25,6 +25,7 @@ use plan::response_too_large_error;
 use prost::Message as _;
 use proto::{
     duration::format_seconds,
+    environment::Clock,
     id::{Revision, ShardId},
     limits::MESSAGE_BYTES,
     reason::{ErrorReason, RequestError},
@@ -77,7 +78,7 @@ pub struct LookupProfile {
 /// Executes lookups.
 pub struct LookupExecutor {
     replicas: Arc<dyn ReplicaReader>,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     selections: SelectionCache,
     region: String,
     pending_requests: PendingRequests,
@@ -93,7 +94,7 @@ impl LookupExecutor {
     #[must_use]
     pub fn new(
         replicas: Arc<dyn ReplicaReader>,
-        clock: Arc<dyn GatewayClock>,
+        clock: Arc<dyn Clock>,
         region: String,
         pending_requests: PendingRequests,
     ) -> Self {
@@ -125,7 +126,7 @@ impl LookupExecutor {
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
-        let started = self.clock.monotonic_micros();
+        let started = self.clock.now().monotonic_micros();
         let keys = plan::admit(request)?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
         let mut plan = plan::plan(&selection, request, &keys, &catalog.sharding)?;
@@ -142,9 +143,9 @@ impl LookupExecutor {
             trace,
         });
         let mut profile = LookupProfile::default();
-        let plan_ended = self.clock.monotonic_micros();
+        let plan_ended = self.clock.now().monotonic_micros();
         let mut fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await?;
-        let fetch_ended = self.clock.monotonic_micros();
+        let fetch_ended = self.clock.now().monotonic_micros();
         profile.attempts = std::mem::take(&mut fetch_response.attempts);
         for (shard, error) in &fetch_response.failed_shards {
             tracing::debug!(%shard, reason = %error.reason, "the rows of a shard could not be read: {error}");
@@ -153,7 +154,7 @@ impl LookupExecutor {
             std::mem::take(&mut fetch_response.node_rows),
             &fetch_request,
         );
-        let now = EventTime::saturating(self.clock.wall_micros());
+        let now = EventTime::saturating(self.clock.now().wall_micros);
         let options = LookupOptions {
             include_defaults: !request.no_defaults,
             include_event_times: request.event_times,
@@ -178,7 +179,7 @@ impl LookupExecutor {
             row_count: plan.row_count,
             max_staleness: fetch_request.max_staleness,
             // Read this last: a replica or gateway whose process was suspended cannot detect it.
-            now_micros: self.clock.monotonic_micros(),
+            now_micros: self.clock.now().monotonic_micros(),
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
         profile.row_count = plan.row_count;
@@ -195,7 +196,8 @@ impl LookupExecutor {
             .sum();
         profile.plan_micros = plan_ended.saturating_sub(started);
         profile.fetch_micros = fetch_ended.saturating_sub(plan_ended);
-        profile.assemble_micros = self.clock.monotonic_micros().saturating_sub(fetch_ended);
+        let assemble_ended = self.clock.now().monotonic_micros();
+        profile.assemble_micros = assemble_ended.saturating_sub(fetch_ended);
         Ok(CompletedLookup {
             response,
             value_counts,

@@ -177,7 +177,7 @@ impl GatewayMetrics {
         // The library appends `_total` to the names of counters.
         registry.register(
             "atoll_requests",
-            "Calls by method and result code; of the method other, only calls that access control refused",
+            "Calls by method and result code; of the method other, only calls that access control refused. Each node counts only the calls that it answered itself",
             calls.0.clone(),
         );
         registry.register_collector(Box::new(FamilyOfDefinitions {

@@ -9,9 +9,9 @@ use crate::{
     },
     api_method::ApiMethod,
     call_log::SlowLog,
-    catalog::{CatalogProvider, GatewayCatalog},
+    catalog::GatewayCatalog,
     cluster::ClusterBackend,
-    environment::{Deadline, GatewayClock, Randomness},
+    deadline::Deadline,
     erase,
     error::ApiError,
     http::FeastConfig,
@@ -29,7 +29,12 @@ use futures::{
     stream::{self, BoxStream},
 };
 use prost::Message;
-use proto::{reason::ErrorReason, request::RowRejection, time::EventTime};
+use proto::{
+    environment::{Clock, Entropy},
+    reason::ErrorReason,
+    request::RowRejection,
+    time::EventTime,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use wire::packed::{self, lookup_request::Select};
@@ -113,8 +118,8 @@ impl Default for GatewayConfig {
 pub struct GatewayDependencies {
     /// The name of the gateway's region.
     pub region: String,
-    /// Provides the definitions.
-    pub catalogs: Arc<dyn CatalogProvider>,
+    /// The newest committed definitions that this process knows.
+    pub catalogs: watch::Receiver<Arc<GatewayCatalog>>,
     /// Reads rows for lookups.
     pub replicas: Arc<dyn ReplicaReader>,
     /// Writes rows.
@@ -125,8 +130,8 @@ pub struct GatewayDependencies {
     pub registry: Arc<dyn RegistryBackend>,
     /// Answers calls about the cluster.
     pub cluster: Arc<dyn ClusterBackend>,
-    pub clock: Arc<dyn GatewayClock>,
-    pub randomness: Arc<dyn Randomness>,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
     /// Authenticates callers.
     pub guard: AccessGuard,
     /// Whether the process can accept traffic.
@@ -138,13 +143,13 @@ pub struct GatewayDependencies {
 
 /// One gateway.
 pub struct Gateway {
-    catalogs: Arc<dyn CatalogProvider>,
+    catalogs: watch::Receiver<Arc<GatewayCatalog>>,
     lookups: LookupExecutor,
     writes: WriteExecutor,
     scanner: Arc<dyn ViewScanner>,
     registry: Arc<dyn RegistryBackend>,
     cluster: Arc<dyn ClusterBackend>,
-    clock: Arc<dyn GatewayClock>,
+    clock: Arc<dyn Clock>,
     guard: AccessGuard,
     admission: Arc<AdmissionController>,
     quotas: QuotaLimiter,
@@ -169,7 +174,7 @@ impl Gateway {
             registry,
             cluster,
             clock,
-            randomness,
+            entropy,
             guard,
             readiness,
             settings,
@@ -191,7 +196,7 @@ impl Gateway {
         Self {
             catalogs,
             lookups,
-            writes: WriteExecutor::new(writer, Arc::clone(&clock), randomness, region),
+            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region),
             scanner,
             registry,
             cluster,
@@ -212,7 +217,7 @@ impl Gateway {
     /// accept them, and while the cluster is being restored from a backup.
     pub fn catalog(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
         self.settings.client_traffic.check()?;
-        let catalog = self.catalogs.current()?;
+        let catalog = Arc::clone(&self.catalogs.borrow());
         match &catalog.restore_message {
             Some(reason) => Err(ApiError::new(ErrorReason::NotReady, reason.clone())),
             None => Ok(catalog),
@@ -293,7 +298,7 @@ impl Gateway {
         request: &packed::LookupRequest,
         timeout: Option<Duration>,
     ) -> Result<EncodedResponse, ApiError> {
-        let started_micros = self.clock.monotonic_micros();
+        let started_micros = self.clock.now().monotonic_micros();
         let permission = caller.require_in_project(Permission::Read, &request.project);
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
@@ -342,7 +347,7 @@ impl Gateway {
         already_rejected: Vec<RowRejection>,
         timeout: Option<Duration>,
     ) -> Result<packed::WriteResponse, ApiError> {
-        let started_micros = self.clock.monotonic_micros();
+        let started_micros = self.clock.now().monotonic_micros();
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let completed_write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
@@ -373,7 +378,7 @@ impl Gateway {
         already_rejected: Vec<RowRejection>,
         timeout: Option<Duration>,
     ) -> Result<packed::WriteResponse, ApiError> {
-        let started_micros = self.clock.monotonic_micros();
+        let started_micros = self.clock.now().monotonic_micros();
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
@@ -411,7 +416,7 @@ impl Gateway {
         }
         let erased = self.writes.erase(&catalog, request, deadline).await?;
         let retentions = self.cluster.erasure_retention(&erased.residencies);
-        erase::build_receipt(erased, &retentions, self.clock.wall_micros())
+        erase::build_receipt(erased, &retentions, self.clock.now().wall_micros)
     }
 
     /// Scans one part (shard) of a view's rows.
@@ -421,7 +426,7 @@ impl Gateway {
         request: &packed::ScanRequest,
     ) -> Result<BoxStream<'static, Result<packed::ScanPage, ApiError>>, ApiError> {
         caller.require_in_project(Permission::Read, &request.project)?;
-        let now = EventTime::saturating(self.clock.wall_micros());
+        let now = EventTime::saturating(self.clock.now().wall_micros);
         let catalog = self.catalog()?;
         let scan = ShardScan::begin(&catalog, request, Arc::clone(&self.scanner), now).await?;
         let pages = stream::unfold(Some(scan), |scan| async move {
@@ -444,7 +449,7 @@ impl Gateway {
         let Some(project) = catalog.project_quota(&request.project) else {
             return self.lookups.lookup(catalog, request, deadline, trace).await;
         };
-        let (now, gateways) = (self.clock.monotonic_micros(), self.cluster.gateways());
+        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
         let units = [QuotaUnit::Lookups, QuotaUnit::Bytes];
         self.quotas.check(project, &units, now, gateways)?;
         // A lookup counts even if it fails, because it costs as much.
@@ -469,7 +474,7 @@ impl Gateway {
         let Some(project) = catalog.project_quota(project) else {
             return write.await;
         };
-        let (now, gateways) = (self.clock.monotonic_micros(), self.cluster.gateways());
+        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
         let units = [QuotaUnit::Rows, QuotaUnit::Bytes];
         self.quotas.check(project, &units, now, gateways)?;
         let bytes = request.encoded_len() as u64;
@@ -498,7 +503,8 @@ impl Gateway {
     }
 
     fn elapsed_since(&self, started_micros: u64) -> Duration {
-        Duration::from_micros(self.clock.monotonic_micros().saturating_sub(started_micros))
+        let now_micros = self.clock.now().monotonic_micros();
+        Duration::from_micros(now_micros.saturating_sub(started_micros))
     }
 
     /// The caller's deadline, minus a reserve of at most 5 ms in which the response travels back.

@@ -11,12 +11,13 @@ pub mod writer;
 
 use crate::{
     catalog::{GatewayCatalog, GatewayProject, GatewayView},
-    environment::{Deadline, GatewayClock, Randomness},
+    deadline::Deadline,
     error::ApiError,
     trace::TraceContext,
 };
 use bytes::Bytes;
 use proto::{
+    environment::{Clock, Entropy},
     id::{RegionId, ResidencyId, Revision},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     reason::ErrorReason,
@@ -30,8 +31,8 @@ use writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome}
 /// Executes writes.
 pub struct WriteExecutor {
     writer: Arc<dyn ShardWriter>,
-    clock: Arc<dyn GatewayClock>,
-    randomness: Arc<dyn Randomness>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
     region: String,
 }
 
@@ -71,14 +72,14 @@ impl WriteExecutor {
     #[must_use]
     pub fn new(
         writer: Arc<dyn ShardWriter>,
-        clock: Arc<dyn GatewayClock>,
-        randomness: Arc<dyn Randomness>,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
         Self {
             writer,
             clock,
-            randomness,
+            entropy,
             region,
         }
     }
@@ -95,7 +96,7 @@ impl WriteExecutor {
     ) -> Result<CompletedWrite, ApiError> {
         check_token(&request.token)?;
         let context = WriteContext {
-            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
             token: request.token.clone(),
             value_region: self.value_region(catalog, &request.value_region)?,
@@ -129,7 +130,7 @@ impl WriteExecutor {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
         let context = WriteContext {
-            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
             token: Bytes::new(),
             value_region: self.value_region(catalog, "")?,
@@ -175,7 +176,7 @@ impl WriteExecutor {
             ));
         }
         let context = WriteContext {
-            id: parse_request_id(&request.request_id, &*self.clock, &*self.randomness)?,
+            id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: AckLevel::All,
             token: Bytes::new(),
             value_region: self.value_region(catalog, "")?,
@@ -301,13 +302,13 @@ fn find_views_to_delete<'a>(
 /// Parses the request's id, or creates one if the caller gave none.
 fn parse_request_id(
     given: &[u8],
-    clock: &dyn GatewayClock,
-    randomness: &dyn Randomness,
+    clock: &dyn Clock,
+    entropy: &dyn Entropy,
 ) -> Result<RequestId, ApiError> {
     if given.is_empty() {
         return Ok(RequestId::from_parts(
-            clock.wall_micros() / 1_000,
-            randomness.random_u128(),
+            clock.now().wall_millis(),
+            entropy.bits(),
         ));
     }
     RequestId::from_bytes(given).map_err(|error| {

@@ -1,8 +1,7 @@
 //! The types that Kafka Connect and Debezium add to those of a format.
 
 use crate::field_value::{FieldValue, decimal_digits};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use proto::time::TimeUnit;
+use proto::{conversion::value_text, time::TimeUnit};
 use std::borrow::Cow;
 
 /// What a number or bytes mean.
@@ -72,7 +71,7 @@ fn apply_type<'a>(schema: &FieldValue<'_>, value: FieldValue<'a>) -> FieldValue<
         }
         (_, FieldValue::Integer(days), Some(SemanticType::Date)) => date_from(days),
         (Some("bytes"), FieldValue::Text(text), semantic) => {
-            let Ok(bytes) = STANDARD.decode(text.as_bytes()) else {
+            let Ok(bytes) = value_text::decode_bytes(&text) else {
                 return FieldValue::Text(text);
             };
             let scale = schema

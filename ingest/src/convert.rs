@@ -3,14 +3,9 @@
 //!
 //! `docs/reference/record-formats.md` lists the conversions; a test compares that table with this module.
 
-use crate::{
-    field_value::{FieldValue, decimal_digits},
-    invalid_value::InvalidValueError,
-    source_number::SourceNumber,
-    value_text,
-};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use crate::field_value::{FieldValue, decimal_digits};
 use proto::{
+    conversion::{InvalidValueError, source_number::SourceNumber, value_text},
     time::TimeUnit,
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,
@@ -220,7 +215,7 @@ fn read_scaled_decimal(value: &FieldValue<'_>) -> Option<SourceNumber> {
     };
     let digits = match value.field("value")? {
         FieldValue::Bytes(bytes) => decimal_digits(bytes, scale),
-        FieldValue::Text(text) => decimal_digits(&STANDARD.decode(text.as_bytes()).ok()?, scale),
+        FieldValue::Text(text) => decimal_digits(&value_text::decode_bytes(text).ok()?, scale),
         _ => None,
     };
     digits.map(SourceNumber::Decimal)

@@ -2,11 +2,15 @@
 
 use crate::{
     IngestOutcome, RecordDecoder, RecordRow, SourceRecord, contents::DecodedContents, debezium,
-    field_value::FieldValue, hopsworks, mapping::RecordFields, value_json,
-    value_text::format_micros,
+    field_value::FieldValue, hopsworks, mapping::RecordFields,
 };
 use proto::{
-    cell_list::CellListBuilder, id::FeatureId, key::EntityKey, name::EVENT_TIME, time::EventTime,
+    cell_list::CellListBuilder,
+    conversion::{value_json, value_text::format_micros},
+    id::FeatureId,
+    key::EntityKey,
+    name::EVENT_TIME,
+    time::EventTime,
     value::TypedValue,
 };
 use serde_json::{Map, Value as Json, json};

@@ -1,8 +1,7 @@
 //! A value as a record contains it, whatever the record's format. Text and bytes are borrowed from
 //! the record where its format allows it.
 
-use crate::value_text;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use proto::conversion::value_text;
 use serde::{
     Deserialize, Deserializer,
     de::{Error, MapAccess, SeqAccess, Visitor},
@@ -81,7 +80,7 @@ impl<'a> FieldValue<'a> {
             Self::Decimal(digits) => Json::from(digits.as_str()),
             Self::Timestamp(micros) => Json::from(value_text::format_micros(*micros)),
             Self::Text(text) => Json::from(text.as_ref()),
-            Self::Bytes(bytes) => Json::from(STANDARD.encode(bytes)),
+            Self::Bytes(bytes) => Json::from(value_text::encode_bytes(bytes)),
             Self::List(items) => items.iter().map(Self::to_json).collect(),
             Self::Record(fields) => fields
                 .iter()

@@ -1,4 +1,4 @@
-//! Reads values and records of other systems: text, JSON, and the records of users' Kafka topics.
+//! Reads the records of users' Kafka topics.
 //!
 //! The path of a record: [`RecordDecoder`] finds its format and schema (`contents.rs`), reads it into
 //! `FieldValue`s, finds the row in it (`debezium.rs`, `hopsworks.rs`), and
@@ -6,11 +6,6 @@
 //! (`mapping.rs`), converted to their types (`convert.rs`).
 //!
 //! The crate is pure, except for [`registry`], which calls schema registries.
-
-pub mod invalid_value;
-pub mod source_number;
-pub mod value_json;
-pub mod value_text;
 
 mod convert;
 mod field_shape;

@@ -4,10 +4,10 @@ use crate::{
     ViewFields, ViewMapping,
     convert::{ConversionRules, convert},
     field_value::FieldValue,
-    value_text::format_micros,
 };
 use proto::{
     cell_list::{CellList, CellListBuilder},
+    conversion::value_text::format_micros,
     id::FeatureId,
     key::EntityKey,
     limits::CELL_BYTES,

@@ -3,7 +3,6 @@
 
 pub mod access_guard;
 pub mod catalog_feed;
-pub mod gateway_runtime;
 pub mod listeners;
 pub mod readiness;
 pub mod tls;

@@ -1,4 +1,5 @@
-//! Reads fixed-size little-endian fields. All stored formats build on it.
+//! Reads fixed-size little-endian fields. All stored formats build on it. Messages that use serde
+//! find [`bytes_field`] here.
 
 use std::ops::Range;
 
@@ -142,6 +143,22 @@ pub(crate) fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 #[must_use]
 pub const fn align16(length: usize) -> usize {
     (length + 15) & !15
+}
+
+/// Encodes a field of type `Bytes` or `Vec<u8>` in one piece, with `#[serde(with = "bytes_field")]`.
+/// By default, serde handles a vector byte by byte.
+pub mod bytes_field {
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, T: From<Vec<u8>>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| bytes.to_vec().into())
+    }
 }
 
 #[cfg(test)]

@@ -106,12 +106,12 @@ impl HybridClock {
         }
     }
 
-    /// Sets how far a timestamp from elsewhere may be ahead of the wall clock.
+    /// Sets how far a remote timestamp may be ahead of the wall clock.
     pub const fn set_max_offset(&mut self, max_offset: Duration) {
         self.max_offset = max_offset;
     }
 
-    /// How far a timestamp from elsewhere may be ahead of the wall clock.
+    /// How far a remote timestamp may be ahead of the wall clock.
     #[must_use]
     pub const fn max_offset(&self) -> Duration {
         self.max_offset

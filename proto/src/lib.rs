@@ -1,9 +1,9 @@
 //! The types and formats that all of Atoll's crates share.
 //!
-//! Ids and names, typed values, entity keys and their shards, the hybrid logical clock, versions
-//! and the merge rule, the encoding of rows and entries, limits and error reasons. The crate is
-//! pure: no clock, no IO, no randomness, no async runtime. The protobuf schema is a separate crate,
-//! `wire`.
+//! Ids and names, typed values and their forms in text and JSON, entity keys and their shards, the
+//! hybrid logical clock, versions and the merge rule, the encoding of rows and entries, limits and
+//! error reasons. The crate is pure: it reads no clock, draws no random numbers, does no IO and has
+//! no async runtime. The protobuf schema is a separate crate, `wire`.
 
 pub mod id;
 pub mod limits;
@@ -11,10 +11,12 @@ pub mod name;
 pub mod reason;
 pub mod suggestion;
 
+pub mod conversion;
 pub mod types;
 pub mod value;
 
 pub mod duration;
+pub mod environment;
 pub mod hlc;
 pub mod time;
 pub mod version;

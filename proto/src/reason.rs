@@ -44,7 +44,7 @@ macro_rules! reasons {
             /// Whether the same request may succeed later.
             #[must_use]
             pub const fn is_temporary(self) -> bool {
-                matches!(self.action(), CallerAction::Retry | CallerAction::RetryElsewhere)
+                matches!(self.action(), CallerAction::Retry | CallerAction::FailOver)
             }
 
             /// The reason with this name.
@@ -70,7 +70,7 @@ pub enum CallerAction {
     /// Send it again, after the suggested delay if there is one.
     Retry,
     /// Send it to another gateway or region.
-    RetryElsewhere,
+    FailOver,
     /// Read the registry again, then decide.
     Refresh,
     /// Ask a person.
@@ -140,7 +140,7 @@ reasons! {
     /// The request id was given to other rows before.
     RequestIdReused = 24, "REQUEST_ID_REUSED", InvalidArgument, 400, Correct;
     /// No replica with data as fresh as requested could answer before the deadline.
-    Stale = 20, "STALE", Aborted, 409, RetryElsewhere;
+    Stale = 20, "STALE", Aborted, 409, FailOver;
     /// The registry has changed since the revision that the caller expected.
     RevisionChanged = 21, "REVISION_CHANGED", Aborted, 409, Refresh;
     /// The consistency token is from another cluster or cannot be read.
@@ -148,16 +148,16 @@ reasons! {
     /// The change would break readers or stored rows.
     IncompatibleChange = 31, "INCOMPATIBLE_CHANGE", FailedPrecondition, 412, Correct;
     /// This region does not hold the view.
-    NotHeldHere = 32, "NOT_HELD_HERE", FailedPrecondition, 412, RetryElsewhere;
+    NotHeldHere = 32, "NOT_HELD_HERE", FailedPrecondition, 412, FailOver;
     /// The request id is older than the deduplication window, or from the future.
     RequestIdExpired = 33, "REQUEST_ID_EXPIRED", FailedPrecondition, 412, Correct;
     /// Other objects still depend on the one to remove.
     StillNeeded = 34, "STILL_NEEDED", FailedPrecondition, 412, Correct;
     /// The process does not have the role gateway.
-    NotAGateway = 36, "NOT_A_GATEWAY", FailedPrecondition, 412, RetryElsewhere;
+    NotAGateway = 36, "NOT_A_GATEWAY", FailedPrecondition, 412, FailOver;
     /// The region accepts no writes now, because it joins, drains or was removed. The write had no
     /// effect.
-    NoWritesHere = 37, "REGION_READ_ONLY", Unavailable, 503, RetryElsewhere;
+    NoWritesHere = 37, "REGION_READ_ONLY", Unavailable, 503, FailOver;
     /// The store is nearly full. It refuses writes and still answers lookups.
     NearlyFull = 40, "NEARLY_FULL", ResourceExhausted, 429, Retry;
     /// Too much work is queued.
@@ -171,7 +171,7 @@ reasons! {
     /// The global group has no quorum: definitions cannot change now.
     NoGlobalQuorum = 52, "NO_GLOBAL_QUORUM", Unavailable, 503, Retry;
     /// The node cannot answer now: starting, stopping, or not part of a cluster yet.
-    NotReady = 53, "NOT_READY", Unavailable, 503, RetryElsewhere;
+    NotReady = 53, "NOT_READY", Unavailable, 503, FailOver;
     /// The row is corrupt on disk and waits for repair from a replica.
     Damaged = 54, "DAMAGED", Unavailable, 503, Retry;
     /// There was no response before the deadline. A write may have been applied: repeat it with the

@@ -141,22 +141,6 @@ impl TimeUnit {
 /// The start of 1970 as a date and time in UTC.
 pub const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// Parses RFC 3339 into nanoseconds since 1970.
-///
-/// jiff's timestamps end a day before those of RFC 3339, so that they can be represented in every
-/// time zone. The last day, which often means "for ever", is therefore parsed as a date and time in
-/// UTC.
-#[must_use]
-pub fn parse_nanoseconds(text: &str) -> Option<i128> {
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
-        return Some(time.as_nanosecond());
-    }
-    let text_in_utc = text.strip_suffix('Z').or(text.strip_suffix("+00:00"))?;
-    let is_last_day = text_in_utc.starts_with("9999-12-3") && text_in_utc.contains(':');
-    let time: DateTime = text_in_utc.parse().ok().filter(|_| is_last_day)?;
-    Some(time.duration_since(EPOCH).as_nanos())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,6 +3,17 @@
 use crate::{hlc::Hlc, id::RegionId, time::EventTime};
 use serde::{Deserialize, Serialize};
 
+/// Which of two writes of a cell wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OrderBy {
+    /// The write with the later event time.
+    #[default]
+    EventTime,
+    /// The write that was accepted later.
+    WriteTime,
+}
+
 /// Versions compare by event time, then write time, then origin region; the larger one wins. The
 /// order of the fields is the order of comparison.
 ///

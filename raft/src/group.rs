@@ -28,9 +28,7 @@ pub use client::RaftGroupClient;
 pub use config::{RaftGroupConfig, RaftGroupStorage, RaftTiming};
 pub use handle::RaftGroup;
 pub use network::{PeerNetwork, RaftCallError, RaftRequest, RaftResponse};
-pub use outcome::{
-    AppliedCommand, CommittedMetadata, ProposeError, RaftGroupError, RaftGroupStatus,
-};
+pub use outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus};
 pub use runtime::BlockingExecutor;
 pub use types::{PeerAddress, RaftGroupId};
 

@@ -4,10 +4,13 @@
 //! acts on committed configurations only.
 
 use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision};
+use serde::{Deserialize, Serialize};
 
 /// Identifies a configuration of a shard. Messages and acknowledgements count only under the token
 /// with which they were sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct FencingToken {
     /// The incarnation of the shard's streams.
     pub incarnation: Incarnation,

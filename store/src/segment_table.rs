@@ -132,7 +132,7 @@ impl SegmentTable {
             SegmentSlot(u32::try_from(free_index).expect("there are fewer segments than slots"));
         assert!(
             slot.0 < SLOTS,
-            "the table has room for a million segments, more than any disk holds"
+            "the table has space for a million segments, more than any disk holds"
         );
         let tracked = Arc::new(create(slot));
         if free_index == slots.len() {

@@ -2,6 +2,7 @@
 
 use crate::ports::find_free_ports;
 use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum;
 use rdkafka::{
     ClientConfig,
     producer::{BaseProducer, Producer as _},
@@ -17,6 +18,26 @@ use tempfile::TempDir;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dev/kafka.sh");
 const POLL: Duration = Duration::from_millis(20);
+
+/// The transport that carries rows between regions, as a command line names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum TransportArgument {
+    /// QUIC connections between the nodes
+    Direct,
+    /// A Kafka broker in each region
+    Kafka,
+}
+
+impl TransportArgument {
+    /// The name in reports.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Kafka => "Kafka",
+        }
+    }
+}
 
 /// Where and how a broker runs.
 #[derive(Debug, Clone, Default)]

@@ -1,5 +1,6 @@
 //! Real processes for the tests in `cli/tests`, for `chaos` and for `benches`: nodes and clusters,
-//! Kafka brokers and object stores. No process outlives its owner.
+//! Kafka brokers and object stores. No process outlives its owner. Tests of `cli` and `node` also
+//! check the generated reference pages with this crate.
 //!
 //! Functions that `chaos` and `benches` call return errors, so that these programs can clean up.
 //! Those that only tests call panic instead.
@@ -10,6 +11,7 @@ pub mod bytes_codec;
 pub mod http;
 pub mod ports;
 pub mod process;
+pub mod reference_page;
 pub mod small_file_system;
 
 pub mod broker;

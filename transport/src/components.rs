@@ -11,10 +11,11 @@ mod recent_log;
 mod runtime;
 mod storage;
 
-pub use clock::{Clock, ClockReading, SystemClock};
+pub use clock::SystemClock;
 pub use datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket, UdpNetwork};
 pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
 pub use network::{Connection, Listener, Network, TcpNetwork, accept_next};
+pub use proto::environment::{Clock, ClockReading, Entropy};
 pub use recent_log::RecentLog;
 pub use runtime::{runtime_builder, wait_for_next_period};
 pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
@@ -65,17 +66,6 @@ impl Components {
             max_open_files: raise_open_file_limit(),
             injected_bug: BugInjection::NONE,
         }
-    }
-}
-
-/// The source of random ids.
-pub trait Entropy: Send + Sync {
-    /// Returns 128 random bits.
-    fn bits(&self) -> u128;
-
-    /// Returns 64 random bits.
-    fn id(&self) -> u64 {
-        self.bits() as u64
     }
 }
 

@@ -1,10 +1,9 @@
 //! What nodes use to reach each other and the machine: connections and calls between nodes,
-//! certificates, the logs between regions, users' Kafka topics, object stores, and the components
-//! that the simulator replaces. This crate takes no decisions about data.
+//! certificates, the logs between regions, users' Kafka topics, and the components that the
+//! simulator replaces. This crate takes no decisions about data.
 
 pub mod components;
 pub mod data_dir;
-pub mod object_location;
 pub mod peer;
 pub mod region_log;
 pub mod security;

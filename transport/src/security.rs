@@ -16,17 +16,16 @@ mod tls_error;
 
 mod gossip_socket;
 
-mod client_tls;
 mod tls_listener;
 
 pub use authority_storage::{
     AUTHORITY, create_authority, load_authority, load_authority_certificate, save_authority,
 };
-pub use certificate_authority::{CertificateAuthority, CredentialsError};
-pub use client_tls::{ClientCertificate, client_config, client_config_without_roots};
+pub use certificate_authority::CertificateAuthority;
 pub use gossip_socket::{AuthenticatedUdpSocket, GossipAuthentication};
 pub use join_token::{JoinToken, JoinTokenError};
 pub use link_tls::LinkTlsConfig;
+pub use net::tls::CredentialsError;
 pub use node_identity::{
     CertificateRequest, NodeCredentials, NodeIdentity, NodeKey, public_key_bytes,
 };

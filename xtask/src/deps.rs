@@ -26,21 +26,25 @@ use crate::finding::Finding;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("wire", &[]),
+    ("net", &[]),
     ("ingest", &["proto"]),
+    ("client", &["proto", "wire", "net"]),
     ("store", &["proto"]),
     ("raft", &["proto", "store"]),
     ("replication", &["proto"]),
-    ("gateway", &["proto", "raft", "wire"]),
+    ("gateway", &["proto", "wire", "net", "raft"]),
     (
         "transport",
-        &["proto", "store", "raft", "replication", "gateway"],
+        &["proto", "net", "store", "raft", "replication"],
     ),
-    ("client", &["proto", "wire", "ingest", "transport"]),
+    ("test-harness", &[]),
     (
         "node",
         &[
+            "test-harness",
             "proto",
             "wire",
+            "net",
             "ingest",
             "store",
             "raft",
@@ -49,13 +53,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("test-harness", &[]),
     (
         "cli",
         &[
             "test-harness",
             "proto",
             "wire",
+            "net",
             "ingest",
             "store",
             "raft",
@@ -71,6 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "proto",
             "wire",
+            "net",
             "ingest",
             "store",
             "raft",

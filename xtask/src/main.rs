@@ -1,13 +1,14 @@
-//! Development commands of the workspace: `cargo xtask check | test | fix | tidy | deps`.
+//! Development commands of the workspace: `cargo xtask check | test | fix | docs | tidy | deps`.
 //!
 //! `check` runs all checks, locally and in CI, and writes nothing to the tree. `fix` applies
-//! automatic corrections. `tidy` and `deps` are two of the checks, and fast enough to run on every
-//! save. This crate is not part of the product: no other crate depends on it, and it depends on
-//! none of them.
+//! automatic corrections, and `docs` rewrites generated pages. `tidy` and `deps` are two of the
+//! checks, and fast enough to run on every save. This crate is not part of the product: no other
+//! crate depends on it, and it depends on none of them.
 
 mod cargo;
 mod check;
 mod deps;
+mod docs;
 mod finding;
 mod fix;
 mod test_lists;
@@ -30,7 +31,8 @@ usage: cargo xtask <command>
   test    run the tests
           both leave out the long tests of xtask/src/test_lists.rs, unless --full follows
   fix     apply the corrections of rustfmt and clippy
-  tidy    check file headers, file and function lengths, unfinished code, links, lint exceptions
+  docs    rewrite the reference of commands, settings and metrics from the code
+  tidy    check file headers, file and function lengths, unfinished code, links, lint exceptions, terms
   deps    check dependencies between crates, licences, duplicate versions, banned crates
 ";
 
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
         "check" => check::run(&root, scope),
         "test" => test_run::run(&root, scope),
         "fix" => fix::run(&root).map(|()| true),
+        "docs" => docs::run(&root).map(|()| true),
         "tidy" => tidy::run(&root).map(|findings| print_all("tidy", &findings)),
         "deps" => deps::run(&root).map(|findings| print_all("deps", &findings)),
         unknown => {

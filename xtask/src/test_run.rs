@@ -313,6 +313,7 @@ impl TestJob<'_> {
         command.arg("--exact").args(&self.tests);
         command.current_dir(&self.binary.package_dir);
         remove_package_variables(&mut command);
+        command.env_remove(crate::docs::REWRITE_VARIABLE);
         // Otherwise a test of `chaos` may build the program again while another test uses it.
         command.env("CARGO_BIN_EXE_atoll", atoll);
         command

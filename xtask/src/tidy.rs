@@ -10,6 +10,7 @@ mod scan;
 mod source;
 mod text;
 mod unsafe_exceptions;
+mod vocabulary;
 
 use std::path::Path;
 
@@ -26,6 +27,7 @@ pub fn run(root: &Path) -> Result<Vec<Finding>> {
     markdown::check(&tree, &mut findings);
     source::check(&tree, &mut findings);
     names::check(&tree, &mut findings);
+    vocabulary::check(&tree, &mut findings);
     unsafe_exceptions::check(&tree, unsafe_exceptions::UNSAFE, &mut findings);
     clippy_bans::check(&tree, &mut findings);
     findings.sort();

@@ -1,12 +1,12 @@
 //! The configuration of the nodes and of the cluster.
 
-use super::TransportArgument;
 use node::config::{
     self, ClusterConfig, ClusterSection, ConfigDuration, KafkaSection, KafkaSecurity,
     ListenSection, RegionSection,
 };
 use proto::name::Name;
 use std::{net::SocketAddr, path::Path, time::Duration};
+use test_harness::broker::TransportArgument;
 
 /// The names of the regions. Rows are written in the first one and read in the second.
 pub const REGIONS: [&str; 2] = ["a", "b"];

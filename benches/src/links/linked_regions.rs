@@ -3,7 +3,6 @@
 //! broker.
 
 use super::{
-    TransportArgument,
     config_files::{self, REGIONS},
     lag_probe,
     network_delay::{self, SimulatedNetwork},
@@ -26,7 +25,7 @@ use std::{
 };
 use tempfile::TempDir;
 use test_harness::{
-    broker::{BrokerOptions, KafkaBroker},
+    broker::{BrokerOptions, KafkaBroker, TransportArgument},
     ports,
 };
 use tokio::time::sleep;

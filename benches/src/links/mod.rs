@@ -19,29 +19,12 @@ pub mod server_supervisor;
 
 use crate::results::ResultRow;
 use anyhow::Context as _;
-use clap::ValueEnum;
+use clap::ValueEnum as _;
 use lag_probe::LagProbe;
 use linked_regions::LinkedRegions;
 use network_delay::SimulatedNetwork;
 use std::{path::Path, time::Duration};
-
-/// The transport that carries rows between regions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TransportArgument {
-    /// QUIC connections between the nodes
-    Direct,
-    /// A Kafka broker in each region
-    Kafka,
-}
-
-impl TransportArgument {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Direct => "direct",
-            Self::Kafka => "Kafka",
-        }
-    }
-}
+use test_harness::broker::TransportArgument;
 
 /// The durations of the measurements.
 #[derive(Debug, Clone, Copy)]

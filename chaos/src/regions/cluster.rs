@@ -11,7 +11,6 @@ use crate::{
     virtual_network::{PacketLoss, VirtualNetwork},
 };
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::ValueEnum;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 use sim::conflicts::REGIONS;
@@ -25,7 +24,11 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
-use test_harness::{broker::KafkaBroker, http, process::CommandOutput};
+use test_harness::{
+    broker::{KafkaBroker, TransportArgument},
+    http,
+    process::CommandOutput,
+};
 
 /// The index of the node that stores no rows. The commands of the run use its gateway. Nodes 0 and 1
 /// store rows.
@@ -40,15 +43,6 @@ const REPLICAS_PER_SHARD: usize = 2;
 const POLL: Duration = Duration::from_millis(250);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The transport that carries rows between regions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum TransportArgument {
-    /// QUIC connections between the nodes
-    Direct,
-    /// A Kafka broker in each region
-    Kafka,
-}
 
 /// The region and the index of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The faults of the `regions` and `soak` scenarios.
 
-use super::cluster::{RegionCluster, RegionNode, SMALL_DISK_INDEX, TransportArgument};
+use super::cluster::{RegionCluster, RegionNode, SMALL_DISK_INDEX};
 use anyhow::{Context as _, Result};
 use clap::{ValueEnum, builder::PossibleValue};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -11,6 +11,7 @@ use std::{
     thread,
     time::Duration,
 };
+use test_harness::broker::TransportArgument;
 
 /// How far the changed clocks of whole regions deviate from the machine's clock.
 const REGION_CLOCK_OFFSET_SECONDS: i64 = 10;

@@ -10,6 +10,7 @@ use client::{
     load::rate_limiter::RowRateLimiter,
 };
 use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use node::backup::{
     manifest::{
         BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
@@ -23,7 +24,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::{sync::Mutex, time::Instant};
-use transport::object_location::{ObjectLocation, ObjectStoreError};
 use wire::v1;
 
 /// How many parts are read at once: enough to hide the latency of the object store, but little load

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use node::backup::{
     manifest::{BackupManifest, BackupPart, MANIFEST, ManifestError},
     objects::{self, BackupObjectError},
 };
 use raft::registry::Registry;
-use transport::object_location::{ObjectLocation, ObjectStoreError};
 
 /// How many parts are verified at once.
 const CONCURRENT_PARTS: usize = 4;

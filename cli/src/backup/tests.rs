@@ -1,6 +1,7 @@
 //! Tests that damaged backups are detected, and that the error names the damaged object.
 
 use super::open::{Backup, OpenBackupError};
+use net::object_location::ObjectLocation;
 use node::backup::{
     manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError},
     objects::{self, RowObjectBuilder},
@@ -17,7 +18,6 @@ use proto::{
 };
 use raft::registry::Registry;
 use std::{fs, path::Path};
-use transport::object_location::ObjectLocation;
 
 /// Creates tombstones for some customers. They are the smallest rows.
 fn records(keys: std::ops::Range<i64>) -> Vec<u8> {

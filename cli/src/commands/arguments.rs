@@ -10,7 +10,7 @@ pub(super) const CONNECTION: &str = "Connection";
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub struct GlobalArguments {
-    /// Gateway addresses, tried in order
+    /// Gateway addresses, separated by commas and tried in order; https:// uses TLS
     #[arg(
         long,
         global = true,

@@ -10,10 +10,10 @@ use super::{
 use crate::{backup::create, backup::open::Backup};
 use clap::{Args, Subcommand};
 use client::value_text::format_micros;
+use net::object_location::ObjectLocation;
 use node::backup::manifest::BackupManifest;
 use serde_json::{Value as Json, json};
 use std::time::Instant;
-use transport::object_location::ObjectLocation;
 
 /// The arguments of `atoll backup`.
 #[derive(Debug, Args)]

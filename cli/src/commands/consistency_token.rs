@@ -1,22 +1,12 @@
 //! Consistency tokens of writes and lookups as base64 text, as in the HTTP API.
 
 use super::exit_status::UsageError;
-use base64::{
-    Engine as _,
-    alphabet::STANDARD,
-    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
-};
 use bytes::Bytes;
-
-/// Writes padding, and reads text with or without it.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+use client::value_text;
 
 #[must_use]
 pub fn format(token: &[u8]) -> String {
-    BASE64.encode(token)
+    value_text::encode_bytes(token)
 }
 
 pub fn parse(text: &str) -> Result<Bytes, UsageError> {
@@ -25,7 +15,7 @@ pub fn parse(text: &str) -> Result<Bytes, UsageError> {
                        command, as in `atoll --token TOKEN get`, or in ATOLL_TOKEN";
         return Err(UsageError(message.to_owned()));
     }
-    BASE64.decode(text.trim()).map(Bytes::from).map_err(|_| {
+    value_text::decode_bytes(text.trim()).map(Bytes::from).map_err(|_| {
         UsageError("--token is not a consistency token; copy the complete token that a write or lookup printed".to_owned())
     })
 }

@@ -3,8 +3,8 @@
 use super::{arguments::GlobalArguments, output::Output};
 use anyhow::Context as _;
 use client::{gateway_client::GatewayClient, tls::TlsOptions};
+use net::tls::ClientCertificate;
 use std::{path::PathBuf, sync::Arc};
-use transport::security::ClientCertificate;
 
 /// The connections and the output settings that all commands use.
 #[derive(Debug)]

@@ -67,7 +67,7 @@ pub enum Command {
     Demo(DemoArguments),
     /// Start a server (--single: one server, nothing to set up)
     Serve(ServeArguments),
-    /// Readiness of the node on this machine
+    /// Readiness of the node on this machine, and what it waits for
     Health(HealthArguments),
     /// Create a new cluster, once
     Init(InitArguments),
@@ -91,7 +91,7 @@ pub enum Command {
     Restore(RestoreArguments),
     /// Show what apply would change
     Plan(PlanArguments),
-    /// Create or change entities, views and services from definition files
+    /// Show what definition files change, ask for confirmation, and apply them
     Apply(ApplyArguments),
     /// List, show, export and roll back definitions
     Registry(RegistryArguments),
@@ -101,27 +101,27 @@ pub enum Command {
     Region(RegionArguments),
     /// Convert a Feast repository to a definition file
     Import(ImportArguments),
-    /// Health of the cluster: nodes, Raft groups and replicas
+    /// Health of the cluster: nodes, Raft groups, replicas and problems; start here
     Status(StatusArguments),
     /// Shard map: the primary and the replicas of each shard
     Shards(ShardsArguments),
-    /// Replication lag between regions
+    /// Replication lag between regions, and its causes
     Lag(LagArguments),
     /// Consistency check: compare all replicas in all regions
     Verify(VerifyArguments),
     /// Values and versions of a row on each replica
     Explain(ExplainArguments),
-    /// Give up what no replica has any more (data loss)
+    /// Continue shards whose data no replica has any more (data loss)
     Recover(RecoverArguments),
     /// Access tokens, and tokens with which nodes join
     Token(TokenArguments),
     /// Rate limits of projects
     Quota(QuotaArguments),
-    /// Audit log of a node, newest entries first
+    /// Audit log of a node: who called what, newest entries first
     AuditLog(AuditLogArguments),
     /// Contents of stored files, without a cluster
     Inspect(InspectArguments),
-    /// Estimate of the hardware for a load
+    /// Estimate of the hardware for a load; needs no cluster
     Size(SizeArguments),
     /// Diagnostics for support in one file
     Debug(DebugArguments),

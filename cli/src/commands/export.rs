@@ -15,9 +15,9 @@ use client::{
     },
     value_text,
 };
+use net::object_location::ObjectLocation;
 use proto::types::{ElementType, FeatureType};
 use serde_json::json;
-use transport::object_location::ObjectLocation;
 use wire::v1::GetClusterRequest;
 
 /// The arguments of `atoll export`.

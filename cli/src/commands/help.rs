@@ -1,5 +1,8 @@
 //! The help texts: the commands in groups, an example for each, and the order of the options.
 
+#[cfg(test)]
+mod reference;
+
 use super::dispatch::Cli;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, FromArgMatches as _};
 use std::{ffi::OsString, fmt::Write as _};
@@ -292,15 +295,6 @@ mod tests {
                 let parsed = command().try_get_matches_from(arguments);
                 assert!(parsed.is_ok(), "{example}: {}", parsed.unwrap_err());
             }
-        }
-    }
-
-    #[test]
-    fn reference_has_every_command() {
-        let page = include_str!("../../../docs/reference/commands.md");
-        for words in list_all(&Cli::command(), "atoll") {
-            let is_listed = page.contains(&format!("`{words}"));
-            assert!(is_listed, "docs/reference/commands.md has no `{words}`");
         }
     }
 

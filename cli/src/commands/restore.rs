@@ -10,6 +10,7 @@ use crate::backup::{open::Backup, restore};
 use anyhow::anyhow;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
+use net::object_location::ObjectLocation;
 use node::{
     InitError, InitOptions, InitializedCluster,
     config::{self, ClusterConfig},
@@ -26,7 +27,6 @@ use std::{
 };
 use transport::{
     components::{SystemEntropy, TcpNetwork},
-    object_location::ObjectLocation,
     security::{AUTHORITY, FIRST_TOKEN},
 };
 use wire::v1::StatusRequest;

@@ -5,6 +5,7 @@ use super::{
     topic,
 };
 use bytes::Bytes;
+use net::object_location::ObjectLocation;
 use node::backup::{
     manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST},
     objects::{self, RowObjectBuilder},
@@ -42,7 +43,6 @@ use std::{
     time::Duration,
 };
 use store::disk::RealDisk;
-use transport::object_location::ObjectLocation;
 
 const ROWS: ItemFilter = ItemFilter {
     rows: true,

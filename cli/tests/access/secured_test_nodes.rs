@@ -1,6 +1,7 @@
 //! Secured nodes that run as separate processes: their settings, commands against them, and TLS
 //! connections to them.
 
+use net::tls::client_config;
 use rustls::{
     ClientConfig, ClientConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
@@ -20,7 +21,6 @@ use test_harness::{
     ports::free_ports,
     process::{ChildProcess, CommandOutput, atoll, wait_for},
 };
-use transport::security::client_config;
 
 pub const CLUSTER: &str = r#"
 [cluster]

@@ -253,7 +253,7 @@ fn operate_regions(runbook: &mut Runbook) {
     let removal = "atoll region decommission eu";
     let output = runbook.run_block("add-or-remove-a-region", removal, &[]);
     assert!(output.contains("voters of the global group"), "{output}");
-    // The machines of eu are gone with their votes. The cluster must still accept changes.
+    // The machines of eu are lost with their votes. The cluster must still accept changes.
     runbook.machines.kill(&["eu-1", "eu-2", "eu-3"]);
     wait_for("a change without region eu", || {
         let change = "atoll quota set shop --rows-per-second 1000";

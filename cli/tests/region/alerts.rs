@@ -25,7 +25,7 @@ const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
 /// The alerts that other tests check.
-const TESTED_ELSEWHERE: [&str; 7] = [
+const COVERED_BY_OTHER_TESTS: [&str; 7] = [
     "AtollIngestLag",
     "AtollIngestRefused",
     "AtollRefusedAccess",
@@ -119,7 +119,7 @@ fn alerts_fire_in_their_situation_and_not_on_a_healthy_cluster() {
     }
     let mut test = AlertTest {
         cluster: SingleRegionCluster::start(),
-        tested: TESTED_ELSEWHERE.map(str::to_owned).into(),
+        tested: COVERED_BY_OTHER_TESTS.map(str::to_owned).into(),
     };
     check_healthy_cluster(&test);
     check_calls(&mut test);

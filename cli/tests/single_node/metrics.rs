@@ -54,15 +54,6 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64, default
         let exists = text.lines().any(|metric| metric.starts_with(line));
         assert!(exists, "no line begins with {line}\n{text}");
     }
-    let reference = include_str!("../../../docs/reference/metrics.md");
-    for family in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
-        let (name, kind) = family.split_once(' ').unwrap();
-        let ending = if kind == "counter" { "_total" } else { "" };
-        assert!(
-            reference.contains(&format!("| `{name}{ending}` |")),
-            "docs/reference/metrics.md has no metric {name}{ending}"
-        );
-    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use super::export::run_command;
 use bytes::Bytes;
+use net::object_location::ObjectLocation;
 use serde_json::{Value as Json, json};
 use std::{env, fs, process::Command};
 use test_harness::{
@@ -11,7 +12,6 @@ use test_harness::{
     single_node::SingleNode,
     unjoined_node::wait_until_ready,
 };
-use transport::object_location::ObjectLocation;
 
 /// `gs://` is missing, because no emulator that can be installed here accepts its uploads.
 const STORES: [ObjectStoreKind; 3] = [

@@ -14,12 +14,12 @@ use crate::{
 };
 use arrow_schema::Field;
 use bytes::Bytes;
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use std::{
     collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
-use transport::object_location::{ObjectLocation, ObjectStoreError};
 use wire::v1;
 
 /// How often a shard is tried before the export fails.

@@ -20,8 +20,8 @@ use arrow_array::{
 };
 use arrow_schema::{DataType, TimeUnit};
 use half::f16;
-use ingest::source_number::SourceNumber;
 use proto::{
+    conversion::source_number::SourceNumber,
     time::TimeUnit as EpochUnit,
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,

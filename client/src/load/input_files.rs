@@ -5,12 +5,12 @@
 
 use super::{column_binding::PartitionColumn, source::FileFormat};
 use crate::export::export_folder::COMPLETED_SHARD_PREFIX;
+use net::object_location::{self, ObjectLocation, ObjectStoreError};
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 use tempfile::TempPath;
-use transport::object_location::{self, ObjectLocation, ObjectStoreError};
 
 /// The value of a partition column that Hive, Spark and DuckDB write for null.
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";

@@ -13,11 +13,11 @@ use super::{
     state::{self, LoadIdentity, LoadState, LoadStateError, RowCounts, SentBatch},
 };
 use crate::{
-    definition::{ClientOrderBy, ViewSchema},
+    definition::ViewSchema,
     gateway_client::{ClientError, GatewayClient},
     request_id,
 };
-use proto::request::RequestId;
+use proto::{request::RequestId, version::OrderBy};
 use std::{
     collections::{HashSet, VecDeque},
     io,
@@ -289,8 +289,8 @@ impl LoadRun {
     /// If the later write wins, the order of the rows matters, so only one batch is in flight.
     fn max_in_flight(&self) -> usize {
         match self.options.view_schema.view.order_by {
-            ClientOrderBy::EventTime => self.options.max_in_flight,
-            ClientOrderBy::WriteTime => 1,
+            OrderBy::EventTime => self.options.max_in_flight,
+            OrderBy::WriteTime => 1,
         }
     }
 

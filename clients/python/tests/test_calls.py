@@ -14,7 +14,7 @@ NO_CONNECTION = CallFailure(14, "failed to connect to all addresses; last error:
 BROKEN = CallFailure(14, "Socket closed")
 TIMEOUT = CallFailure(4, "Deadline Exceeded")
 OVERLOADED = CallFailure(8, "busy", "OVERLOADED", retry_after=0.2)
-NOT_HELD = CallFailure(9, "this region does not hold the view", "NOT_HELD_HERE")
+NOT_HELD_HERE = CallFailure(9, "this region does not hold the view", "NOT_HELD_HERE")
 NO_PRIMARY = CallFailure(14, "no primary", "NO_PRIMARY")
 
 
@@ -82,16 +82,16 @@ def test_write_with_unknown_outcome_stays_at_its_address() -> None:
 
 
 def test_wrong_region_is_left_but_wrong_requests_are_not_repeated() -> None:
-    assert Network("eu", "us").run(WRITE, NOT_HELD, None) == ["eu", "us"]
+    assert Network("eu", "us").run(WRITE, NOT_HELD_HERE, None) == ["eu", "us"]
     with pytest.raises(atoll.Error, match="does not hold"):
-        Network("eu").run(WRITE, NOT_HELD)
+        Network("eu").run(WRITE, NOT_HELD_HERE)
     with pytest.raises(atoll.InvalidArgument):
         Network("eu", "us").run(LOOKUP, CallFailure(3, "wrong", "WRONG_TYPE"))
 
 
 def test_refusal_of_one_view_does_not_move_other_calls() -> None:
     network = Network("eu", "us")
-    network.run(WRITE, NOT_HELD, None)
+    network.run(WRITE, NOT_HELD_HERE, None)
     assert network.run(LOOKUP, None) == ["eu"]
 
 

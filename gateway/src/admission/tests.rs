@@ -7,7 +7,7 @@ use tokio::time::timeout;
 async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
     let clock = Arc::<SteppedClock>::default();
     let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        Arc::clone(&clock) as Arc<dyn Clock>,
         RejectionMetrics::default(),
     );
     clock.0.store(1, Ordering::Relaxed);
@@ -60,7 +60,7 @@ async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
 async fn error_after_wait(timeout: Duration) -> ApiError {
     let clock = Arc::<SteppedClock>::default();
     let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        Arc::clone(&clock) as Arc<dyn Clock>,
         RejectionMetrics::default(),
     );
     let mut permits = Vec::new();

@@ -39,8 +39,8 @@ const FEATURE_SERVICE: &str = "atoll.v1.FeatureService";
 
 fn new_response(readiness: &Readiness, location: ServiceLocation) -> HealthCheckResponse {
     let status = match (readiness, location) {
-        (Readiness::Ready, ServiceLocation::Here) => ServingStatus::Serving,
-        (Readiness::Ready, ServiceLocation::Elsewhere) | (Readiness::NotReady(_), _) => {
+        (Readiness::Ready, ServiceLocation::Local) => ServingStatus::Serving,
+        (Readiness::Ready, ServiceLocation::Remote) | (Readiness::NotReady(_), _) => {
             ServingStatus::NotServing
         }
     };
@@ -52,15 +52,15 @@ fn new_response(readiness: &Readiness, location: ServiceLocation) -> HealthCheck
 /// Whether this process provides a service.
 #[derive(Clone, Copy)]
 enum ServiceLocation {
-    Here,
-    Elsewhere,
+    Local,
+    Remote,
 }
 
 impl GrpcHealthHandler {
     fn locate_service(&self, service: &str) -> ServiceLocation {
         match self.client_traffic {
-            ClientTraffic::Refused if service == FEATURE_SERVICE => ServiceLocation::Elsewhere,
-            ClientTraffic::Refused | ClientTraffic::Accepted => ServiceLocation::Here,
+            ClientTraffic::Refused if service == FEATURE_SERVICE => ServiceLocation::Remote,
+            ClientTraffic::Refused | ClientTraffic::Accepted => ServiceLocation::Local,
         }
     }
 }

@@ -13,11 +13,7 @@ use super::{
     lookup,
     middleware::with_limits,
 };
-use crate::{
-    ConnectionSlot, ConnectionTasks,
-    admission::{PendingRequests, StartLimiter},
-    connection_limits::{OpenTimeoutConnection, WriteTimeoutConnection},
-};
+use crate::admission::{PendingRequests, StartLimiter};
 use axum::http::{Request, Response};
 use futures::{TryFutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
@@ -28,6 +24,9 @@ use hyper::{
     service::Service as HyperService,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use net::connection_limits::{
+    ConnectionSlot, ConnectionTasks, OpenTimeoutConnection, WriteTimeoutConnection,
+};
 use parking_lot::Mutex;
 use std::{
     convert::Infallible,

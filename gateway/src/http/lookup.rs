@@ -5,7 +5,6 @@ use super::{
     body::{JsonObject, ShortList, TextBody, for_each_element, parse},
     lookup_format::{LookupFormat, encode_npy},
     lookup_response::LookupJsonResponse,
-    scalar::parse_scalar,
     text::{parse_optional_bytes, parse_optional_duration},
     values::JsonStyle,
 };
@@ -22,9 +21,10 @@ use axum::{
 };
 use bytes::Bytes;
 use proto::{
+    conversion::value_json,
     limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP},
     reason::{ErrorReason, RequestError},
-    types::ScalarType,
+    types::{FeatureType, ScalarType},
     value::TypedValue,
 };
 use schemars::JsonSchema;
@@ -330,7 +330,7 @@ pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue,
     if json.is_null() {
         Err("a key cannot be null".to_owned())
     } else {
-        parse_scalar(json, ty)
+        value_json::convert(FeatureType::Scalar(ty), json).map_err(|error| error.0)
     }
 }
 

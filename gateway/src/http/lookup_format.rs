@@ -1,14 +1,14 @@
 //! The formats of a lookup response: JSON, or for the header `Accept` a matrix for numpy or an Arrow
 //! stream.
 
-use super::{error::HttpError, text::encode_bytes};
+use super::error::HttpError;
 use crate::{Gateway, error::ApiError};
 use axum::{
     extract::FromRequestParts,
     http::{header, request::Parts},
     response::{IntoResponse, Response},
 };
-use proto::reason::ErrorReason;
+use proto::{conversion::value_text::encode_bytes, reason::ErrorReason};
 use std::sync::Arc;
 use wire::packed;
 

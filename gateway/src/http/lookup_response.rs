@@ -1,11 +1,11 @@
 //! The JSON of a lookup's response.
 
-use super::{
-    text::encode_bytes,
-    values::{ColumnValues, JsonStyle},
+use super::values::{ColumnValues, JsonStyle};
+use crate::{error::ApiError, lookup::assemble::ValueStatus};
+use proto::{
+    conversion::value_text::{encode_bytes, format_timestamp},
+    duration::format_seconds,
 };
-use crate::{error::ApiError, lookup::assemble::ValueStatus, time_format::format_timestamp};
-use proto::duration::format_seconds;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use serde_json::{

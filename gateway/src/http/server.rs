@@ -1,15 +1,14 @@
 //! Serves HTTP connections, with limits on their number and on the time to send a request.
 
 use super::request_body_guard::call_router;
-use crate::{
-    ConnectionSlot, ConnectionTasks,
-    connection_limits::{OPEN_TIMEOUT, OpenTimeoutConnection, WriteTimeoutConnection},
-};
 use axum::{Router, serve::Listener};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
+};
+use net::connection_limits::{
+    ConnectionSlot, ConnectionTasks, OPEN_TIMEOUT, OpenTimeoutConnection, WriteTimeoutConnection,
 };
 use std::{fmt::Debug, future::Future, io, pin::pin, sync::Arc, time::Duration};
 use tokio::{

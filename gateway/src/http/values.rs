@@ -1,9 +1,12 @@
 //! Serializes a column of a response as JSON: one value per row, or null if there is none.
 
-use super::text::encode_bytes;
-use crate::{lookup::assemble::has_value, time_format::format_timestamp};
+use crate::lookup::assemble::has_value;
 use bytes::Bytes;
 use half::f16;
+use proto::conversion::{
+    value_json::non_finite_name,
+    value_text::{encode_bytes, format_timestamp},
+};
 use serde::{Serialize, Serializer, ser::SerializeSeq};
 use wire::{codec::concat_pieces, packed};
 
@@ -198,12 +201,139 @@ impl Serialize for JsonScalar<'_> {
     }
 }
 
-fn non_finite_name(float: f64) -> &'static str {
-    if float.is_nan() {
-        "NaN"
-    } else if float > 0.0 {
-        "Infinity"
-    } else {
-        "-Infinity"
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::write::column_buffer::ColumnBuffer;
+    use proptest::{collection::vec, prelude::*};
+    use proto::{
+        conversion::value_json::convert,
+        types::{FeatureType, ScalarType},
+        value::TypedValue,
+    };
+    use serde_json::Value as Json;
+
+    fn to_column(ty: FeatureType, value: &TypedValue) -> packed::Column {
+        let mut buffer = ColumnBuffer::new(ty, 1);
+        let bytes = value.encode(ty).unwrap();
+        buffer.set(0, ty.width().unwrap_or_default(), &bytes);
+        buffer.into_column(ty).unwrap()
+    }
+
+    /// Returns the value as lookups return it.
+    fn to_json(ty: FeatureType, value: &TypedValue) -> Json {
+        let column = to_column(ty, value);
+        let values = ColumnValues::new(&column, 1, None, JsonStyle::Numbers);
+        let text = serde_json::to_string(&values).unwrap();
+        serde_json::from_str::<Vec<Json>>(&text).unwrap().remove(0)
+    }
+
+    /// The protobuf field that contains the values of a column.
+    fn value_field(column: &packed::Column) -> &'static str {
+        let fields = [
+            ("bools", column.bools.len()),
+            ("i32", column.i32.len()),
+            ("i64", column.i64.len()),
+            ("f32", column.f32.len()),
+            ("f64", column.f64.len()),
+            ("raw", column.raw.len()),
+            ("strings", column.strings.len()),
+            ("blobs", column.blobs.len()),
+        ];
+        fields
+            .into_iter()
+            .find(|(_, length)| *length > 0)
+            .unwrap()
+            .0
+    }
+
+    /// Each row of the table has a type, its protobuf field, and examples of JSON that is exact, that
+    /// is rounded, and that is refused.
+    #[test]
+    fn documented_examples_are_converted_as_the_table_says() {
+        let page = include_str!("../../../docs/reference/http.md");
+        let rows = page.lines().filter_map(|line| {
+            let cells: Vec<&str> = line.strip_prefix("| `")?.split(" | ").collect();
+            let ty = cells[0].trim_end_matches('`').parse::<FeatureType>().ok()?;
+            Some((ty, cells))
+        });
+        let examples = |cell: &str| -> Vec<Json> {
+            let codes = cell.split('`').skip(1).step_by(2);
+            codes
+                .map(|code| serde_json::from_str(code).unwrap())
+                .collect()
+        };
+        let mut types = Vec::new();
+        for (ty, cells) in rows {
+            types.push(ty.to_string());
+            for (is_exact, cell) in [(true, cells[2]), (false, cells[3])] {
+                for json in examples(cell) {
+                    let value = convert(ty, &json).unwrap();
+                    assert_eq!(
+                        value_field(&to_column(ty, &value)),
+                        cells[1].trim_matches('`')
+                    );
+                    let is_unchanged = to_json(ty, &value) == json;
+                    assert!(is_exact || !is_unchanged, "{ty} does not round {json}");
+                }
+            }
+            assert!(!examples(cells[4]).is_empty(), "{ty}");
+            for json in examples(cells[4]) {
+                assert!(convert(ty, &json).is_err(), "{ty} accepts {json}");
+            }
+        }
+        let all = ScalarType::ALL.map(ScalarType::as_str);
+        assert_eq!(types[..all.len()], all);
+        assert_eq!(
+            types.len(),
+            all.len() + 4,
+            "a list, and vectors of three types"
+        );
+    }
+
+    fn any_value() -> impl Strategy<Value = (FeatureType, TypedValue)> {
+        const YEARS_1_TO_9999: std::ops::Range<i64> =
+            -62_135_596_800_000_000..253_402_300_800_000_000;
+        let typed = |ty: &str, value| (ty.parse::<FeatureType>().unwrap(), value);
+        let float32 = any::<u32>().prop_map(f32::from_bits);
+        let float64 = any::<u64>().prop_map(f64::from_bits);
+        let float16 = any::<u16>().prop_map(f16::from_bits);
+        prop_oneof![
+            any::<bool>().prop_map(move |value| typed("bool", TypedValue::Bool(value))),
+            any::<i32>().prop_map(move |value| typed("int32", TypedValue::Int32(value))),
+            any::<i64>().prop_map(move |value| typed("int64", TypedValue::Int64(value))),
+            float32
+                .clone()
+                .prop_map(move |value| typed("float32", TypedValue::Float32(value))),
+            float64.prop_map(move |value| typed("float64", TypedValue::Float64(value))),
+            any::<String>().prop_map(move |value| typed("string", TypedValue::String(value))),
+            any::<Vec<u8>>().prop_map(move |value| typed("bytes", TypedValue::Bytes(value))),
+            YEARS_1_TO_9999.prop_map(move |value| typed("timestamp", TypedValue::Timestamp(value))),
+            vec(any::<i64>().prop_map(TypedValue::Int64), 0..4)
+                .prop_map(move |value| typed("list<int64>", TypedValue::List(value))),
+            vec(float32, 2).prop_map(move |value| typed(
+                "vector<float32, 2>",
+                TypedValue::Float32Vector(value)
+            )),
+            vec(float16, 2).prop_map(move |value| typed(
+                "vector<float16, 2>",
+                TypedValue::Float16Vector(value)
+            )),
+            vec(any::<i8>(), 2)
+                .prop_map(move |value| typed("vector<int8, 2>", TypedValue::Int8Vector(value))),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn every_returned_value_can_be_written_again_unchanged((ty, value) in any_value()) {
+            let json = to_json(ty, &value);
+            let parsed = convert(ty, &json).unwrap();
+            prop_assert_eq!(to_json(ty, &parsed), json.clone());
+            // The payload of a NaN is lost.
+            if !json.to_string().contains("NaN") {
+                prop_assert_eq!(parsed.encode(ty).unwrap(), value.encode(ty).unwrap());
+            }
+        }
     }
 }

@@ -14,7 +14,7 @@ use super::{
         JsonObject, RowJson, ShortList, TextBody, count_elements, for_each_element, parse,
         parse_row,
     },
-    text::{parse_optional_bytes, parse_optional_duration, parse_time_micros},
+    text::{parse_optional_bytes, parse_optional_duration},
 };
 use crate::{
     Gateway,
@@ -26,6 +26,7 @@ use crate::{
 use bytes::Bytes;
 use columns::{KeyColumnsBuilder, ViewRowsBuilder};
 use proto::{
+    conversion::value_json,
     limits::{ROW_BYTES, ROWS_PER_WRITE},
     reason::{ErrorReason, RequestError},
     request::{RequestId, RowRejection},
@@ -303,13 +304,15 @@ fn parse_deletion(
         Ok(())
     })?;
     let event_time = body.event_time.filter(|time| !time.is_null());
-    let event_time = event_time.map(|time| parse_time_micros(&time)).transpose();
+    let event_time = event_time
+        .map(|time| value_json::convert_time(&time))
+        .transpose();
     let request = packed::DeleteRequest {
         project: body.project,
         what: Some(target),
         keys: keys.finish(),
         event_time_us: event_time
-            .map_err(|fault| ApiError::for_field(ErrorReason::WrongType, "event_time", fault))?,
+            .map_err(|fault| ApiError::for_field(ErrorReason::WrongType, "event_time", fault.0))?,
         request_id: parse_request_id(body.request_id.as_deref())?,
         ack: body.ack.into(),
     };

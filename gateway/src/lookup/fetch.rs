@@ -5,7 +5,7 @@
 
 use super::staging::{ExceptionalRow, RowLayout, StagedRows};
 use crate::{
-    environment::{Deadline, MonotonicInstant},
+    deadline::{Deadline, MonotonicInstant},
     trace::TraceContext,
 };
 use async_trait::async_trait;

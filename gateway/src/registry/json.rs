@@ -1,7 +1,7 @@
 //! The registry's responses as JSON. HTTP responses and the command line use the same form. It is
 //! an interface: docs/reference/registry.md describes it, and fields are only added.
 
-use crate::time_format::format_timestamp;
+use proto::conversion::value_text::format_timestamp;
 use serde_json::{Value, json};
 use wire::v1;
 

@@ -38,7 +38,10 @@ pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
         );
         let hash = row.row.hash.with_view(row.row.view) ^ shard_and_residency;
         let with_same_key = find_or_insert(&mut parts_by_hash, hash);
-        if *open == *with_same_key || !drafts.get(*open).is_some_and(|part| part.has_room_for(row))
+        if *open == *with_same_key
+            || !drafts
+                .get(*open)
+                .is_some_and(|part| part.has_space_for(row))
         {
             *open = drafts.len();
             drafts.push(PartDraft {
@@ -82,7 +85,7 @@ struct PartDraft {
 }
 
 impl PartDraft {
-    fn has_room_for(&self, row: &RoutedRow) -> bool {
+    fn has_space_for(&self, row: &RoutedRow) -> bool {
         self.row_count < ROWS_PER_ENTRY && self.entry_bytes + row.entry_bytes <= ENTRY_BYTES
     }
 }

@@ -3,7 +3,7 @@
 //! The gateway determines which rows belong to which shard. The implementation of the trait below
 //! finds the primary, retries and forwards.
 
-use crate::{environment::Deadline, trace::TraceContext};
+use crate::{deadline::Deadline, trace::TraceContext};
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{

@@ -6,7 +6,7 @@ use crate::support::{
     catalog::{catalog, combined, entity, feature, view, with_default},
 };
 use bytes::Bytes;
-use gateway::{catalog::GatewayView, environment::Deadline};
+use gateway::{catalog::GatewayView, deadline::Deadline};
 use proptest::{collection::vec, option, prelude::*};
 use prost::Message as _;
 use proto::{
@@ -474,8 +474,8 @@ fn request(keys: &[i64], features: &[usize], defaults: bool) -> packed::LookupRe
 }
 
 fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::LookupResponse {
-    let clock = std::sync::Arc::clone(&harness.clock)
-        as std::sync::Arc<dyn gateway::environment::GatewayClock>;
+    let clock =
+        std::sync::Arc::clone(&harness.clock) as std::sync::Arc<dyn proto::environment::Clock>;
     let rows = std::sync::Arc::clone(&harness.rows)
         as std::sync::Arc<dyn gateway::lookup::fetch::ReplicaReader>;
     let lookups = gateway::lookup::LookupExecutor::new(

@@ -147,7 +147,7 @@ async fn value_older_than_the_ttl_is_replaced_by_the_default_before_and_after_it
         (3_600 * SECOND + 2, purged, NOT_FOUND + DEFAULTED, 7),
     ] {
         harness.clock.set(START_MICROS + age);
-        harness.catalog.put(catalog);
+        harness.set_catalog(catalog);
         let request = lookup(
             &["activity:orders"],
             vec![ints("customer_id", &[1])],
@@ -274,7 +274,7 @@ async fn old_rows_are_read_under_a_new_schema() {
         ))
         .await
         .unwrap();
-    harness.catalog.put(catalog::shop_widened());
+    harness.set_catalog(catalog::shop_widened());
     harness.rows.add_catalog_schemas();
     // A client that does not know the widened type yet can still write.
     client

@@ -1,6 +1,6 @@
 //! The other gRPC services of a gateway: health, reflection and the registry.
 
-use crate::support::{GatewayHarness, clients::check_refused};
+use crate::support::{GatewayHarness, catalog, clients::check_refused};
 use proto::reason::ErrorReason;
 use tonic::Code;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
@@ -109,17 +109,18 @@ async fn definitions_are_forwarded_to_the_registry() {
 }
 
 #[tokio::test]
-async fn calls_without_a_cluster_fail_as_not_ready() {
-    let harness = GatewayHarness::new();
-    harness.catalog.clear();
+async fn calls_during_a_restore_fail_as_not_ready() {
+    let mut shop = catalog::shop();
+    shop.restore_message = Some("the cluster is being restored".into());
+    let harness = GatewayHarness::with_catalog(shop);
     let mut client = harness.client().await;
     let code = Code::Unavailable;
     let lookup = client.lookup(v1::LookupRequest::default()).await;
-    check_refused(lookup, code, ErrorReason::NotReady, "no cluster yet");
+    check_refused(lookup, code, ErrorReason::NotReady, "being restored");
     let write = client.write(v1::WriteRequest::default()).await;
-    check_refused(write, code, ErrorReason::NotReady, "no cluster yet");
+    check_refused(write, code, ErrorReason::NotReady, "being restored");
     let delete = client.delete(v1::DeleteRequest::default()).await;
-    check_refused(delete, code, ErrorReason::NotReady, "no cluster yet");
+    check_refused(delete, code, ErrorReason::NotReady, "being restored");
     let (status, response) = harness
         .post("/v1/lookup", r#"{"project": "shop", "service": "feed"}"#)
         .await;

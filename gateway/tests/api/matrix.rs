@@ -11,11 +11,11 @@ use arrow_ipc::reader::StreamReader;
 use axum::{body::Body, http::Request};
 use gateway::{
     admission::{MAX_PENDING_REQUEST_BYTES, PendingRequests},
-    environment::{Deadline, GatewayClock},
+    deadline::Deadline,
     lookup::{LookupExecutor, fetch::ReplicaReader},
 };
 use http_body_util::BodyExt as _;
-use proto::{limits::ROWS_PER_LOOKUP, reason::ErrorReason};
+use proto::{environment::Clock, limits::ROWS_PER_LOOKUP, reason::ErrorReason};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tonic::Code;
@@ -222,7 +222,7 @@ async fn large_matrix_is_refused_while_requests_fill_the_memory() {
     let pending_requests = PendingRequests::default();
     let lookups = LookupExecutor::new(
         Arc::clone(&harness.rows) as Arc<dyn ReplicaReader>,
-        Arc::clone(&harness.clock) as Arc<dyn GatewayClock>,
+        Arc::clone(&harness.clock) as Arc<dyn Clock>,
         "eu".into(),
         pending_requests.clone(),
     );

@@ -166,7 +166,7 @@ async fn lookups_follow_applied_and_changed_definitions() {
 
     let widened = SHOP.replace("type: int32, default: 7", "type: int64, default: 8");
     apply_yaml(&mut registry, &widened);
-    harness.catalog.put(gateway_catalog(&registry));
+    harness.set_catalog(gateway_catalog(&registry));
     harness.rows.add_catalog_schemas();
     let response = look_up(&harness).await;
     assert_eq!(
@@ -206,7 +206,7 @@ async fn selection_stays_cached_until_definitions_change() {
         RegistryRequest::RaiseExpiryWatermarks { watermarks },
     );
     assert!(Arc::ptr_eq(&first, &select(&registry)));
-    harness.catalog.put(gateway_catalog(&registry));
+    harness.set_catalog(gateway_catalog(&registry));
     assert_eq!(spend_status().await, "NOT_FOUND", "the watermark applies");
 
     apply_yaml(&mut registry, &SHOP.replace("ttl: 30d", "ttl: 60d"));

@@ -20,7 +20,7 @@ async fn connect() -> TcpStream {
     tokio::spawn(gateway::http::serve(
         router,
         listener,
-        gateway::MAX_CONNECTIONS,
+        net::connection_limits::MAX_CONNECTIONS,
         std::future::pending(),
     ));
     TcpStream::connect(address).await.unwrap()

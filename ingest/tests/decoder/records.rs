@@ -304,7 +304,7 @@ fn deletion_is_as_late_as_its_commit_even_if_the_row_has_an_event_time() {
     let record = recording.record("delete with full identity");
     let explanation = topic.explain(record);
     let commit_millis = explanation.value["source"]["ts_ms"].as_i64().unwrap();
-    let commit_time = ingest::value_text::format_micros(commit_millis * 1_000);
+    let commit_time = proto::conversion::value_text::format_micros(commit_millis * 1_000);
     assert_eq!(explanation.result["delete"]["event_time"], commit_time);
 }
 

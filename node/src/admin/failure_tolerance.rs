@@ -25,8 +25,10 @@ pub fn describe_failure_tolerance(placement: &Placement, alive: &BTreeSet<NodeId
             "no in-sync replica of {weakest_shards} is reachable; no data is lost as long as the disks of its nodes survive"
         ),
         1 => {
-            let holders = describe_sole_holders(placement, weakest, alive);
-            format!("losing 1 more node may lose acknowledged data of {weakest_shards} ({holders})")
+            let replicas = describe_sole_replicas(placement, weakest, alive);
+            format!(
+                "losing 1 more node may lose acknowledged data of {weakest_shards} ({replicas})"
+            )
         }
         2 => format!(
             "losing any 1 node loses no acknowledged data; losing 2 may lose {weakest_shards}"
@@ -52,27 +54,25 @@ fn reachable_in_sync_nodes(
 }
 
 /// Names the node with the only reachable in-sync replica of each of these shards.
-fn describe_sole_holders(
+fn describe_sole_replicas(
     placement: &Placement,
     weakest: &[ShardId],
     alive: &BTreeSet<NodeId>,
 ) -> String {
-    let mut by_holder: BTreeMap<String, Vec<ShardId>> = BTreeMap::new();
+    let mut by_node: BTreeMap<String, Vec<ShardId>> = BTreeMap::new();
     for shard in weakest {
         for node in reachable_in_sync_nodes(placement, &placement.shards[shard], alive) {
             let name = super::node_name(node, placement);
-            by_holder.entry(name).or_default().push(*shard);
+            by_node.entry(name).or_default().push(*shard);
         }
     }
-    let descriptions = by_holder
-        .iter()
-        .map(|(name, shard_ids)| match by_holder.len() {
-            1 => format!("{name} holds the only replica"),
-            _ => format!(
-                "{name} holds the only replica of {}",
-                format_shards(shard_ids)
-            ),
-        });
+    let descriptions = by_node.iter().map(|(name, shard_ids)| match by_node.len() {
+        1 => format!("{name} holds the only replica"),
+        _ => format!(
+            "{name} holds the only replica of {}",
+            format_shards(shard_ids)
+        ),
+    });
     descriptions.collect::<Vec<_>>().join("; ")
 }
 

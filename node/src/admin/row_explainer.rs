@@ -8,7 +8,7 @@ use crate::{
     maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
     peer::{
         dispatcher::PeerCallHandler,
-        encoding::{bytes_field, decode, encode},
+        encoding::{decode, encode},
         methods::PeerCall,
     },
 };
@@ -17,12 +17,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
-    catalog::CatalogProvider as _,
     error::ApiError,
     write::rows::{ParsedRows, RoutedRow, RowParser},
 };
 use prost::Message as _;
 use proto::{
+    codec::bytes_field,
     id::{NodeId, ShardId, ViewId},
     reason::ErrorReason,
 };
@@ -167,7 +167,7 @@ impl AdminHandler {
     /// Parses the keys of the request with the parser for deletions, which name rows in the same
     /// way.
     async fn find_row(&self, request: &v1::ExplainRequest) -> Result<RoutedRow, ApiError> {
-        let catalog = self.catalog_feed.current()?;
+        let catalog = self.catalog_feed.current();
         let project = catalog.project(&request.project)?;
         let reader = RowParser {
             catalog: &catalog,

@@ -33,13 +33,13 @@ pub fn replica(node: u64) -> ReplicaId {
 }
 
 /// A shard with in-sync replicas on these nodes; the first is the primary.
-pub fn shard_on(holders: &[u64]) -> ShardConfig {
+pub fn shard_on(in_sync: &[u64]) -> ShardConfig {
     ShardConfig {
         incarnation: Incarnation(1),
         epoch: Epoch(1),
-        primary: replica(holders[0]),
-        process_run: ProcessRunId(holders[0]),
-        in_sync: holders.iter().map(|node| replica(*node)).collect(),
+        primary: replica(in_sync[0]),
+        process_run: ProcessRunId(in_sync[0]),
+        in_sync: in_sync.iter().map(|node| replica(*node)).collect(),
         joining: BTreeSet::new(),
     }
 }
@@ -55,7 +55,7 @@ pub fn region(members: u64, shards: &[&[u64]]) -> Placement {
         min_in_sync: 1,
         identified_by_process_run: false,
     };
-    let configs = shards.iter().map(|holders| Arc::new(shard_on(holders)));
+    let configs = shards.iter().map(|in_sync| Arc::new(shard_on(in_sync)));
     Placement {
         policy: Some(policy),
         nodes: (1..=members)

@@ -6,7 +6,7 @@ use crate::{
     metadata::registry_client::{RegistryClient, idempotency_key},
 };
 use gateway::{
-    access::{AuditNote, Caller, Permission, TokenSecret},
+    access::{AuditNote, Caller, Permission},
     error::ApiError,
 };
 use proto::{
@@ -17,7 +17,7 @@ use proto::{
 use raft::{
     registry::{
         RegistryRequest,
-        access::{AccessRole, AccessToken, RoleGrant, TokenPurpose},
+        access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
     },
     state_machine::IdempotencyKey,
 };

@@ -104,12 +104,12 @@ impl WarningInputs<'_> {
         let mut without_primary: BTreeMap<NodeId, usize> = BTreeMap::new();
         let mut without_valid_replica = 0;
         for config in self.shards() {
-            let holders: BTreeSet<NodeId> =
+            let in_sync_nodes: BTreeSet<NodeId> =
                 config.in_sync.iter().map(|replica| replica.node).collect();
             if self.has_no_valid_replica(config) {
                 without_valid_replica += 1;
-            } else if !holders.iter().any(|node| self.is_alive(*node)) {
-                *unreachable.entry(holders).or_default() += 1;
+            } else if !in_sync_nodes.iter().any(|node| self.is_alive(*node)) {
+                *unreachable.entry(in_sync_nodes).or_default() += 1;
             } else if !self.is_alive(config.primary.node) {
                 *without_primary.entry(config.primary.node).or_default() += 1;
             }
@@ -121,11 +121,11 @@ impl WarningInputs<'_> {
                 self.region
             ));
         }
-        for (holders, count) in unreachable {
+        for (in_sync_nodes, count) in unreachable {
             output.push(format!(
                 "{} without a reachable in-sync replica: start {}, whose disks have the acknowledged data",
                 count_with_verb(count, "shard"),
-                self.node_names(holders)
+                self.node_names(in_sync_nodes)
             ));
         }
         for (node, count) in without_primary {
@@ -213,14 +213,14 @@ impl WarningInputs<'_> {
     }
 
     fn warn_of_missing_replicas(&self, output: &mut Vec<String>) {
-        let mut sole_holders: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
+        let mut sole_replicas: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
         for config in self.shards().filter(|config| config.in_sync.len() == 1) {
-            let holder = config.in_sync.first().expect("there is one").node;
-            let (count, joining) = sole_holders.entry(holder).or_default();
+            let node = config.in_sync.first().expect("there is one").node;
+            let (count, joining) = sole_replicas.entry(node).or_default();
             *count += 1;
             *joining += usize::from(!config.joining.is_empty());
         }
-        for (node, (count, joining)) in &sole_holders {
+        for (node, (count, joining)) in &sole_replicas {
             let joining_note = match joining {
                 0 => String::new(),
                 joining => format!(" (another replica of {joining} is being created)"),

@@ -6,8 +6,8 @@
 
 use super::manifest::BackupObject;
 use bytes::{Bytes, BytesMut};
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::{codec::DecodeError, record::RecordView};
-use transport::object_location::{ObjectLocation, ObjectStoreError};
 
 /// An object is complete at about this size. One object per concurrently read part is in memory.
 pub const OBJECT_BYTES: usize = 16 << 20;

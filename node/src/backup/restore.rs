@@ -7,16 +7,12 @@ use crate::{
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
     },
-    peer::{
-        dispatcher::PeerCallHandler,
-        encoding::{self, bytes_field},
-        methods::PeerCall,
-    },
+    peer::{dispatcher::PeerCallHandler, encoding, methods::PeerCall},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     error::ApiError,
     write::{
         group::group,
@@ -25,6 +21,7 @@ use gateway::{
     },
 };
 use proto::{
+    codec::bytes_field,
     id::{NodeId, ProjectId, RegionId},
     reason::ErrorReason,
     request::RequestId,

@@ -8,7 +8,11 @@
 use super::monitored_clock::MonitoredClock;
 use crate::{
     metadata::group::MetadataGroup,
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::{
+        dispatcher::PeerCallHandler,
+        encoding::{decode_unversioned, encode_unversioned},
+        methods::PeerCall,
+    },
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,6 +24,7 @@ use replication::{
     MonotonicMicros,
     clock_monitor::{ClockState, PeerClock, WallClockBase},
 };
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -41,17 +46,24 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// shows within that time.
 const SAMPLES_PER_NODE: usize = 12;
 
-/// Answers with the wall clock of this node's machine (microseconds since 1970, 8 bytes, little
-/// endian), and with 1 if the node trusts it.
+#[derive(Serialize, Deserialize)]
+struct ClockResponse {
+    /// The wall clock of the node's machine, in microseconds since 1970.
+    wall_micros: u64,
+    /// Whether the node trusts its clock.
+    is_trusted: bool,
+}
+
+/// Answers with the wall clock of this node's machine.
 pub struct ClockHandler(pub Arc<MonitoredClock>);
 
 #[async_trait]
 impl PeerCallHandler for ClockHandler {
     async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let is_trusted = self.0.state() == ClockState::Trusted;
-        let mut response = self.0.machine_reading().wall_micros.to_le_bytes().to_vec();
-        response.push(u8::from(is_trusted));
-        Ok(response.into())
+        Ok(encode_unversioned(&ClockResponse {
+            is_trusted: self.0.state() == ClockState::Trusted,
+            wall_micros: self.0.machine_reading().wall_micros,
+        }))
     }
 }
 
@@ -208,23 +220,18 @@ impl ClockOffsets {
             REQUEST_TIMEOUT,
         );
         let sample = response.await.ok().and_then(|response| {
-            let (remote_wall_micros, is_trusted) = decode_response(&response)?;
+            let remote: ClockResponse = decode_unversioned(&response).ok()?;
             let received_at = self.clock.machine_reading();
             Some(ClockSample::between(
                 sent_at,
-                remote_wall_micros,
-                is_trusted,
+                remote.wall_micros,
+                remote.is_trusted,
                 received_at,
             ))
         });
         self.record_sample(node, sample);
         sample.map(|sample| sample.peer_clock(sent_at))
     }
-}
-
-fn decode_response(response: &[u8]) -> Option<(u64, bool)> {
-    let (wall_micros, trusted) = response.split_first_chunk()?;
-    Some((u64::from_le_bytes(*wall_micros), trusted == [1]))
 }
 
 #[cfg(test)]

@@ -12,24 +12,30 @@ use std::time::Duration;
 
 /// The settings file of `atoll init`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterConfig {
     pub cluster: ClusterSection,
+    /// One section for each region. `atoll region add` adds more regions later.
     #[serde(rename = "region")]
     pub regions: Vec<RegionSection>,
 }
 
 /// Settings that apply to all regions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSection {
+    /// The name of the cluster.
     pub name: String,
-    /// Number of shards in every region. Cannot be changed later.
+    /// Number of shards in every region; 1,024 are advised in production. Cannot be changed later.
     #[serde(default = "default_shards")]
     pub shards: u16,
+    /// How regions exchange writes: `"direct"` or `"kafka"`.
     #[serde(default)]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub transport: LinkTransport,
-    /// The maximum offset between the clocks of two nodes.
+    /// The maximum offset between the clocks of two nodes: 100 ms to 60 s.
     #[serde(default = "default_max_offset")]
     pub max_offset: ConfigDuration,
     /// How far an event time may be ahead of the write time.
@@ -55,18 +61,22 @@ fn default_max_future() -> ConfigDuration {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RegionSection {
+    /// The name of the region.
+    #[cfg_attr(test, schemars(with = "String"))]
     pub name: Name,
-    /// Replicas of each shard.
+    /// Replicas of each shard: 1 to 5.
     #[serde(default = "default_copies")]
     pub copies: u8,
-    /// The minimum size of the in-sync set.
+    /// A shard with fewer replicas in sync refuses writes. Use 2 with three copies.
     #[serde(default = "default_min_in_sync")]
     pub min_in_sync: u8,
-    /// Required if the transport is Kafka.
+    /// The region's Kafka. Required if `cluster.transport` is `"kafka"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<KafkaSection>,
+    /// The object store for snapshots, which regions copy when they join or were away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_store: Option<ObjectStoreSection>,
 }

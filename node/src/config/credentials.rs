@@ -14,8 +14,10 @@ use transport::region_log::kafka::{
 
 /// A section `[credentials.NAME]`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct CredentialsSection {
+    /// The user name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
     /// A file that contains only the password. A line break at its end is ignored.
@@ -23,8 +25,9 @@ pub struct CredentialsSection {
     pub password_file: Option<PathBuf>,
     /// The password itself. It can only be set in the environment, and is never printed.
     #[serde(skip_serializing)]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub password: Option<Password>,
-    /// The certificate authorities that sign the brokers' certificates, as PEM. Default: the
+    /// The certificate authorities that sign the servers' certificates, as PEM. Default: the
     /// machine's own list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,

@@ -13,20 +13,19 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 /// All settings of one node's file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
     #[serde(default)]
     pub cluster: ClusterJoinSection,
+    /// The identity and the roles of the node.
     pub node: NodeSection,
     #[serde(default)]
     pub listen: ListenSection,
-    /// The addresses under which others reach the node, where they differ from `listen`.
     #[serde(default)]
     pub advertise: AdvertiseSection,
-    /// TLS for clients. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSection>,
-    /// Disk and memory of the store.
     #[serde(default)]
     pub store: StoreSection,
     #[serde(default)]
@@ -35,10 +34,12 @@ pub struct NodeConfig {
     pub feast: FeastSection,
     #[serde(default)]
     pub log: LogSection,
-    /// The brokers of sources, by the names that definitions use.
+    /// The brokers of sources, by the names that definitions use. All nodes of the region that reads
+    /// a source need its section.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka: BTreeMap<String, SourceBrokersSection>,
-    /// The schema registries of sources, by the names that definitions use.
+    /// The schema registries of sources, by the names that definitions use. All nodes of the region
+    /// that reads a source need its section.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schema_registry: BTreeMap<String, SchemaRegistrySection>,
     /// Credentials for Kafka brokers and schema registries, by the names that their settings use.
@@ -73,12 +74,13 @@ impl NodeConfig {
 
 /// Which slow requests a node logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
     /// Lookups, and reads on behalf of other nodes, that take at least this long are logged as
     /// slow. "0s" logs none.
     pub slow_lookup: ConfigDuration,
-    /// The same for writes and deletions, which wait for disks.
+    /// Writes and deletions that take at least this long are logged as slow. "0s" logs none.
     pub slow_write: ConfigDuration,
 }
 
@@ -107,10 +109,12 @@ impl LogSection {
 
 /// Compatibility with clients of Feast.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct FeastSection {
     /// The project of requests that do not name one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub project: Option<Name>,
     /// Which behaviour to follow where Feast's specification and its Python server differ.
     pub compat: FeastCompat,
@@ -118,18 +122,22 @@ pub struct FeastSection {
 
 /// See [`FeastSection::compat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum FeastCompat {
+    /// As the specification says.
     #[default]
     Spec,
+    /// As Feast's Python server does.
     Python,
 }
 
 /// The cluster that a node belongs to, and how the node finds it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClusterJoinSection {
-    /// The cluster's name. Nodes of a cluster with another name are refused.
+    /// The name of the cluster to join. A cluster with another name is refused.
     #[serde(default)]
     pub name: String,
     /// Peer addresses of some nodes in any region. A node with seeds and an empty data directory
@@ -143,6 +151,7 @@ pub struct ClusterJoinSection {
 
 /// What a node does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NodeRole {
     /// Stores rows.
@@ -154,16 +163,21 @@ pub enum NodeRole {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeSection {
     /// The node's name, for people. Its id comes from its data directory.
     pub name: String,
+    /// The region of the node.
+    #[cfg_attr(test, schemars(with = "String"))]
     pub region: Name,
-    /// The failure domain within the region.
+    /// The failure domain within the region. Replicas of a shard go to different zones.
     #[serde(default = "default_zone")]
     pub zone: String,
+    /// What the node does.
     #[serde(default = "default_roles")]
     pub roles: Vec<NodeRole>,
+    /// The folder of all its data.
     pub data_dir: PathBuf,
 }
 
@@ -177,6 +191,7 @@ fn default_roles() -> Vec<NodeRole> {
 
 /// The addresses on which a node listens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ListenSection {
     /// gRPC for clients.
@@ -187,7 +202,7 @@ pub struct ListenSection {
     pub peer: SocketAddr,
     /// Other regions (UDP, QUIC).
     pub link: SocketAddr,
-    /// Gossip about liveness and load (UDP).
+    /// Gossip in the region about liveness and load (UDP).
     pub gossip: SocketAddr,
     /// Allows addresses other than loopback without TLS and access control.
     pub allow_insecure: bool,
@@ -237,9 +252,10 @@ impl ListenSection {
     }
 }
 
-/// The addresses under which others reach a node. The default of each is the address on which the
-/// node listens.
+/// The addresses under which others reach a node, as `HOST:PORT`. The default of each is the address
+/// on which the node listens.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct AdvertiseSection {
     /// gRPC for clients.
@@ -259,14 +275,16 @@ pub struct AdvertiseSection {
     pub gossip: Option<String>,
 }
 
-/// TLS for clients, on gRPC and HTTP. Files are reloaded when they change.
+/// TLS for clients, on gRPC and HTTP. The section turns it on, also if it is empty. Files are
+/// reloaded when they change.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsSection {
     /// The certificate and its chain, as PEM. Default: a certificate from the cluster's authority.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_file: Option<PathBuf>,
-    /// The private key, as PEM.
+    /// The private key of the certificate, as PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
     /// If set, clients must also present a certificate from one of the authorities in this file.
@@ -276,6 +294,7 @@ pub struct TlsSection {
 
 /// Disk and memory of a node's store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreSection {
     /// The disk space that the store may use. Writes that would exceed it are refused.
@@ -284,10 +303,12 @@ pub struct StoreSection {
     pub index_memory: ByteSize,
     /// The memory that the cache of frequently read rows may use. It is allocated as needed.
     pub row_cache: ByteSize,
-    /// The size of one segment file.
+    /// The size of one segment file of the log.
     pub segment_bytes: ByteSize,
-    /// When a write counts as durable. Must be the same on all nodes of a region, and cannot be
-    /// changed later.
+    /// When a write counts as durable: with `"fsync"` when it is on disk, with `"replicated"` when
+    /// it is in the memory of several nodes. Must be the same on all nodes of a region, and cannot
+    /// be changed later.
+    #[cfg_attr(test, schemars(with = "String"))]
     pub durability: Durability,
     /// With `durability = "replicated"`: how long written data may wait for its sync.
     pub sync_within: ConfigDuration,
@@ -322,6 +343,7 @@ impl Default for StoreSection {
 
 /// The gateway's cache for views that its region does not hold and that have `remote_reads: cache`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct RemoteReadCacheSection {
     /// Memory for cached rows.

@@ -13,11 +13,12 @@ const SCHEMES: [&str; 4] = ["s3://", "gs://", "az://", "file://"];
 
 /// A region's Kafka.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KafkaSection {
     /// The brokers to connect to first, as `HOST:PORT`.
     pub brokers: Vec<String>,
-    /// Partitions of the region's topics, 1 to 65,535. Cannot be changed later.
+    /// Partitions of each of the region's topics, 1 to 65,535. Cannot be changed later.
     #[serde(default = "default_partitions")]
     pub partitions: u32,
     /// The number of brokers that store each partition.
@@ -26,10 +27,12 @@ pub struct KafkaSection {
     /// How long Kafka retains records.
     #[serde(default = "default_retention")]
     pub retention: ConfigDuration,
+    /// The security protocol of connections to the brokers.
     #[serde(default)]
     pub security: KafkaSecurity,
-    /// The SASL mechanism.
+    /// With a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mechanism: Option<SaslMechanism>,
     /// The name of a `[credentials.NAME]` section in each node's own file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,11 +41,13 @@ pub struct KafkaSection {
 
 /// The security protocol of connections to the brokers, with Kafka's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum KafkaSecurity {
     /// No encryption, no authentication.
     #[default]
     Plaintext,
+    /// TLS.
     Ssl,
     /// No encryption; authentication by password.
     SaslPlaintext,
@@ -51,11 +56,13 @@ pub enum KafkaSecurity {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ObjectStoreSection {
     /// `s3://`, `gs://`, `az://` or `file://`.
     pub url: String,
-    /// Overrides the provider's own endpoint.
+    /// The URL of the server, if it is not the provider's own. Default: that of the environment, or
+    /// of the provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
 }

@@ -22,14 +22,17 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A section `[kafka.NAME]`: brokers of topics that feed views.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SourceBrokersSection {
     /// The brokers to connect to first, as `HOST:PORT`.
     pub brokers: Vec<String>,
+    /// The security protocol of connections to the brokers.
     #[serde(default)]
     pub security: KafkaSecurity,
-    /// The SASL mechanism.
+    /// With a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mechanism: Option<SaslMechanism>,
     /// The NAME of a section `[credentials.NAME]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,9 +41,11 @@ pub struct SourceBrokersSection {
 
 /// A section `[schema_registry.NAME]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SchemaRegistrySection {
-    /// `http://` or `https://`.
+    /// The `http://` or `https://` address of an API like that of Confluent's registry. Apicurio has
+    /// it under `/apis/ccompat/v7`.
     pub url: String,
     /// The NAME of a section `[credentials.NAME]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

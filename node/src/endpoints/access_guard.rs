@@ -1,6 +1,5 @@
 //! Keeps the gateway's access guard up to date with the access tokens in the registry.
 
-use super::gateway_runtime::NodeGatewayClock;
 use crate::{
     admin::audit_log, background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
 };
@@ -39,7 +38,7 @@ pub fn start(
         components.blocking,
         background,
     );
-    let clock = Arc::new(NodeGatewayClock(Arc::clone(&components.clock)));
+    let clock = Arc::clone(&components.clock);
     let guard = AccessGuard::new(clock).with_audit_log(Arc::clone(&audit_log));
     let mut catalogs = global.catalogs();
     let mut applied_catalog = Arc::clone(&catalogs.borrow_and_update());

@@ -5,10 +5,7 @@ use crate::{
     background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
     shard::ShardDriverEvent,
 };
-use gateway::{
-    catalog::{CatalogProvider, GatewayCatalog},
-    error::ApiError,
-};
+use gateway::{catalog::GatewayCatalog, error::ApiError};
 use proto::id::Revision;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -56,17 +53,23 @@ impl CatalogFeed {
         Ok(Arc::new(Self(receiver)))
     }
 
+    /// Subscribes to the newest definitions.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<Arc<GatewayCatalog>> {
+        self.0.clone()
+    }
+
+    /// The newest definitions.
+    #[must_use]
+    pub fn current(&self) -> Arc<GatewayCatalog> {
+        Arc::clone(&self.0.borrow())
+    }
+
     /// Waits until this process answers requests with `revision` or a newer one.
     pub async fn wait_for_revision(&self, revision: Revision) {
         let mut catalogs = self.0.clone();
         let newer = catalogs.wait_for(|catalog| catalog.revision >= revision);
         // The change is committed in any case; a node that lags behind uses it a little later.
         let _ = timeout(APPLY_TIMEOUT, newer).await;
-    }
-}
-
-impl CatalogProvider for CatalogFeed {
-    fn current(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
-        Ok(Arc::clone(&self.0.borrow()))
     }
 }

@@ -14,8 +14,8 @@ use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     id::ViewId,
     reason::{ErrorReason, RequestError},
+    version::OrderBy,
 };
-use raft::registry::definition::OrderBy;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashSet},

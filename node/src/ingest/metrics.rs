@@ -48,7 +48,7 @@ impl Collector for SourceMetrics {
             let lag = ConstGauge::new(report.lag_seconds);
             lag.encode(family.encode_family(&[("source", source.as_str())])?)?;
         }
-        let help = "Records of a source that this node has read, by result";
+        let help = "Records of a source that this node has read, by result: written (also if the view has newer values), deleted, skipped (it changes nothing, or is older than max_late of the view) or refused (it cannot be used)";
         let name = "atoll_ingest_records";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (source, report) in &reports {

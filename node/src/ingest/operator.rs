@@ -29,13 +29,14 @@ use proto::{
     reason::ErrorReason,
     suggestion,
     time::EventTime,
+    version::OrderBy,
 };
 use raft::{
     placement::{
         Placement, PlacementCommand, PlacementOutcome,
         source::{SourceCommand, SourcePause, SourceState},
     },
-    registry::{Catalog, definition::OrderBy, source::Source},
+    registry::{Catalog, source::Source},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::timeout;

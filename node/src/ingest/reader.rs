@@ -16,7 +16,7 @@ use super::{
 use bytes::Bytes;
 use gateway::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
-    environment::Deadline,
+    deadline::Deadline,
     write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
 };
 use proto::{

@@ -8,7 +8,6 @@ mod region;
 use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::{
     background_tasks::BackgroundTasks,
-    endpoints::gateway_runtime::NodeGatewayClock,
     shard::tests::{catalog_with, node::TestClock},
 };
 use gateway::{
@@ -71,13 +70,12 @@ fn start_node(
     background: &mut BackgroundTasks,
 ) -> SourceProgressTable {
     let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
-    let gateway_clock = Arc::new(NodeGatewayClock(Arc::clone(&clock)));
     let environment = ReaderEnvironment {
         writer: Arc::new(SimulatedWriter {
             region: Arc::clone(region),
             node,
         }),
-        admission: AdmissionController::new(gateway_clock, RejectionMetrics::default()),
+        admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
         catalogs: catalogs.clone(),
         clock,
         entropy: Arc::clone(region) as _,

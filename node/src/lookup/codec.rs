@@ -31,7 +31,7 @@ use crate::peer::message_header::{
 };
 use bytes::Bytes;
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, KeyBatch, NodeRows},
         staging::{RowLayout, StagedRows},

@@ -30,7 +30,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::{environment::Deadline, lookup::fetch::FetchRequest};
+use gateway::{deadline::Deadline, lookup::fetch::FetchRequest};
 use proto::{
     codec::DecodeError,
     id::{ClusterId, NodeId, RegionId},

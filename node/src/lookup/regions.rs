@@ -160,9 +160,9 @@ fn check_readable(
     {
         return Ok(());
     }
-    let holders = view.regions.iter();
-    let holders = holders.filter_map(|region| registry.regions.get(region));
-    let names: Vec<&str> = holders
+    let regions = view.regions.iter();
+    let regions = regions.filter_map(|region| registry.regions.get(region));
+    let names: Vec<&str> = regions
         .map(|region| region.settings.name.as_str())
         .collect();
     let label = view.view.label();

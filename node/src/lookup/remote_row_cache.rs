@@ -17,7 +17,7 @@ use foyer::{
 };
 use futures::future::join_all;
 use gateway::{
-    environment::MonotonicInstant,
+    deadline::MonotonicInstant,
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, KeyBatch, NodeRows},
         staging::{ExceptionalRow, RowLayout, StagedRows},

@@ -6,7 +6,7 @@ use super::{
     replica_selector::ResponseQuality,
 };
 use gateway::{
-    environment::MonotonicInstant,
+    deadline::MonotonicInstant,
     lookup::fetch::{FetchRequest, FetchResponse, NodeRows},
 };
 use proto::{

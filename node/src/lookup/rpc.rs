@@ -9,10 +9,7 @@ use super::{
     cross_region::{CrossRegionResponse, RegionPair},
     local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse},
 };
-use crate::{
-    endpoints::gateway_runtime::NodeGatewayClock,
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
-};
+use crate::peer::{dispatcher::PeerCallHandler, methods::PeerCall};
 use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{call_log::SlowLog, lookup::staging::RowLayout};
@@ -155,10 +152,7 @@ impl FetchHandler {
             cluster,
             layouts: CurrentLayoutCache::new(reader.catalog()),
             reader,
-            slow_log: SlowLog::new(
-                slow_threshold,
-                Arc::new(NodeGatewayClock(Arc::clone(clock))),
-            ),
+            slow_log: SlowLog::new(slow_threshold, Arc::clone(clock)),
             clock: Arc::clone(clock),
         }
     }

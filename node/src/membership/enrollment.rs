@@ -16,14 +16,13 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::access::TokenSecret;
 use parking_lot::RwLock;
 use proto::id::{ClusterId, NodeId};
 use raft::{
     placement::Placement,
     registry::{
         Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
-        access::{JoinedNode, TokenPurpose},
+        access::{JoinedNode, TokenPurpose, TokenSecret},
     },
 };
 use serde::{Deserialize, Serialize};

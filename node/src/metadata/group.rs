@@ -107,9 +107,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         mesh: &Arc<Mesh>,
         background: &mut BackgroundTasks,
     ) -> Self {
-        let state = member
-            .as_ref()
-            .map(|member| member.committed_metadata().state);
+        let state = member.as_ref().map(|member| member.committed_state().state);
         let network = Arc::new(MeshRaftNetwork(Arc::clone(mesh)));
         let group = Self(Arc::new(MetadataGroupState {
             id,

@@ -52,7 +52,7 @@ fn encode(
     encode_staleness(report, registry, &mut encoder)?;
     encode_links(report, registry, own_region, &mut encoder)?;
     encode_record_counts(counts, catalog, &mut encoder)?;
-    let help = "Replication streams that make no progress, of shards whose primary is this node, by the region that writes them and the reason";
+    let help = "Replication streams that make no progress, of shards whose primary is this node, by the region that writes them and the reason. If origin is the region of this node, it cannot send";
     let name = "atoll_replication_blocked_streams";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for ((origin, reason), streams) in blocked_streams {
@@ -121,7 +121,7 @@ fn encode_record_counts(
     catalog: &Catalog,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let help = "Entries of replication streams, of shards whose primary is this node, by the region that wrote them";
+    let help = "Entries of replication streams, of shards whose primary is this node, by the region that wrote them. Each entry that a region has sent is applied in every other region; duplicates are counted separately";
     let name = "atoll_replication_records";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     // A cluster with one region has no streams. Otherwise a count begins at 0.

@@ -1,7 +1,10 @@
 //! Dispatches messages and calls from other nodes to the components that handle them, and sends
 //! Raft messages over the mesh.
 
-use super::methods::{PeerCall, PeerMessage};
+use super::{
+    encoding::{decode_unversioned, encode_unversioned},
+    methods::{PeerCall, PeerMessage},
+};
 use crate::shard::{ShardDriverEvent, peer_messages};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -171,22 +174,13 @@ impl PeerDispatcher {
     }
 
     async fn handle_raft(&self, payload: &Bytes) -> Result<Bytes, PeerHandlerError> {
-        let to_error = |error: String| PeerHandlerError(error);
-        let (length, rest) = payload
-            .split_first_chunk::<4>()
-            .ok_or_else(|| to_error("the message is truncated".into()))?;
-        let (id, request) = rest
-            .split_at_checked(u32::from_le_bytes(*length) as usize)
-            .ok_or_else(|| to_error("the message is truncated".into()))?;
-        let id: RaftGroupId =
-            serde_json::from_slice(id).map_err(|error| to_error(error.to_string()))?;
-        let request = RaftRequest::decode(request).map_err(|error| to_error(error.to_string()))?;
+        let (id, request): (RaftGroupId, RaftRequest) = decode_unversioned(payload)?;
         let handling = self.groups.handle_request(id, request);
         let response = timeout(RAFT_HANDLING_TIMEOUT, handling).await;
         response
-            .map_err(|_| to_error(format!("group {id} does not answer on this node")))?
-            .map(|response| response.encode().into())
-            .ok_or_else(|| to_error(format!("this node is no member of group {id}")))
+            .map_err(|_| PeerHandlerError(format!("group {id} does not answer on this node")))?
+            .map(|response| encode_unversioned(&response))
+            .ok_or_else(|| PeerHandlerError(format!("this node is no member of group {id}")))
     }
 }
 
@@ -279,22 +273,17 @@ impl PeerNetwork for MeshRaftNetwork {
         let mesh = Arc::clone(&self.0);
         mesh.suggest_address(target, &peer.address);
         Box::pin(async move {
-            let id = serde_json::to_vec(&group).expect("a group's id is plain data");
-            let mut payload = Vec::with_capacity(4 + id.len() + 64);
-            payload.extend((id.len() as u32).to_le_bytes());
-            payload.extend(id);
-            payload.extend(request.encode());
             let response = mesh
                 .call(
                     target,
                     TrafficClass::Metadata,
                     PeerCall::Raft as u8,
-                    payload.into(),
+                    encode_unversioned(&(group, request)),
                     RAFT_TIMEOUT,
                 )
                 .await;
             match response {
-                Ok(bytes) => RaftResponse::decode(&bytes)
+                Ok(bytes) => decode_unversioned(&bytes)
                     .map_err(|error| RaftCallError::Failed(target, error.to_string())),
                 // A node that is not a member of the group has not carried out the request either.
                 Err(

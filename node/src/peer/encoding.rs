@@ -1,11 +1,16 @@
 //! Encodes the messages of calls between nodes that are on no hot path: a version byte, and then
 //! the message in the format of the crate `postcard`. These messages are never stored.
+//!
+//! Raft messages, clock readings, snapshot pieces and the frames of links have no version byte. A
+//! rolling upgrade needs them, so they must keep working when [`VERSION`] rises. The version in the
+//! hello of their connection covers them instead.
 
 use bytes::Bytes;
+use proto::codec::DecodeError;
 use serde::{Serialize, de::DeserializeOwned};
 use transport::peer::PeerHandlerError;
 
-/// The format has no names of fields. So raise this when any of the messages changes.
+/// The format has no names of fields. So raise this when a message of [`encode`] changes.
 const VERSION: u8 = 4;
 
 /// Why the message of another node cannot be read.
@@ -19,6 +24,8 @@ pub enum PeerDecodeError {
     Malformed(#[from] postcard::Error),
     #[error("the message of another node has bytes after its end")]
     TrailingBytes,
+    #[error(transparent)]
+    HandWritten(#[from] DecodeError),
 }
 
 impl From<PeerDecodeError> for PeerHandlerError {
@@ -28,41 +35,42 @@ impl From<PeerDecodeError> for PeerHandlerError {
 }
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    let encoded = postcard::to_extend(message, vec![VERSION]);
-    encoded
-        .expect("the collections of messages know their lengths")
-        .into()
+    encode_unversioned(&(VERSION, message))
 }
 
 pub fn decode<Message: DeserializeOwned>(bytes: &[u8]) -> Result<Message, PeerDecodeError> {
     let bytes = bytes
         .strip_prefix(&[VERSION])
         .ok_or(PeerDecodeError::UnknownVersion)?;
+    decode_unversioned(bytes)
+}
+
+/// Encodes a message without the version byte. When the message changes, raise the version of its
+/// connection: `WIRE_VERSION` in `transport`, or the one in `direct_transport/protocol.rs`.
+pub fn encode_unversioned(message: &impl Serialize) -> Bytes {
+    let encoded = postcard::to_extend(message, Vec::new());
+    encoded
+        .expect("the collections of messages know their lengths")
+        .into()
+}
+
+pub fn decode_unversioned<Message: DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<Message, PeerDecodeError> {
     let (message, rest) = postcard::take_from_bytes(bytes)?;
     rest.is_empty()
         .then_some(message)
         .ok_or(PeerDecodeError::TrailingBytes)
 }
 
-/// Encodes a field of type [`Bytes`], with `#[serde(with = "bytes_field")]`.
-pub mod bytes_field {
-    use bytes::Bytes;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-        <&[u8]>::deserialize(deserializer).map(Bytes::copy_from_slice)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::mutations;
-    use proto::id::{NodeId, ShardId};
+    use proto::{
+        codec::bytes_field,
+        id::{NodeId, ShardId},
+    };
     use std::{collections::BTreeMap, time::Duration};
 
     type Message = BTreeMap<(ShardId, NodeId), (Option<Duration>, String, Record)>;

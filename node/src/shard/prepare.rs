@@ -20,11 +20,10 @@ use proto::{
     row::{Cell, CellValue, RegionalValue, Row},
     schema::{Combine, RowSchema},
     time::EventTime,
-    version::CellVersion,
+    version::{CellVersion, OrderBy},
 };
 use raft::registry::{
     catalog::{Catalog, CatalogView},
-    definition::OrderBy,
     duration::HumanDuration,
 };
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};

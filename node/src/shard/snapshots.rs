@@ -5,12 +5,13 @@
 use super::driver::{ShardDriver, step_time};
 use proto::id::{ProcessRunId, ReplicaId, ShardId};
 use replication::{FencingToken, ReplicaEvent, ShardCheckpoint};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, mem};
 use store::{SnapshotInstaller, SnapshotReader};
 use tokio::sync::{mpsc, oneshot};
 
 /// Identifies a snapshot for its sender and its receiver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SnapshotId {
     pub shard: ShardId,
     /// The fencing token of the sender.

@@ -23,11 +23,9 @@ use proto::{
     id::{RegionId, Revision, ShardId},
     reason::{ErrorReason, RequestError},
     time::EventTime,
+    version::OrderBy,
 };
-use raft::{
-    group::BlockingExecutor,
-    registry::{Catalog, definition::OrderBy},
-};
+use raft::{group::BlockingExecutor, registry::Catalog};
 use replication::ReplicaProtocol;
 use std::{cell::Cell, sync::Arc};
 use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};

@@ -8,7 +8,7 @@ use crate::{
     endpoints::{listeners::SharedListener, tls::GatewayTls},
     start_error::{StartError, io},
 };
-use gateway::MAX_CONNECTIONS;
+use net::connection_limits::MAX_CONNECTIONS;
 use std::{net::SocketAddr, sync::Arc};
 use transport::{
     components::{Components, Listener, NodeStorage, Socket},

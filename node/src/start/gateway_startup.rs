@@ -6,10 +6,7 @@ use crate::{
     background_tasks::BackgroundTasks,
     backup::restore::{RestoreHandler, RestoreWriter},
     config::{FeastCompat, NodeConfig, NodeRole},
-    endpoints::{
-        gateway_runtime::{GatewayEntropy, NodeGatewayClock},
-        listeners,
-    },
+    endpoints::listeners,
     ingest::{IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, SourceOperator},
     lookup::{CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, ReplicaFetcher},
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
@@ -100,7 +97,7 @@ impl<'a> GatewayStartup<'a> {
         );
         gateway::GatewayDependencies {
             region: runtime.region.name(),
-            catalogs: catalog_feed.clone(),
+            catalogs: catalog_feed.subscribe(),
             replicas,
             writer: self.client_write_router(runtime, global),
             scanner: Arc::new(ShardScanner::new(
@@ -116,8 +113,8 @@ impl<'a> GatewayStartup<'a> {
                 admin.source_operator.connector.clone(),
             )),
             cluster: admin,
-            clock: Arc::new(NodeGatewayClock(Arc::clone(clock))),
-            randomness: Arc::new(GatewayEntropy(Arc::clone(&self.components.entropy))),
+            clock: Arc::clone(clock),
+            entropy: Arc::clone(&self.components.entropy),
             guard: self.guard.clone(),
             readiness,
             metrics,

@@ -2,12 +2,11 @@
 //! for, and the gRPC health service reports that it does not serve.
 
 use super::bound_listeners::BoundListeners;
-use crate::endpoints::{gateway_runtime::NodeGatewayClock, listeners};
+use crate::endpoints::listeners;
 use gateway::{
     Readiness,
     access::AccessGuard,
     admission::{AdmissionController, RejectionMetrics},
-    environment::GatewayClock,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -38,8 +37,7 @@ impl PreJoinServers {
         let http = gateway::http::serve(router, http, listeners.limits.connections, stopping());
         let grpc = listeners::connections(Box::new(listeners.grpc.clone()));
         let services = gateway::grpc::not_ready_services(&readiness.subscribe());
-        let clock: Arc<dyn GatewayClock> =
-            Arc::new(NodeGatewayClock(Arc::clone(&components.clock)));
+        let clock = Arc::clone(&components.clock);
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
         let grpc = gateway::grpc::serve(
             services,

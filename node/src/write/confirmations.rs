@@ -17,7 +17,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
-use gateway::{environment::Deadline, write::writer::AckLevel};
+use gateway::{deadline::Deadline, write::writer::AckLevel};
 use parking_lot::RwLock;
 use proto::{
     id::{NodeId, RegionId, ResidencyId, ShardId},

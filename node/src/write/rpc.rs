@@ -16,13 +16,12 @@ use super::{
     },
 };
 use crate::{
-    endpoints::gateway_runtime::NodeGatewayClock,
     peer::{dispatcher::PeerCallHandler, methods::PeerCall},
     shard::PartWriteResponse,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::{call_log::SlowLog, environment::Deadline, write::writer::WriteBatch};
+use gateway::{call_log::SlowLog, deadline::Deadline, write::writer::WriteBatch};
 use proto::{
     id::{NodeId, ShardId},
     reason::{ErrorReason, RequestError},
@@ -115,10 +114,7 @@ impl WriteHandler {
             in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
             shards,
             catalogs,
-            slow_log: SlowLog::new(
-                slow_threshold,
-                Arc::new(NodeGatewayClock(Arc::clone(clock))),
-            ),
+            slow_log: SlowLog::new(slow_threshold, Arc::clone(clock)),
             clock: Arc::clone(clock),
         }
     }

@@ -12,7 +12,7 @@ use super::{
         LeaderRequestError, PeerNetwork, RaftCallError, RaftPeerConnector, RaftRequest,
         RaftResponse,
     },
-    outcome::{AppliedCommand, CommittedMetadata, ProposeError, RaftGroupError, RaftGroupStatus},
+    outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus},
     snapshot::SnapshotFiles,
     state_machine::{CommittedState, StateCloser, StateMachineStore},
     types::{EncodedCommand, PeerAddress, RaftGroupId, Types, to_node_id},
@@ -186,13 +186,8 @@ impl<S: StateMachine> RaftGroup<S> {
 
     /// The newest committed state on this node. Does not wait.
     #[must_use]
-    pub fn committed_metadata(&self) -> CommittedMetadata<S> {
-        let committed = self.committed.borrow();
-        CommittedMetadata {
-            revision: committed.state.revision(),
-            index: committed.last_applied.map_or(0, |log_id| log_id.index),
-            state: Arc::clone(&committed.state),
-        }
+    pub fn committed_state(&self) -> CommittedState<S> {
+        self.committed.borrow().clone()
     }
 
     /// Proposes a command, through this member or the leader, within `timeout`.
@@ -223,7 +218,7 @@ impl<S: StateMachine> RaftGroup<S> {
     pub async fn read_linearizable(
         &self,
         timeout: Duration,
-    ) -> Result<CommittedMetadata<S>, ProposeError> {
+    ) -> Result<CommittedState<S>, ProposeError> {
         let deadline = Instant::now() + timeout;
         let index = match self.call_leader(RaftRequest::ReadIndex, deadline).await {
             Ok(RaftResponse::ReadIndex(Ok(index))) => index,
@@ -232,11 +227,9 @@ impl<S: StateMachine> RaftGroup<S> {
             Err(error) => return Err(error),
         };
         let mut committed = self.committed.clone();
-        let has_applied = |state: &CommittedState<S>| {
-            state.last_applied.map_or(0, |log_id| log_id.index) >= index
-        };
+        let has_applied = |state: &CommittedState<S>| state.index() >= index;
         match timeout_at(deadline, committed.wait_for(has_applied)).await {
-            Ok(Ok(_)) => Ok(self.committed_metadata()),
+            Ok(Ok(_)) => Ok(self.committed_state()),
             Ok(Err(_)) => Err(ProposeError::Stopped("its state was closed".into())),
             Err(_) => Err(ProposeError::NoLeader),
         }
@@ -320,7 +313,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 if !matches!(response, Err(_) | Ok(AppendEntriesResponse::HigherVote(_))) {
                     self.elections.record_leader();
                 }
-                RaftResponse::Append(response)
+                RaftResponse::Append(response.map_err(Into::into))
             }
             RaftRequest::Vote(request) => {
                 let _in_progress = self.elections.begin_message();
@@ -328,7 +321,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 if matches!(&response, Ok(vote) if vote.vote_granted) {
                     self.elections.record_leader();
                 }
-                RaftResponse::Vote(response)
+                RaftResponse::Vote(response.map_err(Into::into))
             }
             RaftRequest::PreVote { last_log } => {
                 RaftResponse::PreVote(self.elections.handle_pre_vote(last_log))
@@ -343,7 +336,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 if matches!(&response, Ok(installed) if installed.vote == vote) {
                     self.elections.record_leader();
                 }
-                RaftResponse::Snapshot(response)
+                RaftResponse::Snapshot(response.map_err(Into::into))
             }
             RaftRequest::Propose(payload) => {
                 RaftResponse::Propose(self.append_command(payload, deadline).await)

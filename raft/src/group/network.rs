@@ -1,29 +1,32 @@
 //! The messages between members of a group, and the trait that transports them.
 //!
-//! The driver implements the transport: tonic in production, channels in tests, turmoil in the
-//! simulator. It can encode messages with [`RaftRequest::encode`] and [`RaftResponse::encode`].
+//! The node implements the transport, and encodes the messages with `postcard`. That format has no
+//! names of fields, so raise `WIRE_VERSION` in `transport` when a message changes.
 
-use super::types::{EncodedCommand, LogId, PeerAddress, RaftGroupId, Types, to_node_id};
+use super::types::{
+    EncodedCommand, LogId, PeerAddress, RaftGroupId, SnapshotMeta, Types, Vote, to_node_id,
+};
 use openraft::{
-    error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable},
+    error::{
+        Fatal, Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError,
+        Unreachable,
+    },
     network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory},
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
         InstallSnapshotResponse, VoteRequest, VoteResponse,
     },
 };
-use proto::id::NodeId;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use proto::{codec::bytes_field, id::NodeId};
+use serde::{Deserialize, Serialize};
 use std::{future::Future, iter, pin::Pin, sync::Arc, time::Duration};
 
-const VERSION: u8 = 1;
 /// The pause before the leader calls an unreachable member again. The transport reconnects by itself
 /// within this time. With openraft's 500 ms, a short interruption would outlast the leader's lease.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request to a member of a group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub enum RaftRequest {
     /// Entries, or a heartbeat.
     Append(AppendEntriesRequest<Types>),
@@ -37,36 +40,65 @@ pub enum RaftRequest {
     /// The leader wants the callee to lead the group.
     TakeLeadership,
     /// A part of a snapshot.
-    Snapshot(InstallSnapshotRequest<Types>),
+    Snapshot(#[serde(with = "SnapshotRequestFields")] InstallSnapshotRequest<Types>),
     /// A command for the leader to append.
     Propose(EncodedCommand),
     /// Requests the index that a node must have applied before it serves a linearizable read.
     ReadIndex,
 }
 
+/// Encodes openraft's request with its data in one piece.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "InstallSnapshotRequest<Types>")]
+struct SnapshotRequestFields {
+    vote: Vote,
+    meta: SnapshotMeta,
+    offset: u64,
+    #[serde(with = "bytes_field")]
+    data: Vec<u8>,
+    done: bool,
+}
+
 /// The response to the [`RaftRequest`] of the same name.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub enum RaftResponse {
     /// The response to entries or a heartbeat.
-    Append(Result<AppendEntriesResponse<u64>, RaftError<u64>>),
+    Append(Result<AppendEntriesResponse<u64>, RaftMemberError>),
     /// The response to a candidate.
-    Vote(Result<VoteResponse<u64>, RaftError<u64>>),
+    Vote(Result<VoteResponse<u64>, RaftMemberError>),
     /// Whether the member would vote for the caller.
     PreVote(bool),
     /// Whether the member leads the group now.
     TakeLeadership(bool),
     /// The response to a part of a snapshot.
-    Snapshot(Result<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>>),
+    Snapshot(Result<InstallSnapshotResponse<u64>, RaftMemberError<InstallSnapshotError>>),
     /// The index of the command's entry, and the outcome.
     Propose(Result<(u64, EncodedCommand), LeaderRequestError>),
     /// The index; 0 if the log is empty.
     ReadIndex(Result<u64, LeaderRequestError>),
 }
 
+/// A [`RaftError`] without the causes of a fatal error. Those nest to any depth, so a malformed
+/// response could overflow the stack of its decoder.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum RaftMemberError<E = Infallible> {
+    /// The member refused the request.
+    Refused(E),
+    /// The group has stopped on the member, which logs the cause.
+    Stopped,
+}
+
+impl<E> From<RaftError<u64, E>> for RaftMemberError<E> {
+    fn from(error: RaftError<u64, E>) -> Self {
+        match error {
+            RaftError::APIError(error) => Self::Refused(error),
+            RaftError::Fatal(_) => Self::Stopped,
+        }
+    }
+}
+
 /// Why a member did not handle a request that needs a leader with a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(rename_all = "snake_case")]
 pub enum LeaderRequestError {
     /// The member is not the leader. The request had no effect.
     #[error("this node is not the leader")]
@@ -106,75 +138,6 @@ pub trait PeerNetwork: Send + Sync + 'static {
         group: RaftGroupId,
         request: RaftRequest,
     ) -> RaftCallFuture;
-}
-
-/// A message that cannot be decoded.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a raft message cannot be decoded: {0}")]
-pub struct InvalidMessageError(String);
-
-impl RaftRequest {
-    /// Encodes the message. A snapshot's bytes follow the JSON unchanged.
-    #[must_use]
-    pub fn encode(mut self) -> Vec<u8> {
-        let data = if let Self::Snapshot(piece) = &mut self {
-            std::mem::take(&mut piece.data)
-        } else {
-            Vec::new()
-        };
-        encode(&self, &data)
-    }
-
-    /// Decodes a message.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidMessageError> {
-        let (mut request, data) = decode::<Self>(bytes)?;
-        if let Self::Snapshot(piece) = &mut request {
-            piece.data = data.to_vec();
-        }
-        Ok(request)
-    }
-}
-
-impl RaftResponse {
-    /// Encodes the message.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self, &[])
-    }
-
-    /// Decodes a message.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidMessageError> {
-        decode(bytes).map(|(response, _)| response)
-    }
-}
-
-fn encode<T: Serialize>(message: &T, data: &[u8]) -> Vec<u8> {
-    let json = serde_json::to_vec(message).expect("messages are plain data, which JSON can hold");
-    let length = u32::try_from(json.len()).expect("a message is far below 4 GiB");
-    let mut bytes = vec![VERSION];
-    bytes.extend(length.to_le_bytes());
-    bytes.extend(json);
-    bytes.extend(data);
-    bytes
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), InvalidMessageError> {
-    let invalid = |reason: &str| InvalidMessageError(reason.to_owned());
-    let (version, rest) = bytes.split_first().ok_or_else(|| invalid("it is empty"))?;
-    if *version != VERSION {
-        return Err(InvalidMessageError(format!(
-            "its version is {version}, and this release supports {VERSION}"
-        )));
-    }
-    let (length, rest) = rest
-        .split_first_chunk::<4>()
-        .ok_or_else(|| invalid("it is truncated"))?;
-    let (json, data) = rest
-        .split_at_checked(u32::from_le_bytes(*length) as usize)
-        .ok_or_else(|| invalid("it is truncated"))?;
-    let message =
-        serde_json::from_slice(json).map_err(|error| InvalidMessageError(error.to_string()))?;
-    Ok((message, data))
 }
 
 /// Creates openraft's connections to the members.
@@ -220,7 +183,14 @@ impl RaftPeerConnection {
         })
     }
 
-    fn remote_error<E: std::error::Error>(&self, error: E) -> Rpc<E> {
+    fn remote_error<E: std::error::Error>(
+        &self,
+        error: RaftMemberError<E>,
+    ) -> Rpc<RaftError<u64, E>> {
+        let error = match error {
+            RaftMemberError::Refused(error) => RaftError::APIError(error),
+            RaftMemberError::Stopped => RaftError::Fatal(Fatal::Stopped),
+        };
         RemoteError::new(self.target, error).into()
     }
 

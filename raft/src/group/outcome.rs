@@ -1,8 +1,8 @@
 //! The results that a group returns to its node: outcomes, errors, status.
 
 use super::{log::LogFileError, state_machine::OpenStateError};
-use proto::id::{NodeId, Revision};
-use std::{collections::BTreeSet, sync::Arc};
+use proto::id::NodeId;
+use std::collections::BTreeSet;
 
 /// The result of a command that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,17 +10,6 @@ pub struct AppliedCommand<O> {
     /// The index of the command's entry.
     pub index: u64,
     pub outcome: O,
-}
-
-/// The newest committed state on this node.
-#[derive(Debug, Clone)]
-pub struct CommittedMetadata<S> {
-    /// The state.
-    pub state: Arc<S>,
-    /// Its revision.
-    pub revision: Revision,
-    /// The index of the last applied entry.
-    pub index: u64,
 }
 
 /// Why a command has no outcome.

@@ -41,6 +41,14 @@ pub struct CommittedState<S> {
     pub last_applied: Option<LogId>,
 }
 
+impl<S> CommittedState<S> {
+    /// The index of the last applied entry; 0 if there is none.
+    #[must_use]
+    pub fn index(&self) -> u64 {
+        self.last_applied.map_or(0, |log_id| log_id.index)
+    }
+}
+
 /// A state machine and its files.
 pub struct StateMachineStore<S: StateMachine> {
     state: Arc<S>,

@@ -2,7 +2,7 @@
 //!
 //! Both kinds of groups use the same types: commands and outcomes are text on the network and in
 //! the log, so log, network and applied state are implemented once. Node ids are plain numbers here
-//! and [`NodeId`] elsewhere, because openraft's own tests create ids from numbers.
+//! and [`NodeId`] in other code, because openraft's own tests create ids from numbers.
 
 use super::runtime::RaftRuntime;
 use proto::id::{NodeId, RegionId};

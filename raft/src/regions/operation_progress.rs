@@ -145,7 +145,7 @@ pub fn evaluate_progress(
 #[derive(Clone, Copy)]
 struct LongestStream {
     position: StreamPosition,
-    holder: RegionId,
+    region: RegionId,
 }
 
 struct ProgressEvaluator<'a> {
@@ -358,7 +358,7 @@ impl<'a> ProgressEvaluator<'a> {
                             shard,
                             origin,
                             residency,
-                            source_region: stream.holder,
+                            source_region: stream.region,
                             target_node: *to,
                         });
                     }
@@ -382,12 +382,12 @@ impl<'a> ProgressEvaluator<'a> {
         all: &[RegionId],
     ) -> BTreeMap<ResidencyId, LongestStream> {
         let mut longest: BTreeMap<ResidencyId, LongestStream> = BTreeMap::new();
-        for holder in all {
-            let report = self.shard_report(*holder, shard);
+        for region in all {
+            let report = self.shard_report(*region, shard);
             let streams = report.into_iter();
             for stream in streams.flat_map(|(_, shard)| shard.streams_of(origin)) {
-                let (position, holder) = (stream.position(), *holder);
-                let longest_stream = LongestStream { position, holder };
+                let (position, region) = (stream.position(), *region);
+                let longest_stream = LongestStream { position, region };
                 let most = longest.entry(stream.residency).or_insert(longest_stream);
                 if position > most.position {
                     *most = longest_stream;

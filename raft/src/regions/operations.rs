@@ -186,13 +186,13 @@ fn describe_steps(
 
 /// The views that only this region holds.
 fn views_only_in(registry: &Registry, own_region_id: RegionId) -> Vec<String> {
-    let is_only_holder = |residency| {
-        let holders = registry.residency_regions(residency);
-        let mut others = holders.iter().filter(|region| **region != own_region_id);
-        holders.contains(&own_region_id)
+    let is_only_region = |residency| {
+        let regions = registry.residency_regions(residency);
+        let mut others = regions.iter().filter(|region| **region != own_region_id);
+        regions.contains(&own_region_id)
             && !others.any(|region| registry.regions[region].state.is_required_for_operations())
     };
     let views = registry.views.values();
-    let matching = views.filter(|view| is_only_holder(view.residency));
+    let matching = views.filter(|view| is_only_region(view.residency));
     matching.map(|view| view.label()).collect()
 }

@@ -1,7 +1,11 @@
 //! Access control: the tokens of a cluster, and the roles that they grant.
 //!
 //! The registry stores only the hash of a token's secret; the caller who creates the token sees the
-//! secret once. The gateway hashes and compares secrets, and decides who may create tokens.
+//! secret once. The gateway checks the secrets of callers, and decides who may create tokens.
+
+mod secret;
+
+pub use secret::{InvalidTokenError, TokenSecret};
 
 use super::state::Registry;
 use proto::{

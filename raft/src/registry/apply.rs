@@ -9,6 +9,7 @@ use super::{
     state::{Registry, View},
 };
 use proto::{
+    conversion::value_text::format_micros,
     id::{NodeId, RegionId, Revision, ViewId},
     limits::REGIONS,
     reason::{ErrorReason, RequestError},
@@ -377,7 +378,5 @@ impl Registry {
 }
 
 fn format_time(time: EventTime) -> String {
-    let micros = i64::try_from(time.micros()).unwrap_or(i64::MAX);
-    jiff::Timestamp::from_microsecond(micros)
-        .map_or_else(|_| format!("{micros} µs"), |time| time.to_string())
+    format_micros(time.micros().cast_signed())
 }

@@ -82,15 +82,15 @@ impl Catalog {
     #[must_use]
     pub fn from_registry(registry: &Registry, previous: &Self) -> Self {
         let views = registry.views.iter().map(|(id, view)| {
-            let holders = registry.residency_regions(view.residency);
+            let regions = registry.residency_regions(view.residency);
             let present = previous.views.get(id);
             let unchanged =
-                present.filter(|old| Arc::ptr_eq(&old.view, view) && old.regions == holders);
+                present.filter(|old| Arc::ptr_eq(&old.view, view) && old.regions == regions);
             (
                 *id,
                 unchanged
                     .cloned()
-                    .unwrap_or_else(|| Arc::new(catalog_view(registry, view, holders))),
+                    .unwrap_or_else(|| Arc::new(catalog_view(registry, view, regions))),
             )
         });
         let views = views.collect();
@@ -230,7 +230,7 @@ impl CatalogView {
     }
 }
 
-fn catalog_view(registry: &Registry, view: &Arc<View>, holders: BTreeSet<RegionId>) -> CatalogView {
+fn catalog_view(registry: &Registry, view: &Arc<View>, regions: BTreeSet<RegionId>) -> CatalogView {
     let default = |feature: &Feature| {
         let value = feature.default.as_ref()?.value(feature.ty()).ok()?;
         value.encode(feature.ty()).ok().map(Bytes::from)
@@ -238,7 +238,7 @@ fn catalog_view(registry: &Registry, view: &Arc<View>, holders: BTreeSet<RegionI
     let names = view.features.iter().enumerate();
     CatalogView {
         entity: registry.entities[&view.entity].clone(),
-        regions: holders,
+        regions,
         schemas: view.row_schemas().collect(),
         defaults: view.features.iter().map(default).collect(),
         features: names

@@ -16,6 +16,7 @@ use proto::{
     schema::Combine,
     shard::EntityDistribution,
     types::{FeatureType, ScalarType},
+    version::OrderBy,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -107,6 +108,7 @@ pub struct ViewDefinition {
     pub purge_after: Option<HumanDuration>,
     /// Which of two writes wins; `event_time` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::order_by")]
     pub order_by: Option<OrderBy>,
     /// The allowed lateness: how old an event time may be when it is written; `none` (no limit) by
     /// default.
@@ -201,17 +203,6 @@ pub struct ServiceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::tags")]
     pub tags: Option<Vec<String>>,
-}
-
-/// Which of two writes of a cell wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum OrderBy {
-    /// The write with the later event time.
-    #[default]
-    EventTime,
-    /// The write that was accepted later.
-    WriteTime,
 }
 
 /// How regions that do not hold a view answer lookups of it.

@@ -3,9 +3,8 @@
 //! The registry stores them in this form, which JSON, YAML and text have in common. Numbers that
 //! JSON cannot express are the texts `NaN`, `Infinity` and `-Infinity`, as everywhere in Atoll.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use half::f16;
 use proto::{
+    conversion::value_json,
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,
 };
@@ -33,123 +32,52 @@ pub enum Literal {
 
 impl Literal {
     fn float(number: f64) -> Self {
-        match number {
-            n if n.is_finite() => Self::Float(n),
-            n if n.is_nan() => Self::Text("NaN".into()),
-            n if n > 0.0 => Self::Text("Infinity".into()),
-            _ => Self::Text("-Infinity".into()),
+        if number.is_finite() {
+            Self::Float(number)
+        } else {
+            Self::Text(value_json::non_finite_name(number).into())
         }
     }
 
     /// Converts the literal to a value of a type, or returns an error message.
     pub fn value(&self, ty: FeatureType) -> Result<TypedValue, String> {
-        let found = match (ty, self) {
-            (_, Self::Null) => Some(TypedValue::Null),
-            (FeatureType::Scalar(scalar), literal) => literal.scalar(scalar),
-            (FeatureType::List(scalar), Self::List(items)) => items
-                .iter()
-                .map(|item| item.scalar(scalar))
-                .collect::<Option<_>>()
-                .map(TypedValue::List),
-            (FeatureType::Vector(element, dimension), Self::List(items))
-                if items.len() == dimension as usize =>
+        self.convert(ty)
+            .ok_or_else(|| format!("{self} is not a value of type {ty}"))
+    }
+
+    /// Follows the rules for JSON, but is stricter about numbers, and takes an integer for a time as
+    /// microseconds since 1970.
+    fn convert(&self, ty: FeatureType) -> Option<TypedValue> {
+        const TIME: FeatureType = FeatureType::Scalar(ScalarType::Timestamp);
+        match (ty, self) {
+            (TIME, Self::Integer(micros)) => Some(TypedValue::Timestamp(*micros)),
+            (FeatureType::List(ScalarType::Timestamp), Self::List(items))
+                if !items.contains(&Self::Null) =>
             {
-                vector(element, items)
+                let times = items.iter().map(|item| item.convert(TIME));
+                times.collect::<Option<_>>().map(TypedValue::List)
             }
-            (FeatureType::List(_) | FeatureType::Vector(..), _) => None,
-        };
-        found.ok_or_else(|| format!("{self} is not a value of type {ty}"))
-    }
-
-    fn scalar(&self, scalar: ScalarType) -> Option<TypedValue> {
-        match scalar {
-            ScalarType::Bool => {
-                if let Self::Bool(value) = self {
-                    Some(TypedValue::Bool(*value))
-                } else {
-                    None
-                }
-            }
-            ScalarType::Int32 => i32::try_from(self.integer()?).ok().map(TypedValue::Int32),
-            ScalarType::Int64 => self.integer().map(TypedValue::Int64),
-            ScalarType::Float32 => to_float32(self.number()?).map(TypedValue::Float32),
-            ScalarType::Float64 => self.number().map(TypedValue::Float64),
-            ScalarType::String => self.text().map(|text| TypedValue::String(text.to_owned())),
-            ScalarType::Bytes => STANDARD.decode(self.text()?).ok().map(TypedValue::Bytes),
-            ScalarType::Timestamp => self.timestamp().map(TypedValue::Timestamp),
+            _ if self.has_wrong_number(ty) => None,
+            _ => value_json::convert(ty, &serde_json::to_value(self).ok()?).ok(),
         }
     }
 
-    fn text(&self) -> Option<&str> {
-        if let Self::Text(text) = self {
-            Some(text)
-        } else {
-            None
-        }
-    }
-
-    fn integer(&self) -> Option<i64> {
+    /// Whether it has a float for an integer type, or for a float type an integer above 2^53, whose
+    /// nearest float64 may be another number.
+    fn has_wrong_number(&self, ty: FeatureType) -> bool {
+        let is_integer_type = matches!(
+            ty,
+            FeatureType::Scalar(ScalarType::Int32 | ScalarType::Int64)
+                | FeatureType::List(ScalarType::Int32 | ScalarType::Int64)
+                | FeatureType::Vector(ElementType::Int8, _)
+        );
         match self {
-            Self::Integer(number) => Some(*number),
-            Self::Text(text) => text.parse().ok(),
-            Self::Null | Self::Bool(_) | Self::Float(_) | Self::List(_) => None,
+            Self::Float(_) => is_integer_type,
+            Self::Integer(number) => !is_integer_type && number.unsigned_abs() > 1 << 53,
+            Self::List(items) => items.iter().any(|item| item.has_wrong_number(ty)),
+            Self::Null | Self::Bool(_) | Self::Text(_) => false,
         }
     }
-
-    fn number(&self) -> Option<f64> {
-        match self {
-            Self::Float(number) => Some(*number),
-            // An integer above 2^53 may have no exact float64, and the nearest one would be a wrong
-            // value.
-            Self::Integer(number) => (number.unsigned_abs() <= 1 << 53).then_some(*number as f64),
-            Self::Text(text) => match text.as_str() {
-                "NaN" => Some(f64::NAN),
-                "Infinity" => Some(f64::INFINITY),
-                "-Infinity" => Some(f64::NEG_INFINITY),
-                _ => None,
-            },
-            Self::Null | Self::Bool(_) | Self::List(_) => None,
-        }
-    }
-
-    fn timestamp(&self) -> Option<i64> {
-        match self {
-            Self::Integer(micros) => Some(*micros),
-            Self::Text(text) => text
-                .parse::<jiff::Timestamp>()
-                .ok()
-                .map(jiff::Timestamp::as_microsecond),
-            Self::Null | Self::Bool(_) | Self::Float(_) | Self::List(_) => None,
-        }
-    }
-}
-
-/// Returns the nearest float32; `None` for a finite number that is too large.
-fn to_float32(number: f64) -> Option<f32> {
-    let rounded = number as f32;
-    (rounded.is_finite() || !number.is_finite()).then_some(rounded)
-}
-
-fn vector(element: ElementType, items: &[Literal]) -> Option<TypedValue> {
-    let mut numbers = items.iter().map(Literal::number);
-    Some(match element {
-        ElementType::Float32 => {
-            TypedValue::Float32Vector(numbers.map(|n| to_float32(n?)).collect::<Option<_>>()?)
-        }
-        ElementType::Float16 => TypedValue::Float16Vector(
-            numbers
-                .map(|n| {
-                    n.map(f16::from_f64)
-                        .filter(|half| half.is_finite() || !n.is_some_and(f64::is_finite))
-                })
-                .collect::<Option<_>>()?,
-        ),
-        ElementType::Int8 => {
-            let integers = items.iter().map(|item| i8::try_from(item.integer()?).ok());
-            numbers.by_ref().for_each(drop);
-            TypedValue::Int8Vector(integers.collect::<Option<_>>()?)
-        }
-    })
 }
 
 impl fmt::Display for Literal {
@@ -234,6 +162,7 @@ impl JsonSchema for Literal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use half::f16;
 
     fn check(json: &str, ty: &str, expected: Option<TypedValue>) {
         let literal: Literal = serde_json::from_str(json).unwrap();
@@ -278,6 +207,9 @@ mod tests {
             "list<string>",
             Some(TypedValue::List(vec![TypedValue::String("a".into())])),
         );
+        check("5", "timestamp", Some(TypedValue::Timestamp(5)));
+        let times = TypedValue::List(vec![TypedValue::Timestamp(5)]);
+        check("[5]", "list<timestamp>", Some(times));
         check("null", "int64", Some(TypedValue::Null));
     }
 
@@ -293,6 +225,8 @@ mod tests {
             ("1", "string"),
             ("[1]", "vector<int8, 2>"),
             ("[null]", "list<int64>"),
+            ("[null]", "list<timestamp>"),
+            ("[1.0]", "vector<int8, 1>"),
             ("\"not base64!\"", "bytes"),
         ] {
             check(json, ty, None);

@@ -247,9 +247,9 @@ impl Registry {
         backup_registry: Self,
         regions: &BTreeMap<RegionId, RegionId>,
     ) -> Result<(), RequestError> {
-        let translate_regions = |(id, holders): (ResidencyId, BTreeSet<RegionId>)| {
-            let holders = holders.iter().filter_map(|region| regions.get(region));
-            (id, holders.copied().collect())
+        let translate_regions = |(id, region_ids): (ResidencyId, BTreeSet<RegionId>)| {
+            let region_ids = region_ids.iter().filter_map(|region| regions.get(region));
+            (id, region_ids.copied().collect())
         };
         self.residencies = backup_registry
             .residencies
@@ -258,8 +258,8 @@ impl Registry {
             .collect();
         for view in backup_registry.views.values() {
             if self.residency_regions(view.residency).is_empty() {
-                let holders = self.residencies.get(&view.residency);
-                let names: Vec<&str> = holders
+                let region_ids = self.residencies.get(&view.residency);
+                let names: Vec<&str> = region_ids
                     .into_iter()
                     .flatten()
                     .filter_map(|id| self.regions.get(id))

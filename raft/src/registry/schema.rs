@@ -54,6 +54,10 @@ pub(super) fn copies(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "enum": ["sharded", "every_node"] })
 }
 
+pub(super) fn order_by(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["event_time", "write_time", null] })
+}
+
 pub(super) fn combine(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "enum": ["latest", "sum", "min", "max", null] })
 }

@@ -7,7 +7,7 @@
 
 use super::{
     access::AccessControl,
-    definition::{OrderBy, RemoteReads},
+    definition::RemoteReads,
     duration::{DurationLimit, HumanDuration},
     history::HistoryEntry,
     literal::Literal,
@@ -27,6 +27,7 @@ use proto::{
     shard::EntityDistribution,
     time::EventTime,
     types::{FeatureType, ScalarType},
+    version::OrderBy,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -417,9 +418,9 @@ impl Registry {
     /// will accept them soon.
     #[must_use]
     pub fn writable_regions(&self, residency: ResidencyId) -> BTreeSet<RegionId> {
-        let holders = self.residency_regions(residency);
+        let all_regions = self.residency_regions(residency);
         let filter_by_state = |matches: &dyn Fn(RegionState) -> bool| {
-            let mut region_ids = holders.clone();
+            let mut region_ids = all_regions.clone();
             region_ids.retain(|region| matches(self.regions[region].state));
             region_ids
         };

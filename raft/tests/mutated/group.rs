@@ -25,6 +25,7 @@ use raft::{
     },
     state_machine::{StateMachine as _, VersionedCommand as _},
 };
+use serde::{Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
@@ -340,13 +341,7 @@ fn mutated_messages_are_decoded_or_refused() {
         }),
         RaftRequest::Propose(EncodedCommand("\u{1}{}".into())),
     ];
-    let encoded: Vec<Vec<u8>> = requests.into_iter().map(RaftRequest::encode).collect();
-    let encoded: Vec<&[u8]> = encoded.iter().map(Vec::as_slice).collect();
-    mutations::check(RUNS * 4, &encoded, |mutated| {
-        if let Ok(request) = RaftRequest::decode(mutated) {
-            assert!(RaftRequest::decode(&request.encode()).is_ok());
-        }
-    });
+    check_mutated_messages(&requests);
     let leader = Some((NodeId(2), PeerAddress::default()));
     let responses = [
         RaftResponse::Propose(Ok((7, EncodedCommand("\u{1}{}".into())))),
@@ -354,11 +349,16 @@ fn mutated_messages_are_decoded_or_refused() {
         RaftResponse::ReadIndex(Err(LeaderRequestError::TimedOut)),
         RaftResponse::ReadIndex(Ok(9)),
     ];
-    let encoded: Vec<Vec<u8>> = responses.iter().map(RaftResponse::encode).collect();
+    check_mutated_messages(&responses);
+}
+
+fn check_mutated_messages<Message: Serialize + DeserializeOwned>(messages: &[Message]) {
+    let encode = |message: &Message| postcard::to_extend(message, Vec::new()).unwrap();
+    let encoded: Vec<Vec<u8>> = messages.iter().map(encode).collect();
     let encoded: Vec<&[u8]> = encoded.iter().map(Vec::as_slice).collect();
     mutations::check(RUNS * 4, &encoded, |mutated| {
-        if let Ok(response) = RaftResponse::decode(mutated) {
-            assert!(RaftResponse::decode(&response.encode()).is_ok());
+        if let Ok(message) = postcard::from_bytes::<Message>(mutated) {
+            assert!(postcard::from_bytes::<Message>(&encode(&message)).is_ok());
         }
     });
 }

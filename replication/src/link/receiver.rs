@@ -35,6 +35,7 @@ use crate::{
 use proto::{
     entry::EntryKind, hlc::Hlc, limits::MAX_CLOCK_OFFSET, link::LinkEntry, token::StreamPosition,
 };
+use serde::{Deserialize, Serialize};
 use state::{LossEvidence, ReceiverState};
 use std::{collections::VecDeque, time::Duration};
 
@@ -81,7 +82,7 @@ pub enum LinkEvent {
 }
 
 /// Where to start reading a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadStart {
     Position(u64),
     /// At the records that entered the transport at this wall clock time or later.

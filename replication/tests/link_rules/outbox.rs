@@ -109,10 +109,7 @@ fn refused_entries_are_sent_again_once_the_transport_has_capacity() {
             position: stream_position(1, 2),
         },
     );
-    assert_eq!(
-        sent_sequences(&step(&mut outbox, OutboxEvent::Ready(write(1, 4)))),
-        []
-    );
+    assert!(sent_sequences(&step(&mut outbox, OutboxEvent::Ready(write(1, 4)))).is_empty());
     step(&mut outbox, delivered(1, stream_position(1, 3)));
     assert_eq!(
         outbox.delivered(),
@@ -183,7 +180,7 @@ fn log_read_of_an_earlier_session_is_ignored() {
             entries,
         },
     );
-    assert_eq!(sent_sequences(&effects), []);
+    assert!(sent_sequences(&effects).is_empty());
 }
 
 #[test]

@@ -40,10 +40,13 @@ struct Shard {
 }
 
 impl Shard {
-    fn new(holders: &[u16]) -> Self {
+    fn new(other_regions: &[u16]) -> Self {
         Self {
             collector: TombstoneCollector::default(),
-            other_regions: holders.iter().map(|region| RegionId(*region)).collect(),
+            other_regions: other_regions
+                .iter()
+                .map(|region| RegionId(*region))
+                .collect(),
             watermarks: TombstoneWatermarks::default(),
             written: 1_000,
             now_micros: 0,

@@ -201,7 +201,7 @@ pub async fn lose_disk(context: DiskLossContext) -> Result<(), Box<dyn Error>> {
     let deadline = start + disk_loss.restarts_at - Duration::from_millis(50);
     let has_leader = timeout_at(deadline, have_others_settled_leader(host));
     if has_leader.await != Ok(true)
-        || !has_in_sync_replicas_elsewhere(&node_log.lines(), machine.node_id())
+        || !has_other_in_sync_replicas(&node_log.lines(), machine.node_id())
     {
         return Ok(());
     }
@@ -227,7 +227,7 @@ async fn have_others_settled_leader(host: usize) -> bool {
 
 /// Returns whether the newest configuration of each shard has an in-sync replica on another node
 /// than `node`.
-fn has_in_sync_replicas_elsewhere(lines: &[NodeLogLine], node: Option<NodeId>) -> bool {
+fn has_other_in_sync_replicas(lines: &[NodeLogLine], node: Option<NodeId>) -> bool {
     let mut newest = BTreeMap::<u64, (u64, bool)>::new();
     for line in lines
         .iter()

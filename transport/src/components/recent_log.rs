@@ -1,4 +1,4 @@
-//! The newest lines of this process's log, for troubleshooting. The buffer has room for a few
+//! The newest lines of this process's log, for troubleshooting. The buffer has space for a few
 //! minutes of log lines, even with many errors.
 
 use parking_lot::Mutex;

@@ -13,7 +13,7 @@ use crate::{
     security::{AcceptedPeerConnection, PeerProof},
 };
 use futures::FutureExt as _;
-use gateway::ConnectionTasks;
+use net::connection_limits::ConnectionTasks;
 use proto::id::{ClusterId, NodeId};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{

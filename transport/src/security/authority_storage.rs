@@ -1,14 +1,13 @@
 //! Creates and stores a cluster's certificate authority and its first token when the cluster is
 //! initialized.
 
-use super::{
-    CertificateAuthority, CredentialsError, FIRST_TOKEN, certificate_authority::credentials_error,
-    random_bits,
-};
+use super::{CertificateAuthority, FIRST_TOKEN, random_bits};
 use crate::components::NodeStorage;
-use gateway::access::TokenSecret;
+use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
-use raft::registry::access::{AccessRole, AccessToken, ClusterSecurity, RoleGrant, TokenPurpose};
+use raft::registry::access::{
+    AccessRole, AccessToken, ClusterSecurity, RoleGrant, TokenPurpose, TokenSecret,
+};
 
 /// The authority's private key. Only nodes that may sign have it.
 pub(super) const AUTHORITY_KEY: &str = "authority.key";

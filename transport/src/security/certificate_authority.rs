@@ -6,6 +6,7 @@
 //! registry.
 
 use super::node_identity::{CertificateRequest, encode_hex, public_key_bytes};
+use net::tls::{CredentialsError, credentials_error};
 use proto::id::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -28,24 +29,6 @@ const MAX_NAMES: usize = 32;
 
 pub struct CertificateAuthority {
     key: KeyPair,
-}
-
-/// A key, a certificate or a secret could not be created, read or used.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {action}: {reason}")]
-pub struct CredentialsError {
-    /// The action that failed.
-    pub action: &'static str,
-    pub reason: String,
-}
-
-pub(super) fn credentials_error<E: std::fmt::Display>(
-    action: &'static str,
-) -> impl FnOnce(E) -> CredentialsError {
-    move |error| CredentialsError {
-        action,
-        reason: error.to_string(),
-    }
 }
 
 impl CertificateAuthority {

@@ -2,8 +2,8 @@
 //! certificate the node recognises the cluster, so that it reveals the secret to no one else.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::access::TokenSecret;
 use proto::id::ClusterId;
+use raft::registry::access::TokenSecret;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use webpki::anchor_from_trusted_cert;

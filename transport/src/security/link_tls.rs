@@ -1,10 +1,8 @@
 //! TLS for links between regions. QUIC requires TLS, so nodes of an insecure cluster use
 //! certificates that prove nothing.
 
-use super::{
-    certificate_authority::{CredentialsError, credentials_error},
-    peer_tls::{LinkTlsIdentity, PeerSecurity, disable_session_resumption, provider},
-};
+use super::peer_tls::{LinkTlsIdentity, PeerSecurity, disable_session_resumption};
+use net::tls::{CredentialsError, credentials_error, provider};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme,

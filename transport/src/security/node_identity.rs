@@ -1,11 +1,9 @@
 //! The identity of a node in a secure cluster: its key pair and the credentials that the authority
 //! issued.
 
-use super::{
-    authority_storage::AUTHORITY,
-    certificate_authority::{CertificateAuthority, CredentialsError, credentials_error},
-};
+use super::{authority_storage::AUTHORITY, certificate_authority::CertificateAuthority};
 use crate::components::NodeStorage;
+use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde::{Deserialize, Serialize};

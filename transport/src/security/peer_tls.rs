@@ -4,17 +4,16 @@
 //! use no TLS, and a peer's claimed id is trusted.
 
 use super::{
-    certificate_authority::{CredentialsError, credentials_error},
     node_identity::NodeIdentity,
     tls_error::{OwnCertificate, explain_tls_error},
 };
 use crate::components::{Clock, Connection};
+use net::tls::{CredentialsError, credentials_error, provider};
 use parking_lot::RwLock;
 use proto::id::{ClusterId, NodeId};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,
-    crypto::{CryptoProvider, ring::default_provider},
     pki_types::{
         CertificateDer, PrivateKeyDer, ServerName, UnixTime,
         pem::{Error as PemError, PemObject},
@@ -335,10 +334,6 @@ pub(super) fn disable_session_resumption(config: &mut ServerConfig) {
 
 fn first_certificate(chain: Option<&[CertificateDer<'_>]>) -> Option<CertificateDer<'static>> {
     chain?.first().map(|first| first.clone().into_owned())
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
 }
 
 pub(super) fn parse_certificate(pem: &str) -> Result<CertificateDer<'static>, CredentialsError> {

@@ -4,17 +4,17 @@
 //! While a node waits for its certificate, it accepts connections without TLS, and answers only
 //! that it is not ready.
 
-use super::{
-    certificate_authority::{CredentialsError, credentials_error},
-    peer_tls::{CertificateClock, disable_session_resumption, provider},
-};
+use super::peer_tls::{CertificateClock, disable_session_resumption};
 use crate::components::{Clock, Connection, Listener, accept_next};
 use async_trait::async_trait;
-use gateway::ConnectionTasks;
+use net::{
+    connection_limits::ConnectionTasks,
+    tls::{CredentialsError, certificates, credentials_error, provider},
+};
 use parking_lot::RwLock;
 use rustls::{
     RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{PrivateKeyDer, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
@@ -82,15 +82,6 @@ fn client_verifier(pem: &str) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsEr
     verifier
         .build()
         .map_err(credentials_error("use tls.client_ca_file"))
-}
-
-pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, ServerTlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let all = all.map_err(credentials_error("read a certificate"))?;
-    if all.is_empty() {
-        return Err(credentials_error("read a certificate")("the file has none"));
-    }
-    Ok(all)
 }
 
 impl SharedTlsAcceptor {

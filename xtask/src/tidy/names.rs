@@ -1,5 +1,4 @@
-//! Rules for names and words: a public type name exists once in the workspace, and neither names nor
-//! texts use a word for which `docs/reference/glossary.md` has a standard term.
+//! Rules for public type names: each exists once in the workspace, and says what the type is.
 
 use std::collections::BTreeMap;
 
@@ -13,44 +12,7 @@ const VAGUE_TYPES: &[&str] = &[
     "World",
 ];
 
-/// Words that Atoll does not use, with the standard term for each.
-const WORDS: &[(&[&str], &str)] = &[
-    (&["desk", "desks"], "handler"),
-    (&["detour", "detours"], "failover"),
-    (&["door", "doors"], "gateway or listener"),
-    (&["floor", "floors"], "expiry watermark"),
-    (&["gather", "gathers", "gathered"], "assemble"),
-    (&["hearsay"], "gossip"),
-    (&["judge", "judges", "judged"], "check or checker"),
-    (&["lineage", "lineages"], "incarnations"),
-    (&["mend", "mends", "mended", "mending"], "repair"),
-    (&["observer", "observers"], "read replica"),
-    (&["papers"], "credentials"),
-    (&["patrol", "patrols"], "scrubber"),
-    (&["planted"], "injected"),
-    (&["regain", "regained", "regaining"], "catch up"),
-    (&["rot", "rots", "rotten"], "corruption"),
-    (&["trail", "trails"], "audit log"),
-];
-
-/// Files that list the words themselves, or data that other programs wrote.
-const EXCLUDED_FILES: &[&str] = &["xtask/src/tidy/names.rs", "Cargo.lock", "LICENSE"];
-
-const TEXT_ENDINGS: &[&str] = &[
-    ".md", ".proto", ".py", ".rs", ".sh", ".toml", ".yaml", ".yml",
-];
-
 pub fn check(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
-    check_types(tree, findings);
-    for (path, text) in tree.texts() {
-        let is_text = TEXT_ENDINGS.iter().any(|ending| path.ends_with(ending));
-        if is_text && !EXCLUDED_FILES.contains(&path) {
-            check_words(path, text, findings);
-        }
-    }
-}
-
-fn check_types(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
     let mut places: BTreeMap<String, Vec<(&str, usize)>> = BTreeMap::new();
     for (path, text) in tree.texts_ending(".rs") {
         // `source` reports files that cannot be scanned.
@@ -78,35 +40,6 @@ fn check_types(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
             }
         }
     }
-}
-
-fn check_words(path: &str, text: &str, findings: &mut Vec<Finding>) {
-    for (line, number) in text.lines().zip(1..) {
-        let mut rest = line;
-        while let Some(start) = rest.find(|one: char| one.is_alphabetic()) {
-            let word_start = &rest[start..];
-            let end = word_start
-                .find(|one: char| !one.is_alphanumeric() && one != '_')
-                .unwrap_or(word_start.len());
-            let (word, after) = word_start.split_at(end);
-            // Calls such as `floor()` are functions of the standard library.
-            if !after.starts_with('(')
-                && let Some(term) = find_term(word)
-            {
-                let message = format!(
-                    "`{word}`: the field's term, and ours, is {term}; see docs/reference/glossary.md"
-                );
-                findings.push(Finding::for_line(path, number, message));
-            }
-            rest = after;
-        }
-    }
-}
-
-fn find_term(word: &str) -> Option<&'static str> {
-    let word = word.to_ascii_lowercase();
-    let found = WORDS.iter().find(|(words, _)| words.contains(&&*word));
-    found.map(|(_, term)| *term)
 }
 
 #[cfg(test)]
@@ -152,14 +85,5 @@ mod tests {
             findings_in(&files),
             &["a/src/lib.rs:1: `Told` says nothing"],
         );
-    }
-
-    #[test]
-    fn words_with_a_standard_term_are_found() {
-        let text = "Rows Mended by\nthe scrubber\n";
-        expect(findings_in(&[("a.md", text)]), &["a.md:1: `Mended`"]);
-        let code = "let floor = x.floor();\nlet recommended = 1;\n";
-        expect(findings_in(&[("a.rs", code)]), &["a.rs:1: `floor`"]);
-        expect(findings_in(&[("a.parquet", text)]), &[]);
     }
 }

@@ -1,7 +1,8 @@
 //! Tests how the columns of a file are assigned to a view.
 
 use super::*;
-use crate::definition::{ClientOrderBy, ClientView};
+use crate::definition::ClientView;
+use proto::version::OrderBy;
 
 fn view_schema() -> ViewSchema {
     let feature = |name: &str, ty: &str| ClientFeature {
@@ -15,7 +16,7 @@ fn view_schema() -> ViewSchema {
             name: "activity".to_owned(),
             version: 1,
             entity: "customer".to_owned(),
-            order_by: ClientOrderBy::EventTime,
+            order_by: OrderBy::EventTime,
             features: vec![feature("orders", "int64"), feature("lda_00", "float64")],
         },
         keys: vec![ClientJoinKey {

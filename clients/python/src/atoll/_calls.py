@@ -40,7 +40,7 @@ MIN_PAUSE_SECONDS = 0.005
 
 # A refusal with one of these reasons comes from the gateway and not from the request, so another one
 # may accept it.
-RETRY_ELSEWHERE = {"NOT_HELD_HERE", "NOT_A_GATEWAY", "REGION_READ_ONLY", "NOT_READY"}
+FAILOVER_REASONS = {"NOT_HELD_HERE", "NOT_A_GATEWAY", "REGION_READ_ONLY", "NOT_READY"}
 
 # With these reasons a gateway refuses every call, and not only those of one view or only writes.
 REFUSES_ALL_CALLS = {"NOT_A_GATEWAY", "NOT_READY"}
@@ -177,7 +177,7 @@ class Caller:
         """Returns the seconds to wait, or None if a retry does not help."""
         if failure.retry_after is not None:
             return max(failure.retry_after, MIN_PAUSE_SECONDS)
-        if is_other and (failure.reason in RETRY_ELSEWHERE or failure.code == UNAVAILABLE):
+        if is_other and (failure.reason in FAILOVER_REASONS or failure.code == UNAVAILABLE):
             return 0.0
         if failure.code == UNAVAILABLE:
             return FIRST_BACKOFF_SECONDS * 2 ** (failures - 1) * random.uniform(0.75, 1.25)

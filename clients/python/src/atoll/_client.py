@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 
 from ._calls import Call, Caller, Operation, Result
-from ._connection import FORK_GATE, Channels, ConnectionConfig, read_failure
+from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
 from ._lookup_request import Matrix, OnStale, new_lookup_request
 from ._lookup_result import LookupResult
@@ -291,7 +291,7 @@ class Client:
                 return stream.call(call)
             stream.close()
         try:
-            with FORK_GATE:
+            with FORK_BARRIER:
                 method = self._channels.method(call)
                 return method(call.request, timeout=call.timeout, metadata=self._config.metadata(call))
         except grpc.RpcError as error:

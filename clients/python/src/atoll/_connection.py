@@ -87,7 +87,7 @@ class ConnectionConfig:
         return [*headers, ("atoll-class", "bulk")] if call.is_bulk else headers
 
 
-class ForkGate:
+class ForkBarrier:
     """Lets `fork` wait until no thread of this process is in a call.
 
     gRPC cannot prepare for a fork during a call: calls in the child would then never end.
@@ -137,7 +137,7 @@ class ForkGate:
         self._is_forking = False
 
 
-FORK_GATE = ForkGate()
+FORK_BARRIER = ForkBarrier()
 
 
 class Channels:

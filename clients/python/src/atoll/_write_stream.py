@@ -18,7 +18,7 @@ import grpc
 
 from . import _messages as messages
 from ._calls import Call
-from ._connection import FORK_GATE, Channels, ConnectionConfig, read_failure
+from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure
 
 # A timeout in a header has at most 8 digits.
@@ -93,13 +93,13 @@ class WriteStream:
         finally:
             timer.cancel()
             timer.join()
-        if isinstance(reply, CallFailure) or FORK_GATE.is_forking:
+        if isinstance(reply, CallFailure) or FORK_BARRIER.is_forking:
             self.close()
         return reply
 
     def _open_stream(self, call: Call) -> Any:
         # For gRPC, an open stream is a call in progress.
-        self._cleanup.enter_context(FORK_GATE)
+        self._cleanup.enter_context(FORK_BARRIER)
         requests = self._requests = queue.SimpleQueue()
         method = self._channels.method(call)
         acks = method(iter(requests.get, None), metadata=_stream_metadata(self._config, call))

@@ -1,9 +1,10 @@
 //! Tests how requests and unread responses are counted, and what happens when memory is full.
 
 use super::*;
-use crate::{admission::RequestClass, environment::GatewayClock, metrics::RejectionMetrics};
+use crate::{admission::RequestClass, metrics::RejectionMetrics};
 use http_body_util::BodyExt as _;
-use std::sync::atomic::AtomicU64;
+use proto::environment::{Clock, ClockReading};
+use std::{sync::atomic::AtomicU64, time::Duration};
 
 #[test]
 fn large_requests_are_refused_until_others_are_done() {
@@ -36,13 +37,9 @@ fn large_requests_are_refused_until_others_are_done() {
 #[derive(Default)]
 pub struct SteppedClock(pub AtomicU64);
 
-impl GatewayClock for SteppedClock {
-    fn monotonic_micros(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn wall_micros(&self) -> u64 {
-        0
+impl Clock for SteppedClock {
+    fn now(&self) -> ClockReading {
+        ClockReading::new(Duration::from_micros(self.0.load(Ordering::Relaxed)), 0)
     }
 }
 
@@ -74,7 +71,7 @@ async fn response_is_sent_in_slices_and_counted_until_it_is_read() {
 async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
     let clock = Arc::<SteppedClock>::default();
     let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        Arc::clone(&clock) as Arc<dyn Clock>,
         RejectionMetrics::default(),
     );
     let running = || {
@@ -121,7 +118,7 @@ async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
 async fn old_unread_responses_are_dropped_when_memory_is_full() {
     let clock = Arc::<SteppedClock>::default();
     let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn GatewayClock>,
+        Arc::clone(&clock) as Arc<dyn Clock>,
         RejectionMetrics::default(),
     );
     let add_response =

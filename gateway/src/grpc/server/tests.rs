@@ -1,9 +1,9 @@
 //! Tests the start and the end of connections, and which calls run on the task of a connection.
 
 use super::*;
-use crate::connection_limits::OPEN_TIMEOUT;
 use axum::http::StatusCode;
 use h2::client::{self, SendRequest};
+use net::connection_limits::OPEN_TIMEOUT;
 use std::{
     future::poll_fn,
     io,

@@ -1,9 +1,11 @@
 //! Parses and formats times in Feast's formats.
 
 use super::FeastCompatibility;
-use crate::time_format::format_timestamp;
 use jiff::{SignedDuration, civil::DateTime, tz::Offset};
-use proto::time::{EPOCH, TimeUnit};
+use proto::{
+    conversion::value_text::format_timestamp,
+    time::{EPOCH, TimeUnit},
+};
 use serde_json::Value;
 
 /// Parses an event time into microseconds: ISO 8601 with a time zone, or without one in UTC.

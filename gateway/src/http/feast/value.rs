@@ -90,7 +90,7 @@ fn to_integer(value: &Value) -> Result<Value, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::scalar::parse_value;
+    use proto::conversion::value_json;
 
     fn check(ty: &str, value: Value, spec: Option<Value>, python: Option<Value>) {
         let ty: FeatureType = ty.parse().unwrap();
@@ -122,8 +122,9 @@ mod tests {
             for (cell, is_accepted) in [(exact, true), (rounded, true), (refused, false)] {
                 for example in cell.split('`').skip(1).step_by(2) {
                     let value = serde_json::from_str(example).unwrap();
-                    let result = convert_feature(&value, ty, FeastCompatibility::Spec)
-                        .and_then(|converted| parse_value(&converted, ty));
+                    let result = convert_feature(&value, ty, FeastCompatibility::Spec).and_then(
+                        |converted| value_json::convert(ty, &converted).map_err(|error| error.0),
+                    );
                     assert_eq!(result.is_ok(), is_accepted, "{example} as {ty}: {result:?}");
                 }
             }

@@ -7,14 +7,13 @@ use crate::{
     http::{
         body::JsonObject,
         lookup::{KeyValueBuffer, parse_key_value},
-        scalar::parse_value,
-        text::parse_time_micros,
     },
     suggestion,
     write::rows::NO_EVENT_TIME,
 };
 use bytes::Bytes;
 use proto::{
+    conversion::value_json,
     id::FeatureId,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
@@ -177,8 +176,8 @@ impl<'a> ViewRowsBuilder<'a> {
     fn parse_event_time(&self, object: &JsonObject) -> Result<i64, RequestError> {
         match object.get(EVENT_TIME).filter(|time| !time.is_null()) {
             None => Ok(NO_EVENT_TIME),
-            Some(time) => parse_time_micros(time).map_err(|error| {
-                RequestError::for_field(ErrorReason::WrongType, EVENT_TIME, error)
+            Some(time) => value_json::convert_time(time).map_err(|error| {
+                RequestError::for_field(ErrorReason::WrongType, EVENT_TIME, error.0)
             }),
         }
     }
@@ -198,7 +197,7 @@ impl<'a> ViewRowsBuilder<'a> {
                 format!("feature {name} is {ty}: {fault}"),
             )
         };
-        let value = parse_value(json, ty).map_err(new_type_error)?;
+        let value = value_json::convert(ty, json).map_err(|error| new_type_error(error.0))?;
         let row_count = self.row_count;
         let new_bytes = &mut self.new_bytes;
         let column = self.features.entry(feature).or_insert_with(|| {

@@ -1,12 +1,14 @@
 //! The JSON response of a write.
 
-use crate::{http::text::encode_bytes, time_format::format_timestamp};
 use axum::{
     Json,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use proto::request::RequestId;
+use proto::{
+    conversion::value_text::{encode_bytes, format_timestamp},
+    request::RequestId,
+};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use wire::packed;

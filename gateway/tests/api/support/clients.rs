@@ -32,7 +32,7 @@ impl GatewayHarness {
             self.gateway.guard().clone(),
             Arc::clone(self.gateway.admission()),
             connections,
-            gateway::MAX_CONNECTIONS,
+            net::connection_limits::MAX_CONNECTIONS,
             std::future::pending(),
         ));
         let connector = service_fn(move |_: Uri| {

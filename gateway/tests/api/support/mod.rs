@@ -9,15 +9,14 @@ pub mod rows;
 use gateway::{
     Gateway, GatewayConfig, GatewayDependencies, Readiness,
     access::{AccessGuard, Caller},
-    catalog::{CatalogProvider, GatewayCatalog},
+    catalog::GatewayCatalog,
     cluster::{ClusterBackend, ErasureRetention},
-    environment::{GatewayClock, Randomness},
     error::ApiError,
     http::FeastConfig,
     registry::RegistryBackend,
 };
-use parking_lot::Mutex;
 use proto::{
+    environment::{Clock, ClockReading, Entropy},
     id::{ResidencyId, Revision},
     reason::ErrorReason,
 };
@@ -42,7 +41,7 @@ pub struct GatewayHarness {
     pub gateway: Arc<Gateway>,
     pub rows: Arc<InMemoryReplicas>,
     pub clock: Arc<ManualGatewayClock>,
-    pub catalog: Arc<TestCatalog>,
+    catalogs: watch::Sender<Arc<GatewayCatalog>>,
     pub readiness: watch::Sender<Readiness>,
 }
 
@@ -54,41 +53,18 @@ impl ManualGatewayClock {
     }
 }
 
-impl GatewayClock for ManualGatewayClock {
-    fn monotonic_micros(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn wall_micros(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+impl Clock for ManualGatewayClock {
+    fn now(&self) -> ClockReading {
+        let micros = self.0.load(Ordering::Relaxed);
+        ClockReading::new(Duration::from_micros(micros), micros)
     }
 }
 
-struct SequentialRandomness(AtomicU64);
+struct SequentialEntropy(AtomicU64);
 
-impl Randomness for SequentialRandomness {
-    fn random_u128(&self) -> u128 {
+impl Entropy for SequentialEntropy {
+    fn bits(&self) -> u128 {
         u128::from(self.0.fetch_add(1, Ordering::Relaxed)) << 32
-    }
-}
-
-pub struct TestCatalog(Mutex<Option<Arc<GatewayCatalog>>>);
-
-impl TestCatalog {
-    /// Removes the catalog, as before the cluster is initialized.
-    pub fn clear(&self) {
-        *self.0.lock() = None;
-    }
-
-    pub fn put(&self, catalog: GatewayCatalog) {
-        *self.0.lock() = Some(Arc::new(catalog));
-    }
-}
-
-impl CatalogProvider for TestCatalog {
-    fn current(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
-        let catalog = self.0.lock().clone();
-        catalog.ok_or_else(|| ApiError::new(ErrorReason::NotReady, "there is no cluster yet"))
     }
 }
 
@@ -339,23 +315,23 @@ impl GatewayHarness {
 
     pub fn with_settings(catalog: GatewayCatalog, settings: GatewayConfig) -> Self {
         let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
-        let catalog = Arc::new(TestCatalog(Mutex::new(Some(Arc::new(catalog)))));
+        let catalogs = watch::Sender::new(Arc::new(catalog));
         let rows = Arc::new(InMemoryReplicas::new(
-            Arc::clone(&catalog),
+            catalogs.subscribe(),
             Arc::clone(&clock),
         ));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
             region: "eu".into(),
-            catalogs: Arc::clone(&catalog) as Arc<dyn CatalogProvider>,
+            catalogs: catalogs.subscribe(),
             replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,
             writer: Arc::clone(&rows) as Arc<dyn gateway::write::writer::ShardWriter>,
             scanner: Arc::new(FailingScanner),
             registry: Arc::new(EchoRegistry),
             cluster: Arc::new(SingleNodeCluster),
-            clock: Arc::clone(&clock) as Arc<dyn GatewayClock>,
-            randomness: Arc::new(SequentialRandomness(AtomicU64::new(1))),
-            guard: AccessGuard::unrestricted(Arc::clone(&clock) as Arc<dyn GatewayClock>),
+            clock: Arc::clone(&clock) as Arc<dyn Clock>,
+            entropy: Arc::new(SequentialEntropy(AtomicU64::new(1))),
+            guard: AccessGuard::unrestricted(Arc::clone(&clock) as Arc<dyn Clock>),
             readiness: readiness_receiver,
             metrics: prometheus_client::registry::Registry::default(),
             settings,
@@ -364,8 +340,13 @@ impl GatewayHarness {
             gateway,
             rows,
             clock,
-            catalog,
+            catalogs,
             readiness,
         }
+    }
+
+    /// Replaces the gateway's definitions.
+    pub fn set_catalog(&self, catalog: GatewayCatalog) {
+        self.catalogs.send_replace(Arc::new(catalog));
     }
 }

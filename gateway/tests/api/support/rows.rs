@@ -1,10 +1,10 @@
 //! In-memory replicas behind the gateway's reader and writer traits. They merge and encode rows
 //! like real ones.
 
-use super::{ManualGatewayClock, TestCatalog};
+use super::ManualGatewayClock;
 use gateway::{
-    catalog::CatalogProvider,
-    environment::{GatewayClock, MonotonicInstant},
+    catalog::GatewayCatalog,
+    deadline::MonotonicInstant,
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
         staging::{RowLayout, StagedRows},
@@ -16,6 +16,7 @@ use gateway::{
 };
 use parking_lot::Mutex;
 use proto::{
+    environment::Clock,
     hlc::Hlc,
     id::{RegionId, SchemaVersion, ShardId, ViewId},
     key::EntityKey,
@@ -34,7 +35,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// How the shards respond to writes.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -62,16 +63,19 @@ struct RowStoreState {
 const READ_PERMITS: usize = 1 << 20;
 
 pub struct InMemoryReplicas {
-    catalog: Arc<TestCatalog>,
+    catalogs: watch::Receiver<Arc<GatewayCatalog>>,
     clock: Arc<ManualGatewayClock>,
     state: Mutex<RowStoreState>,
     read_permits: Semaphore,
 }
 
 impl InMemoryReplicas {
-    pub fn new(catalog: Arc<TestCatalog>, clock: Arc<ManualGatewayClock>) -> Self {
+    pub fn new(
+        catalogs: watch::Receiver<Arc<GatewayCatalog>>,
+        clock: Arc<ManualGatewayClock>,
+    ) -> Self {
         let rows = Self {
-            catalog,
+            catalogs,
             clock,
             state: Mutex::default(),
             read_permits: Semaphore::new(READ_PERMITS),
@@ -82,7 +86,7 @@ impl InMemoryReplicas {
 
     /// Adds the schemas of the current catalog to the earlier ones.
     pub fn add_catalog_schemas(&self) {
-        let catalog = self.catalog.current().unwrap();
+        let catalog = Arc::clone(&self.catalogs.borrow());
         let mut state = self.state.lock();
         for view in catalog
             .projects
@@ -159,7 +163,7 @@ const NODES: u16 = 3;
 impl ReplicaReader for InMemoryReplicas {
     async fn request(&self, fetch: Arc<FetchRequest>) -> Result<FetchResponse, RequestError> {
         let _permit = self.read_permits.acquire().await.unwrap();
-        let now = self.clock.monotonic_micros();
+        let now = self.clock.now().monotonic_micros();
         let state = self.state.lock();
         let instant_before = |age: Duration| MonotonicInstant(now - age.as_micros() as u64);
         let complete_as_of = state
@@ -353,7 +357,7 @@ fn new_row(
 #[tonic::async_trait]
 impl ShardWriter for InMemoryReplicas {
     async fn write(&self, batch: Arc<WriteBatch>) -> WriteBatchOutcome {
-        let now = EventTime::saturating(self.clock.wall_micros());
+        let now = EventTime::saturating(self.clock.now().wall_micros);
         let mut state = self.state.lock();
         let parts = batch
             .parts

@@ -2,8 +2,8 @@
 
 use super::{ReplicaRowRequest, ReplicaRowResponse};
 use crate::maintenance::consistency_check::ReplicaNode;
-use ingest::value_json;
 use proto::{
+    conversion::value_json,
     id::RegionId,
     record::RecordView,
     row::{Cell, CellValue, Row},

@@ -4,7 +4,7 @@
 use super::*;
 use crate::shard::ReplicaStatus;
 use bytes::Bytes;
-use gateway::environment::Deadline;
+use gateway::deadline::Deadline;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     id::{Epoch, Incarnation, Position, ProjectId, ResidencyId, Revision, Sequence},

@@ -2,7 +2,7 @@
 
 use super::*;
 use bytes::Bytes;
-use gateway::environment::Deadline;
+use gateway::deadline::Deadline;
 use proto::{
     id::{ClusterId, EntityId, FeatureId, ProjectId, Revision, ViewId},
     key::{EntityKey, KeyHash},

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use super::*;
-use gateway::environment::Deadline;
+use gateway::deadline::Deadline;
 use parking_lot::Mutex as Lock;
 use proto::{
     hlc::Hlc,

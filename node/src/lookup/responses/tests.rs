@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     lookup::{
         fetch::{EntityRead, EntityRows, KeyBatch},
         staging::{RowLayout, StagedRows},

@@ -6,7 +6,7 @@ use crate::{
     peer::dispatcher::{LocalRaftGroups, PeerDispatcher},
 };
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     lookup::fetch::{FetchRequest, NodeRows},
 };
 use proto::{

@@ -1,8 +1,9 @@
 //! The requests and responses of a consistency check between nodes.
 
-use crate::{peer::encoding::bytes_field, shard::CompletePosition};
+use crate::shard::CompletePosition;
 use bytes::Bytes;
 use proto::{
+    codec::bytes_field,
     hlc::Hlc,
     id::{NodeId, Position, ResidencyId, Revision},
 };

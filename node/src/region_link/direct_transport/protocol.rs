@@ -1,46 +1,36 @@
 //! The frames on a link between regions.
 //!
+//! Each frame begins with the length of its rest, in 4 bytes. Records are on the hot path and have
+//! this layout, little endian. All other frames are in the format of `postcard`.
+//!
 //! ```text
-//! length 4 (of the rest) | kind 1 | body
-//! reader:  HELLO         version 2 | cluster 16 | region 2 | residency 2
-//!          READ          shard 2 | from: 0 beginning, 1 position, 2 milliseconds, 1 | value 8
-//!          STOP          shard 2
-//!          FLOW          shard 2 | 1: send, 0: pause, 1
-//! server:  STARTED       shard 2: later frames of this shard answer the oldest READ without a STARTED
-//!          RECORD        shard 2 | position 8 | a link record
-//!          HEARTBEAT     count 4 | each: shard 2 | position 8 | a link record: the heartbeat
-//!          UNAVAILABLE   shard 2: the log no longer has the next position to read
-//!          REDIRECT      shard 2 | the link address of the shard's leader, UTF-8, or nothing
+//! RECORD 1 | shard 2 | position 8 | a link record
 //! ```
 
+use crate::peer::encoding::{PeerDecodeError, decode_unversioned, encode_unversioned};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proto::{
-    codec::{ByteReader, DecodeError},
+    codec::{ByteReader, bytes_field},
     id::{ClusterId, RegionId, ResidencyId, ShardId},
     limits::LINK_RECORD_BYTES,
 };
 use replication::link::ReadStart;
+use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The protocol version. Both ends must use the same one.
-pub(super) const VERSION: u16 = 2;
+/// The protocol version. Both ends must use the same one. Raise it when a frame changes.
+pub(super) const VERSION: u16 = 3;
 /// The limit on the length of a frame: a link record and its other fields.
 const MAX_FRAME_BYTES: usize = LINK_RECORD_BYTES + (1 << 20);
 
-const HELLO: u8 = 1;
-const READ: u8 = 2;
-const STOP: u8 = 3;
-const FLOW: u8 = 4;
+/// The first byte of a record. The other frames begin with the index of their variant, which is lower.
 const RECORD: u8 = 16;
-const HEARTBEAT: u8 = 17;
-const UNAVAILABLE: u8 = 18;
-const REDIRECT: u8 = 19;
-const STARTED: u8 = 20;
 
 /// A frame from the node that reads a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ReaderFrame {
+    /// The first frame. This variant and its version stay first, so that all releases find them.
     Hello {
         version: u16,
         cluster: ClusterId,
@@ -54,162 +44,67 @@ pub(super) enum ReaderFrame {
 }
 
 /// A frame from the node whose log is read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ServerFrame {
+    /// Later frames of this shard answer the oldest `Read` that had no `Started` yet.
     Started(ShardId),
+    Heartbeat {
+        positions: Vec<(ShardId, u64)>,
+        /// A link record.
+        #[serde(with = "bytes_field")]
+        heartbeat: Bytes,
+    },
+    /// The log no longer has the next position to read.
+    PositionUnavailable(ShardId),
+    /// Names the link address of the shard's leader; empty if it is not known.
+    Redirect(ShardId, String),
+    /// This variant stays last: serde counts a skipped variant when it encodes, but not when it
+    /// decodes.
+    #[serde(skip)]
     Record {
         shard: ShardId,
         position: u64,
         record: Bytes,
     },
-    Heartbeat {
-        positions: Vec<(ShardId, u64)>,
-        heartbeat: Bytes,
-    },
-    PositionUnavailable(ShardId),
-    Redirect(ShardId, String),
 }
 
 impl ReaderFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        encode_frame(out, |out| match self {
-            Self::Hello {
-                version,
-                cluster,
-                region,
-                residency,
-            } => {
-                out.put_u8(HELLO);
-                out.put_u16_le(*version);
-                out.put_u128_le(cluster.0);
-                out.put_u16_le(region.0);
-                out.put_u16_le(residency.0);
-            }
-            Self::Read(shard, from) => {
-                let (kind, value) = match from {
-                    ReadStart::Beginning => (0, 0),
-                    ReadStart::Position(position) => (1, *position),
-                    ReadStart::Time(millis) => (2, *millis),
-                };
-                out.put_u8(READ);
-                out.put_u16_le(shard.0);
-                out.put_u8(kind);
-                out.put_u64_le(value);
-            }
-            Self::Stop(shard) => {
-                out.put_u8(STOP);
-                out.put_u16_le(shard.0);
-            }
-            Self::Flow(shard, is_flowing) => {
-                out.put_u8(FLOW);
-                out.put_u16_le(shard.0);
-                out.put_u8(u8::from(*is_flowing));
-            }
-        });
+        encode_frame(out, |out| out.extend_from_slice(&encode_unversioned(self)));
     }
 
-    pub(super) fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
-        let reader = &mut ByteReader::new(frame, "link reader frame");
-        let reader_frame = match reader.u8()? {
-            HELLO => Self::Hello {
-                version: reader.u16()?,
-                cluster: ClusterId(u128::from_le_bytes(reader.array()?)),
-                region: RegionId(reader.u16()?),
-                residency: ResidencyId(reader.u16()?),
-            },
-            READ => {
-                let shard = ShardId(reader.u16()?);
-                let (kind, value) = (reader.u8()?, reader.u64()?);
-                let from =
-                    match kind {
-                        0 => ReadStart::Beginning,
-                        1 => ReadStart::Position(value),
-                        2 => ReadStart::Time(value),
-                        _ => return Err(reader.malformed(
-                            "unknown kind of start position; run the same release in all regions",
-                        )),
-                    };
-                Self::Read(shard, from)
-            }
-            STOP => Self::Stop(ShardId(reader.u16()?)),
-            FLOW => Self::Flow(ShardId(reader.u16()?), reader.u8()? == 1),
-            _ => return Err(reader.malformed("unknown kind; run the same release in all regions")),
-        };
-        reader.finish()?;
-        Ok(reader_frame)
+    pub(super) fn decode(frame: &Bytes) -> Result<Self, PeerDecodeError> {
+        decode_unversioned(frame)
     }
 }
 
 impl ServerFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        encode_frame(out, |out| match self {
-            Self::Record {
+        encode_frame(out, |out| {
+            let Self::Record {
                 shard,
                 position,
                 record,
-            } => {
-                out.put_u8(RECORD);
-                out.put_u16_le(shard.0);
-                out.put_u64_le(*position);
-                out.extend_from_slice(record);
-            }
-            Self::Heartbeat {
-                positions,
-                heartbeat,
-            } => {
-                out.put_u8(HEARTBEAT);
-                out.put_u32_le(positions.len() as u32);
-                for (shard, position) in positions {
-                    out.put_u16_le(shard.0);
-                    out.put_u64_le(*position);
-                }
-                out.extend_from_slice(heartbeat);
-            }
-            Self::Started(shard) => {
-                out.put_u8(STARTED);
-                out.put_u16_le(shard.0);
-            }
-            Self::PositionUnavailable(shard) => {
-                out.put_u8(UNAVAILABLE);
-                out.put_u16_le(shard.0);
-            }
-            Self::Redirect(shard, address) => {
-                out.put_u8(REDIRECT);
-                out.put_u16_le(shard.0);
-                out.extend_from_slice(address.as_bytes());
-            }
+            } = self
+            else {
+                return out.extend_from_slice(&encode_unversioned(self));
+            };
+            out.put_u8(RECORD);
+            out.put_u16_le(shard.0);
+            out.put_u64_le(*position);
+            out.extend_from_slice(record);
         });
     }
 
-    pub(super) fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
-        let reader = &mut ByteReader::new(frame, "link server frame");
-        Ok(match reader.u8()? {
-            RECORD => Self::Record {
-                shard: ShardId(reader.u16()?),
-                position: reader.u64()?,
-                record: frame.slice(11..),
-            },
-            HEARTBEAT => {
-                let count = reader.u32()?;
-                let mut positions = Vec::new();
-                for _ in 0..count {
-                    positions.push((ShardId(reader.u16()?), reader.u64()?));
-                }
-                let heartbeat = frame.slice(5 + positions.len() * 10..);
-                Self::Heartbeat {
-                    positions,
-                    heartbeat,
-                }
-            }
-            STARTED => Self::Started(ShardId(reader.u16()?)),
-            UNAVAILABLE => Self::PositionUnavailable(ShardId(reader.u16()?)),
-            REDIRECT => {
-                let shard = ShardId(reader.u16()?);
-                let address = String::from_utf8(frame[3..].to_vec());
-                let address = address.map_err(|_| reader.malformed("its address is not UTF-8"))?;
-                Self::Redirect(shard, address)
-            }
-            _ => return Err(reader.malformed("unknown kind; run the same release in all regions")),
+    pub(super) fn decode(frame: &Bytes) -> Result<Self, PeerDecodeError> {
+        let mut reader = ByteReader::new(frame, "link server frame");
+        if reader.u8()? != RECORD {
+            return decode_unversioned(frame);
+        }
+        Ok(Self::Record {
+            shard: ShardId(reader.u16()?),
+            position: reader.u64()?,
+            record: frame.slice_ref(reader.rest()),
         })
     }
 }

@@ -6,10 +6,9 @@
 //! complete HLC 8 | collected HLC 8 | each stream: transport position 8
 //! ```
 
-use crate::peer::encoding::bytes_field;
 use bytes::{BufMut, Bytes};
 use proto::{
-    codec::{ByteReader, DecodeError},
+    codec::{ByteReader, DecodeError, bytes_field},
     hlc::Hlc,
     id::{Incarnation, Position, RegionId, ResidencyId, Revision, Sequence, ShardId, ViewId},
     token::StreamPosition,

@@ -15,6 +15,7 @@ use crate::{
     backup::objects::{self, RowObjectBuilder},
     metadata::region_view::RegionView,
 };
+use net::object_location::ObjectLocation;
 use proto::id::{ClusterId, RegionId, ShardId, ViewId};
 use raft::registry::{
     Catalog,
@@ -26,7 +27,7 @@ use std::{
     time::Duration,
 };
 use tokio::{sync::watch, time::sleep};
-use transport::{components::Clock, object_location::ObjectLocation};
+use transport::components::Clock;
 
 /// How often the uploader looks for shards that need a new snapshot, unless snapshots are due more
 /// often.

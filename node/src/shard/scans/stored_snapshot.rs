@@ -18,13 +18,13 @@ use crate::backup::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::{
     codec::DecodeError,
     id::{ClusterId, RegionId, ResidencyId, ShardId, ViewId},
 };
 use raft::registry::region::ObjectStoreConfig;
 use serde::{Deserialize, Serialize};
-use transport::object_location::{ObjectLocation, ObjectStoreError};
 
 /// The shard and the residency that a snapshot contains.
 pub type SnapshotSource = (ShardId, ResidencyId);

@@ -1,20 +1,12 @@
-//! Encodes one piece of a snapshot, which is the payload of one call.
-//!
-//! ```text
-//! kind 1 | shard 2 | incarnation 4 | epoch 4 | session 4 | number 4 | content
-//! begin: process run 8 · base: bytes of the shard's checkpoint · rows: a chunk of the store · end: nothing
-//! ```
+//! One piece of a snapshot, which is the payload of one call.
 
 use crate::shard::SnapshotId;
-use bytes::{BufMut, Bytes, BytesMut};
-use proto::{
-    codec::{ByteReader, DecodeError},
-    id::{Epoch, Incarnation, ProcessRunId, ShardId},
-};
-use replication::FencingToken;
+use bytes::Bytes;
+use proto::{codec::bytes_field, id::ProcessRunId};
+use serde::{Deserialize, Serialize};
 
 /// One piece of a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPiece {
     /// The snapshot that the piece belongs to.
     pub snapshot: SnapshotId,
@@ -24,73 +16,27 @@ pub struct SnapshotPiece {
 }
 
 /// The content of a piece.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotPieceContent {
     /// The first piece. It names the process run of the receiver for which the snapshot is meant.
     Begin(ProcessRunId),
     /// A part of the replication protocol's checkpoint of the shard.
-    Base(Bytes),
+    Base(#[serde(with = "bytes_field")] Bytes),
     /// A chunk of rows for the store.
-    Rows(Bytes),
+    Rows(#[serde(with = "bytes_field")] Bytes),
     /// The last piece.
     End,
-}
-
-impl SnapshotPiece {
-    /// Encodes the piece.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let (kind, content): (u8, &[u8]) = match &self.content {
-            SnapshotPieceContent::Begin(process_run) => (1, &process_run.0.to_le_bytes()),
-            SnapshotPieceContent::Base(bytes) => (2, bytes),
-            SnapshotPieceContent::Rows(bytes) => (3, bytes),
-            SnapshotPieceContent::End => (4, &[]),
-        };
-        let mut out = BytesMut::with_capacity(32 + content.len());
-        out.put_u8(kind);
-        out.put_u16_le(self.snapshot.shard.0);
-        out.put_u32_le(self.snapshot.fence.incarnation.0);
-        out.put_u32_le(self.snapshot.fence.epoch.0);
-        out.put_u32_le(self.snapshot.session);
-        out.put_u32_le(self.number);
-        out.put_slice(content);
-        out.freeze()
-    }
-
-    /// Decodes a piece.
-    pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = ByteReader::new(bytes, "snapshot piece");
-        let kind = reader.u8()?;
-        let shard = ShardId(reader.u16()?);
-        let fence = FencingToken {
-            incarnation: Incarnation(reader.u32()?),
-            epoch: Epoch(reader.u32()?),
-        };
-        let snapshot = SnapshotId {
-            shard,
-            fence,
-            session: reader.u32()?,
-        };
-        let number = reader.u32()?;
-        let content = match kind {
-            1 => SnapshotPieceContent::Begin(ProcessRunId(reader.u64()?)),
-            2 => SnapshotPieceContent::Base(bytes.slice_ref(reader.rest())),
-            3 => SnapshotPieceContent::Rows(bytes.slice_ref(reader.rest())),
-            4 => SnapshotPieceContent::End,
-            _ => return Err(reader.malformed("unknown kind")),
-        };
-        Ok(Self {
-            snapshot,
-            number,
-            content,
-        })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutations;
+    use crate::{
+        mutations,
+        peer::encoding::{decode_unversioned, encode_unversioned},
+    };
+    use proto::id::{Epoch, Incarnation, ShardId};
+    use replication::FencingToken;
 
     #[test]
     fn pieces_survive_a_round_trip_and_truncated_ones_are_refused() {
@@ -114,11 +60,13 @@ mod tests {
                 number: number as u32,
                 content,
             };
-            let bytes = piece.encode();
-            assert_eq!(SnapshotPiece::decode(&bytes).unwrap(), piece);
-            assert!(SnapshotPiece::decode(&bytes.slice(..18)).is_err());
+            let bytes = encode_unversioned(&piece);
+            assert_eq!(decode_unversioned(&bytes), Ok(piece));
+            for length in 0..bytes.len() {
+                assert!(decode_unversioned::<SnapshotPiece>(&bytes[..length]).is_err());
+            }
             mutations::check(5_000, &[&bytes], |damaged| {
-                drop(SnapshotPiece::decode(&Bytes::copy_from_slice(damaged)));
+                drop(decode_unversioned::<SnapshotPiece>(damaged));
             });
         }
     }

@@ -4,7 +4,7 @@
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
 use crate::{
-    peer::dispatcher::PeerCallHandler,
+    peer::{dispatcher::PeerCallHandler, encoding::decode_unversioned},
     shard::{ShardDriverEvent, SnapshotEvent, SnapshotId},
 };
 use async_trait::async_trait;
@@ -104,8 +104,7 @@ impl SnapshotReceiver {
 #[async_trait]
 impl PeerCallHandler for SnapshotReceiver {
     async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let piece =
-            SnapshotPiece::decode(&payload).map_err(|error| PeerHandlerError(error.to_string()))?;
+        let piece: SnapshotPiece = decode_unversioned(&payload)?;
         let pieces = self.piece_channel(from, &piece).map_err(PeerHandlerError)?;
         let (reply, result) = oneshot::channel();
         let aborted = || PeerHandlerError("the snapshot was aborted here; begin a new one".into());

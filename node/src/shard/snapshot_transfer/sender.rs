@@ -6,7 +6,7 @@ use super::{
     piece::{SnapshotPiece, SnapshotPieceContent},
 };
 use crate::{
-    peer::methods::PeerCall,
+    peer::{encoding::encode_unversioned, methods::PeerCall},
     shard::{OpenSnapshot, ShardDriverEvent, SnapshotEvent, SnapshotRequest},
 };
 use bytes::Bytes;
@@ -183,7 +183,7 @@ impl PieceSender<'_> {
             number: self.number,
             content,
         };
-        let payload = piece.encode();
+        let payload = encode_unversioned(&piece);
         self.number += 1;
         self.bytes += payload.len() as u64;
         let (to, method) = (self.request.to.node, PeerCall::Snapshot as u8);

@@ -14,7 +14,7 @@ use crate::shard::{
 };
 use bytes::Bytes;
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     write::writer::{AckLevel, RowChange, WriteBatch, WritePart},
 };
 use proto::{

@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use gateway::{
-    environment::Deadline,
+    deadline::Deadline,
     trace::TraceContext,
     write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
 };

@@ -26,13 +26,10 @@ async fn any_member_accepts_commands_and_all_members_apply_them() {
         group.propose(&command(number), TIMEOUT).await.unwrap();
     }
     wait_until_equal(&groups).await;
-    assert_eq!(
-        groups[0].committed_metadata().state.policy.unwrap().copies,
-        31
-    );
-    assert_eq!(groups[0].committed_metadata().revision, Revision(30));
+    assert_eq!(groups[0].committed_state().state.policy.unwrap().copies, 31);
+    assert_eq!(groups[0].committed_state().state.revision, Revision(30));
     let read = groups[2].read_linearizable(TIMEOUT).await.unwrap();
-    assert_eq!(read.revision, Revision(30));
+    assert_eq!(read.state.revision, Revision(30));
     assert!(
         groups[1].initialize(cluster.peers(&[2])).await.is_err(),
         "a second initialization is refused"
@@ -179,15 +176,20 @@ async fn acknowledged_commands_survive_a_power_loss_of_all_members() {
                 .await
                 .unwrap();
         }
-        last = groups[0].read_linearizable(TIMEOUT).await.unwrap().revision;
+        last = groups[0]
+            .read_linearizable(TIMEOUT)
+            .await
+            .unwrap()
+            .state
+            .revision;
         for node in 1..=3 {
             cluster.crash(NodeId(node)).await;
         }
         groups.clear();
         let single_member = cluster.start(1).await;
-        let metadata = single_member.committed_metadata();
+        let metadata = single_member.committed_state();
         assert!(
-            metadata.revision.0 + 2 >= last.0,
+            metadata.state.revision.0 + 2 >= last.0,
             "without a quorum, it serves the state that it knew to be committed: {metadata:?}"
         );
         groups.extend([
@@ -196,7 +198,7 @@ async fn acknowledged_commands_survive_a_power_loss_of_all_members() {
             cluster.start(3).await,
         ]);
         let read = groups[1].read_linearizable(TIMEOUT).await.unwrap();
-        assert_eq!(read.revision, last);
+        assert_eq!(read.state.revision, last);
         wait_until_equal(&groups).await;
     }
     assert_eq!(last, Revision(160));
@@ -241,7 +243,7 @@ async fn disconnected_leader_is_replaced_and_acknowledges_nothing() {
     assert!(new_status.is_some(), "{:?}", others[0].status());
     others[0].propose(&command(3), TIMEOUT).await.unwrap();
     assert_eq!(
-        old_leader.committed_metadata().revision,
+        old_leader.committed_state().state.revision,
         Revision(1),
         "it still serves its last committed state"
     );
@@ -399,7 +401,7 @@ async fn unsupported_command_stops_the_member() {
         "{error}"
     );
     assert!(group.status().stop_reason.is_some());
-    assert_eq!(group.committed_metadata().revision, Revision(1));
+    assert_eq!(group.committed_state().state.revision, Revision(1));
     assert!(matches!(
         group.propose(&command(2), TIMEOUT).await,
         Err(ProposeError::Stopped(_))
@@ -466,15 +468,15 @@ async fn member_with_real_files_and_threads_resumes_where_it_stopped() {
     for number in 1..=20 {
         group.propose(&command(number), TIMEOUT).await.unwrap();
     }
-    let before = group.committed_metadata();
+    let before = group.committed_state();
     group.stop().await;
     drop(group);
 
     let group = start().await;
-    let after = group.committed_metadata();
+    let after = group.committed_state();
     assert_eq!(
-        (after.revision, after.state),
-        (before.revision, before.state)
+        (after.state.revision, &after.state),
+        (before.state.revision, &before.state)
     );
     group.propose(&command(21), TIMEOUT).await.unwrap();
     group.stop().await;

@@ -4,13 +4,14 @@
 use crate::{
     group::{
         BlockingExecutor, PeerAddress, PeerNetwork, RaftCallError, RaftGroup, RaftGroupConfig,
-        RaftGroupId, RaftGroupStorage, RaftRequest, RaftResponse, RaftTiming, applied::MemoryState,
+        RaftGroupId, RaftGroupStorage, RaftRequest, RaftTiming, applied::MemoryState,
         network::RaftCallFuture,
     },
     placement::{Placement, PlacementCommand, state::PlacementPolicy},
 };
 use parking_lot::Mutex;
 use proto::id::{NodeId, RegionId};
+use serde::{Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -59,8 +60,7 @@ impl PeerNetwork for TestPeerNetwork {
                     .flatten()
             };
             // Messages are encoded here too, so that the tests cover the encoding of all of them.
-            let request =
-                RaftRequest::decode(&request.encode()).expect("an encoded request can be decoded");
+            let request = encode_and_decode(&request);
             let response = member
                 .ok_or_else(unreachable)?
                 .handle_request(request)
@@ -69,10 +69,14 @@ impl PeerNetwork for TestPeerNetwork {
             if state.lock().disconnected.contains(&target) {
                 return Err(RaftCallError::Failed(target, "it was disconnected".into()));
             }
-            Ok(RaftResponse::decode(&response.encode())
-                .expect("an encoded response can be decoded"))
+            Ok(encode_and_decode(&response))
         })
     }
+}
+
+fn encode_and_decode<Message: Serialize + DeserializeOwned>(message: &Message) -> Message {
+    let bytes = postcard::to_extend(message, Vec::new()).expect("a message can be encoded");
+    postcard::from_bytes(&bytes).expect("an encoded message can be decoded")
 }
 
 impl RaftTestCluster {
@@ -175,7 +179,7 @@ pub(super) fn command(number: u64) -> PlacementCommand {
 pub(super) async fn wait_until_equal(groups: &[RaftGroup<Placement>]) -> u64 {
     let index = groups
         .iter()
-        .map(|group| group.committed_metadata().index)
+        .map(|group| group.committed_state().index())
         .max()
         .unwrap();
     for group in groups {
@@ -190,7 +194,7 @@ pub(super) async fn wait_until_equal(groups: &[RaftGroup<Placement>]) -> u64 {
     }
     let states: Vec<_> = groups
         .iter()
-        .map(|group| group.committed_metadata().state)
+        .map(|group| group.committed_state().state)
         .collect();
     assert!(
         states.iter().all(|state| *state == states[0]),

@@ -245,13 +245,13 @@ fn records_and_messages_round_trip_and_newer_versions_are_refused() {
         data: vec![0, 255, 7],
         done: true,
     };
-    let bytes = RaftRequest::Snapshot(piece).encode();
-    let RaftRequest::Snapshot(piece) = RaftRequest::decode(&bytes).unwrap() else {
+    let bytes = postcard::to_extend(&RaftRequest::Snapshot(piece), Vec::new()).unwrap();
+    let RaftRequest::Snapshot(piece) = postcard::from_bytes(&bytes).unwrap() else {
         panic!("another message")
     };
     assert_eq!((piece.offset, piece.data), (5, vec![0, 255, 7]));
-    for end in 0..8 {
-        assert!(RaftRequest::decode(&bytes[..end]).is_err());
+    for end in 0..bytes.len() {
+        assert!(postcard::from_bytes::<RaftRequest>(&bytes[..end]).is_err());
     }
 }
 

@@ -230,8 +230,8 @@ impl PlanDraft {
 
     fn check_view_source(&mut self, view: &View, view_source: &ViewSource, source: &Source) {
         let object = format!("view {}", view.label());
-        let holders = self.registry.residencies.get(&view.residency);
-        if holders.is_some_and(|holders| !holders.contains(&source.region)) {
+        let regions = self.registry.residencies.get(&view.residency);
+        if regions.is_some_and(|regions| !regions.contains(&source.region)) {
             let message = format!(
                 "region {} reads source {} and does not hold {object}; let a region that holds it read the source",
                 self.region_name(source.region),

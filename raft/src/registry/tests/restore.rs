@@ -83,8 +83,8 @@ fn restore_keeps_ids_and_matches_regions_by_name() {
     assert_eq!(progress.region_ids, regions);
     assert_eq!(registry.regions[&RegionId(3)].state, RegionState::Removed);
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    let holders = &catalog.view(ViewId(1)).unwrap().regions;
-    assert!(holders.iter().eq([&RegionId(2)]), "{holders:?}");
+    let regions = &catalog.view(ViewId(1)).unwrap().regions;
+    assert!(regions.iter().eq([&RegionId(2)]), "{regions:?}");
     assert_eq!(
         Registry::from_entries(&registry.entries()).as_ref(),
         Ok(&registry)

@@ -1,14 +1,47 @@
-//! TLS for clients that connect to gateways.
+//! The setup of TLS: what servers and clients have in common, and the configuration of clients that
+//! connect to gateways.
 
-use super::{
-    certificate_authority::{CredentialsError, credentials_error},
-    peer_tls::provider,
-    tls_listener::certificates,
-};
 use rustls::{
     ClientConfig, RootCertStore,
-    pki_types::{PrivateKeyDer, pem::PemObject},
+    crypto::{CryptoProvider, ring::default_provider},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use std::sync::Arc;
+
+/// A key, a certificate or a secret could not be created, read or used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action}: {reason}")]
+pub struct CredentialsError {
+    /// The action that failed.
+    pub action: &'static str,
+    pub reason: String,
+}
+
+/// Returns a function that turns the error of `action` into a [`CredentialsError`].
+pub fn credentials_error<E: std::fmt::Display>(
+    action: &'static str,
+) -> impl FnOnce(E) -> CredentialsError {
+    move |error| CredentialsError {
+        action,
+        reason: error.to_string(),
+    }
+}
+
+/// The cryptography of all TLS connections: ring.
+#[must_use]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(default_provider())
+}
+
+/// Parses the certificates of a PEM text, which must have at least one.
+pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let all = all.map_err(credentials_error("read a certificate"))?;
+    if all.is_empty() {
+        return Err(credentials_error("read a certificate")("the file has none"));
+    }
+    Ok(all)
+}
 
 /// The certificate that a client presents to a gateway that requires one, as PEM.
 #[derive(Clone)]

@@ -1,11 +1,10 @@
-//! Converts a number to the number types of features, whichever type of a file or record contained
-//! it. An integer is exact or refused. A number for a float feature is rounded to the feature's
-//! width, as in JSON.
+//! Converts a number to the number types of features, whichever type of a file, record or JSON body
+//! contained it.
 
-use crate::{invalid_value::InvalidValueError, value_text};
+use super::{InvalidValueError, value_text};
+use crate::value::widen_float_bits;
 use half::f16;
-use proto::value::widen_float_bits;
-use std::{fmt, str::FromStr};
+use std::{cmp::Ordering, fmt, str::FromStr};
 
 /// A number of any type.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,20 +72,23 @@ impl SourceNumber {
 
     /// Rounds to a float of 32 bits.
     pub fn to_float32(&self) -> Result<f32, InvalidValueError> {
-        let (value, is_finite) = match self {
-            Self::Integer(value) => (*value as f32, true),
-            Self::Float { value, .. } => (*value as f32, value.is_finite()),
-            Self::Decimal(text) => (parse_decimal(text), true),
+        let value = match self {
+            Self::Integer(value) => *value as f32,
+            Self::Float { value, .. } => *value as f32,
+            Self::Decimal(text) => parse_decimal(text),
         };
-        check_range(value.is_infinite() && is_finite, self, "float32")?;
+        if value.is_infinite() && self.is_finite() {
+            return Err(self.new_range_error("float32"));
+        }
         Ok(value)
     }
 
-    /// Rounds to a float of 16 bits, by way of one of 32 bits, as for vectors in JSON.
+    /// Rounds to a float of 16 bits.
     pub fn to_float16(&self) -> Result<f16, InvalidValueError> {
-        let wide = self.to_float32()?;
-        let value = f16::from_f32(wide);
-        check_range(value.is_infinite() && wide.is_finite(), &wide, "float16")?;
+        let value = f16::from_f32(round_to_odd(self.to_float64()));
+        if value.is_infinite() && self.is_finite() {
+            return Err(self.new_range_error("float16"));
+        }
         Ok(value)
     }
 
@@ -98,6 +100,14 @@ impl SourceNumber {
             Self::Float { value, .. } => *value,
             Self::Decimal(text) => parse_decimal(text),
         }
+    }
+
+    fn is_finite(&self) -> bool {
+        !matches!(self, Self::Float { value, .. } if !value.is_finite())
+    }
+
+    fn new_range_error(&self, name: &str) -> InvalidValueError {
+        InvalidValueError(format!("{self} is outside the range of {name}"))
     }
 }
 
@@ -121,14 +131,14 @@ fn parse_decimal<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
     text.parse().expect("a decimal consists of digits")
 }
 
-fn check_range(
-    is_outside: bool,
-    number: &impl fmt::Display,
-    name: &str,
-) -> Result<(), InvalidValueError> {
-    if is_outside {
-        let message = format!("{number} is outside the range of {name}");
-        return Err(InvalidValueError(message));
+/// Rounds to the neighbouring float32 whose last bit is set, unless the number is a float32. Rounding
+/// to the nearest one, as `f16::from_f64` may, can end exactly between two float16 and then miss the
+/// nearer of them.
+fn round_to_odd(wide: f64) -> f32 {
+    let nearest = wide as f32;
+    match f64::from(nearest).abs().partial_cmp(&wide.abs()) {
+        Some(Ordering::Greater) => f32::from_bits((nearest.to_bits() - 1) | 1),
+        Some(Ordering::Less) => f32::from_bits(nearest.to_bits() | 1),
+        Some(Ordering::Equal) | None => nearest,
     }
-    Ok(())
 }

@@ -1,4 +1,15 @@
-//! The error of all conversions to typed values.
+//! Converts values from and to text and JSON. HTTP bodies, files, Kafka records, definition files and
+//! the command line all use these rules.
+//!
+//! An integer is exact or refused. A float is rounded to the nearest value of its type, and refused
+//! if that would make it infinite. A time is rounded down to microseconds.
+
+pub mod source_number;
+pub mod value_json;
+pub mod value_text;
+
+#[cfg(test)]
+mod tests;
 
 /// A value is invalid. The text says why, and what to change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

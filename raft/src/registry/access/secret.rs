@@ -5,9 +5,9 @@
 //! guess 256 random bits, and a slow hash would delay every call. The hash covers the cluster and
 //! the token id, so that it says nothing about the tokens of another cluster.
 
+use super::TokenHash;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use proto::id::{ClusterId, TokenId};
-use raft::registry::access::TokenHash;
 use std::fmt;
 
 const PREFIX: &str = "atoll_";

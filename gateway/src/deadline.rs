@@ -1,0 +1,35 @@
+//! Points on the monotonic clock: the deadline of a call, and the instants from which staleness is
+//! measured.
+
+use proto::environment::Clock;
+
+/// A point on the monotonic clock, in microseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MonotonicInstant(pub u64);
+
+impl MonotonicInstant {
+    /// The time from this instant to `now_micros`.
+    #[must_use]
+    pub fn age(self, now_micros: u64) -> std::time::Duration {
+        std::time::Duration::from_micros(now_micros.saturating_sub(self.0))
+    }
+}
+
+/// A point on the monotonic clock, in microseconds, by which a call must be answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Deadline(pub u64);
+
+impl Deadline {
+    /// The deadline that is `wait` from now.
+    #[must_use]
+    pub fn after(clock: &dyn Clock, wait: std::time::Duration) -> Self {
+        let micros = u64::try_from(wait.as_micros()).unwrap_or(u64::MAX);
+        Self(clock.now().monotonic_micros().saturating_add(micros))
+    }
+
+    /// The time until the deadline; zero once it has passed.
+    #[must_use]
+    pub fn remaining(self, clock: &dyn Clock) -> std::time::Duration {
+        std::time::Duration::from_micros(self.0.saturating_sub(clock.now().monotonic_micros()))
+    }
+}

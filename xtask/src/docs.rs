@@ -1,0 +1,21 @@
+//! `docs`: rewrites the generated parts of the reference pages. The generators are tests, which
+//! otherwise only compare: see `test-harness/src/reference_page.rs`.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::cargo::{cargo, run_inheriting_output, workspace_arguments};
+
+/// Lets the tests write their pages.
+pub const REWRITE_VARIABLE: &str = "ATOLL_REWRITE_DOCS";
+
+/// Selects the whole workspace, so that it shares its build with `cargo xtask test`.
+pub fn run(root: &Path) -> Result<()> {
+    let mut tests = cargo(root, &["test", "--quiet", "--no-fail-fast"]);
+    tests
+        .args(workspace_arguments())
+        .args(["--lib", "--test=single_node", "reference_page_is_current"])
+        .env(REWRITE_VARIABLE, "1");
+    run_inheriting_output(&mut tests)
+}
