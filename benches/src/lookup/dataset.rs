@@ -8,7 +8,6 @@ use cli::demo::{
     definitions::{self, ARTICLE_SERVICE, PROJECT},
     embedded_cluster::RegionClient,
     history,
-    load_meter::LoadMeter,
     lookups::{CANDIDATES, FastRandom},
     members::DemoRegion,
     shop_views::ShopViews,
@@ -18,7 +17,6 @@ use client::{
 };
 use prost::Message as _;
 use std::{net::SocketAddr, sync::Arc, time::SystemTime};
-use tokio::time::Instant;
 use wire::v1::{self, lookup_request::Select};
 
 /// Number of different requests. They are sent in turn.
@@ -74,7 +72,7 @@ impl Dataset {
             region: DemoRegion::Eu,
             address,
             gateways,
-            meter: Arc::new(LoadMeter::new(Instant::now())),
+            meter: Arc::default(),
         };
         let (_, urls) =
             history::load(&[client], &initial_history.shares, &ShopViews::new()?).await?;
