@@ -105,6 +105,9 @@ enum ServerCommand {
         /// The only core that the node may use
         #[arg(long)]
         core: Option<usize>,
+        /// The number of shards, instead of the default
+        #[arg(long)]
+        shards: Option<u16>,
     },
     /// A member of a region
     #[command(name = "serve-member", hide = true)]
@@ -136,7 +139,11 @@ enum ServerCommand {
 impl ServerCommand {
     fn run(&self) -> anyhow::Result<()> {
         match self {
-            Self::Node { data_dir, core } => lookup::server::run_node(data_dir, *core),
+            Self::Node {
+                data_dir,
+                core,
+                shards,
+            } => lookup::server::run_node(data_dir, *core, *shards),
             Self::Member {
                 data_dir,
                 port,

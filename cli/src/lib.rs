@@ -5,4 +5,5 @@ pub mod commands;
 pub mod demo;
 pub mod feast_import;
 pub mod inspect;
+pub mod output;
 pub mod sizing;

@@ -1,7 +1,6 @@
 //! Converts typed values to the columns of a write, and the columns of a lookup's response to typed
 //! values.
 
-use super::rows::CellInput;
 use bytes::{Bytes, BytesMut};
 use half::f16;
 use proto::{
@@ -14,6 +13,16 @@ use wire::v1;
 const UNCHANGED: u8 = 0;
 const SET: u8 = 1;
 const NULL: u8 = 2;
+
+/// One feature in a row that is to be written.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CellInput {
+    /// The row does not name the feature, so the feature keeps its value.
+    Unchanged,
+    /// The row sets the feature to null.
+    Null,
+    Value(TypedValue),
+}
 
 /// Collects the values of one feature over the rows of a write.
 #[derive(Debug)]

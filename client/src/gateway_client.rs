@@ -6,10 +6,9 @@
 
 use super::{
     gateway_address::GatewayAddress,
-    gateway_error::GatewayError,
+    gateway_error::{ClientSetupError, GatewayError},
     tls::{self, GatewayTlsConnector, TlsOptions},
 };
-use net::tls::CredentialsError;
 use proto::reason::{CallerAction, ErrorReason};
 use std::{
     error::Error as _,
@@ -87,36 +86,6 @@ impl ClientError {
             Self::Unreachable { .. } => None,
         }
     }
-}
-
-/// The client cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub enum ClientSetupError {
-    /// The access token does not fit into a header.
-    #[error(
-        "the access token has characters that a header cannot contain; copy it again from `atoll token create`"
-    )]
-    Token,
-    /// The transport does not accept the address.
-    #[error("the address of gateway {address} is invalid: {cause}")]
-    Address {
-        address: GatewayAddress,
-        /// The error of the transport.
-        cause: String,
-    },
-    /// The gateway uses TLS, but no CA certificate is given.
-    #[error(
-        "gateway {0} uses TLS; give the CA certificate that verifies it with --ca-file FILE or ATOLL_CA_FILE"
-    )]
-    NoAuthorities(GatewayAddress),
-    /// The certificate files cannot be used.
-    #[error(
-        "cannot use the files of --ca-file, --client-certificate-file and --client-key-file: {0}"
-    )]
-    Credentials(#[from] CredentialsError),
-    /// No gateway address is given.
-    #[error("no gateway is given; give one with --gateway HOST:PORT")]
-    NoGateway,
 }
 
 impl GatewayClient {

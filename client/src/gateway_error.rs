@@ -1,5 +1,8 @@
-//! The error of a gateway that refused a call, read from the gRPC status and its details.
+//! The errors of a client: it cannot be created, or a gateway refused a call. A refusal is read
+//! from the gRPC status and its details.
 
+use crate::gateway_address::GatewayAddress;
+use net::tls::CredentialsError;
 use proto::reason::{CallerAction, ErrorReason};
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -102,6 +105,36 @@ impl GatewayError {
 
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// The client cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientSetupError {
+    /// The access token does not fit into a header.
+    #[error(
+        "the access token has characters that a header cannot contain; copy it again from `atoll token create`"
+    )]
+    Token,
+    /// The transport does not accept the address.
+    #[error("the address of gateway {address} is invalid: {cause}")]
+    Address {
+        address: GatewayAddress,
+        /// The error of the transport.
+        cause: String,
+    },
+    /// The gateway uses TLS, but no CA certificate is given.
+    #[error(
+        "gateway {0} uses TLS; give the CA certificate that verifies it with --ca-file FILE or ATOLL_CA_FILE"
+    )]
+    NoAuthorities(GatewayAddress),
+    /// The certificate files cannot be used.
+    #[error(
+        "cannot use the files of --ca-file, --client-certificate-file and --client-key-file: {0}"
+    )]
+    Credentials(#[from] CredentialsError),
+    /// No gateway address is given.
+    #[error("no gateway is given; give one with --gateway HOST:PORT")]
+    NoGateway,
 }
 
 #[cfg(test)]

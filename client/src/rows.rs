@@ -1,7 +1,7 @@
 //! Typed rows of one view, and their conversion to the columns of a request.
 
 use crate::{
-    column::ColumnBuilder,
+    column::{CellInput, ColumnBuilder},
     definition::{ClientFeature, ClientJoinKey},
     key_column::KeyColumnBuilder,
 };
@@ -17,16 +17,6 @@ pub struct TypedRow {
     pub cells: Vec<CellInput>,
     /// Microseconds since 1970. `None` if the row has no event time.
     pub event_time: Option<i64>,
-}
-
-/// One feature in a row that is to be written.
-#[derive(Debug, Clone, PartialEq)]
-pub enum CellInput {
-    /// The row does not name the feature, so the feature keeps its value.
-    Unchanged,
-    /// The row sets the feature to null.
-    Null,
-    Value(TypedValue),
 }
 
 /// Converts rows to the form in which a request carries them. If any row has no event time, the

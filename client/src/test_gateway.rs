@@ -4,8 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use super::{
-    column, gateway_address::GatewayAddress, gateway_client::GatewayClient, key_column,
-    rows::CellInput,
+    column::{self, CellInput},
+    gateway_address::GatewayAddress,
+    gateway_client::GatewayClient,
+    key_column,
 };
 use bytes::Bytes;
 use futures::stream::BoxStream;

@@ -1,7 +1,7 @@
 //! TLS to a gateway. The certificate of the gateway must be signed by a CA that the caller trusts,
 //! and contain the name or address that the caller uses.
 
-use super::{gateway_address::GatewayAddress, gateway_client::ClientSetupError};
+use super::{gateway_address::GatewayAddress, gateway_error::ClientSetupError};
 use hyper_util::rt::TokioIo;
 use net::tls::{ClientCertificate, client_config, client_config_without_roots};
 use rustls::pki_types::ServerName;

@@ -14,13 +14,16 @@ pub use endpoints::{AccessRequirement, AuditLogging, Endpoint, grpc_endpoints};
 
 pub(crate) use endpoints::find_endpoint;
 
-use crate::{call_log::CallRecorder, error::ApiError, trace::TraceContext};
+use crate::{
+    admission::RejectionMetrics, api_method::ApiMethod, call_log::LogWindow, error::ApiError,
+    trace::TraceContext,
+};
 use axum::http::{HeaderMap, header::AUTHORIZATION};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use proto::{
     environment::Clock,
     id::{ClusterId, TokenId},
-    reason::ErrorReason,
+    reason::{CallerAction, ErrorReason},
 };
 use raft::registry::{
     Registry,
@@ -355,7 +358,7 @@ impl Caller {
         self
     }
 
-    pub(crate) fn mark_recorded(&self) {
+    fn mark_recorded(&self) {
         if let Some(is_recorded) = &self.is_recorded {
             is_recorded.store(true, Ordering::Relaxed);
         }
@@ -477,6 +480,76 @@ fn role_grants(token: &AccessToken) -> &[RoleGrant] {
     match &token.purpose {
         TokenPurpose::Access(grants) => grants,
         TokenPurpose::Join { .. } => &[],
+    }
+}
+
+/// The maximum length of a logged message. Messages repeat names that callers invent.
+const MESSAGE_CHARACTERS: usize = 300;
+
+/// Counts calls, and logs at most ten refused ones per second. Clones share the counters.
+#[derive(Clone)]
+pub(crate) struct CallRecorder {
+    counts: RejectionMetrics,
+    clock: Arc<dyn Clock>,
+    window: Arc<Mutex<LogWindow>>,
+}
+
+impl CallRecorder {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            counts: RejectionMetrics::default(),
+            clock,
+            window: Arc::default(),
+        }
+    }
+
+    pub const fn counts(&self) -> &RejectionMetrics {
+        &self.counts
+    }
+
+    /// Records the result of a call that reached the gateway.
+    pub fn record_call<T>(&self, method: ApiMethod, caller: &Caller, result: &Result<T, ApiError>) {
+        caller.mark_recorded();
+        match result {
+            Ok(_) => self.counts.record_success(method),
+            Err(failure) => {
+                self.record_refusal(method, caller, failure.reason, &failure.message);
+            }
+        }
+    }
+
+    /// Records a call that was refused.
+    pub fn record_refusal(
+        &self,
+        method: ApiMethod,
+        caller: &Caller,
+        reason: ErrorReason,
+        message: &str,
+    ) {
+        self.counts.record_rejection(method, reason);
+        match reason.action() {
+            CallerAction::Correct | CallerAction::Stop => {}
+            CallerAction::Retry | CallerAction::FailOver | CallerAction::Refresh => return,
+        }
+        let now_micros = self.clock.now().monotonic_micros();
+        let Some(omitted_lines) = self.window.lock().next(now_micros) else {
+            return;
+        };
+        let message: String = message.chars().take(MESSAGE_CHARACTERS).collect();
+        let (method, caller) = (method.as_str(), caller.author());
+        if reason == ErrorReason::Internal {
+            tracing::error!(
+                target: "atoll::refused_call",
+                method, caller, reason = reason.as_str(), error = message, omitted_lines,
+                "a call failed because of a bug in Atoll"
+            );
+        } else {
+            tracing::info!(
+                target: "atoll::refused_call",
+                method, caller, reason = reason.as_str(), error = message, omitted_lines,
+                "a call was refused"
+            );
+        }
     }
 }
 

@@ -15,12 +15,12 @@ mod queue;
 pub mod quota;
 mod start_limiter;
 
-pub use crate::metrics::RejectionMetrics;
 pub use memory::{
     MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, PendingRequest, PendingRequests,
 };
 pub(crate) use memory::{ResponseSize, TrackedResponseBody};
 pub(crate) use metrics::AdmissionMetrics;
+pub use metrics::RejectionMetrics;
 pub(crate) use start_limiter::StartLimiter;
 
 use crate::{api_method::ApiMethod, error::ApiError};

@@ -1,15 +1,14 @@
-//! Logs calls that are slow or refused. The number of lines per second is limited.
+//! Logs calls that are slow, and limits the number of lines per second. `access` logs refused calls
+//! with the same limit.
 //!
 //! The line of a slow call says which request it was, how long it took, and where the time went. A
 //! refusal is logged if the caller or a bug caused it: no valid token, an unknown view, an invalid
 //! body. Refusals for other reasons, such as overload, are normal operation and are only counted.
 
 use crate::{
-    access::Caller,
-    api_method::ApiMethod,
     error::ApiError,
     lookup::{LookupProfile, fetch::FetchAttemptProfile},
-    metrics::{RejectionMetrics, StatusTotals},
+    metrics::StatusTotals,
     trace::TraceContext,
     write::{CompletedWrite, writer::SlowestShard},
 };
@@ -17,7 +16,6 @@ use parking_lot::Mutex;
 use proto::{
     environment::Clock,
     id::{NodeId, ShardId},
-    reason::{CallerAction, ErrorReason},
 };
 use std::{
     fmt::{self, Write as _},
@@ -41,7 +39,7 @@ pub struct SlowLog {
 
 /// Counts the lines of one second.
 #[derive(Debug, Default)]
-struct LogWindow {
+pub(crate) struct LogWindow {
     started_micros: u64,
     lines: u32,
     omitted_lines: u64,
@@ -50,7 +48,7 @@ struct LogWindow {
 impl LogWindow {
     /// Returns `None` if the limit is reached, otherwise the number of lines that were dropped
     /// since the last line.
-    fn next(&mut self, now_micros: u64) -> Option<u64> {
+    pub(crate) fn next(&mut self, now_micros: u64) -> Option<u64> {
         if now_micros.saturating_sub(self.started_micros) >= SECOND_MICROS {
             (self.started_micros, self.lines) = (now_micros, 0);
         }
@@ -249,76 +247,6 @@ impl fmt::Display for FetchAttemptProfile {
 /// Converts microseconds to milliseconds, rounded to a tenth.
 fn millis(micros: u64) -> f64 {
     (micros as f64 / 100.0).round() / 10.0
-}
-
-/// The maximum length of a logged message. Messages repeat names that callers invent.
-const MESSAGE_CHARACTERS: usize = 300;
-
-/// Counts calls, and logs at most ten refused ones per second. Clones share the counters.
-#[derive(Clone)]
-pub(crate) struct CallRecorder {
-    counts: RejectionMetrics,
-    clock: Arc<dyn Clock>,
-    window: Arc<Mutex<LogWindow>>,
-}
-
-impl CallRecorder {
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self {
-            counts: RejectionMetrics::default(),
-            clock,
-            window: Arc::default(),
-        }
-    }
-
-    pub const fn counts(&self) -> &RejectionMetrics {
-        &self.counts
-    }
-
-    /// Records the result of a call that reached the gateway.
-    pub fn record_call<T>(&self, method: ApiMethod, caller: &Caller, result: &Result<T, ApiError>) {
-        caller.mark_recorded();
-        match result {
-            Ok(_) => self.counts.record_success(method),
-            Err(failure) => {
-                self.record_refusal(method, caller, failure.reason, &failure.message);
-            }
-        }
-    }
-
-    /// Records a call that was refused.
-    pub fn record_refusal(
-        &self,
-        method: ApiMethod,
-        caller: &Caller,
-        reason: ErrorReason,
-        message: &str,
-    ) {
-        self.counts.record_rejection(method, reason);
-        match reason.action() {
-            CallerAction::Correct | CallerAction::Stop => {}
-            CallerAction::Retry | CallerAction::FailOver | CallerAction::Refresh => return,
-        }
-        let now_micros = self.clock.now().monotonic_micros();
-        let Some(omitted_lines) = self.window.lock().next(now_micros) else {
-            return;
-        };
-        let message: String = message.chars().take(MESSAGE_CHARACTERS).collect();
-        let (method, caller) = (method.as_str(), caller.author());
-        if reason == ErrorReason::Internal {
-            tracing::error!(
-                target: "atoll::refused_call",
-                method, caller, reason = reason.as_str(), error = message, omitted_lines,
-                "a call failed because of a bug in Atoll"
-            );
-        } else {
-            tracing::info!(
-                target: "atoll::refused_call",
-                method, caller, reason = reason.as_str(), error = message, omitted_lines,
-                "a call was refused"
-            );
-        }
-    }
 }
 
 #[cfg(test)]

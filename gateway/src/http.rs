@@ -27,7 +27,6 @@ mod text;
 mod values;
 mod write;
 
-pub use feast::{FeastCompatibility, FeastConfig};
 pub use openapi::document;
 pub use server::serve;
 

@@ -26,7 +26,10 @@ mod metrics;
 pub mod registry;
 mod service;
 
-pub use service::{ClientTraffic, Gateway, GatewayConfig, GatewayDependencies, Readiness};
+pub use service::{
+    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
+    Readiness,
+};
 
 mod body_time_limit;
 pub mod call_log;

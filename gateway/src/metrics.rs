@@ -1,7 +1,7 @@
 //! The gateway's metrics. Their names are an interface; see the reference documentation.
 
 use crate::{
-    api_method::ApiMethod,
+    admission::RejectionMetrics,
     lookup::{
         FeatureSelection,
         assemble::{StatusCounts, ValueCounts, ValueStatus},
@@ -16,12 +16,6 @@ use prometheus_client::{
 use proto::reason::ErrorReason;
 use std::{fmt, time::Duration};
 use wire::packed;
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
-    method: &'static str,
-    code: &'static str,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ServiceLabels {
@@ -81,53 +75,6 @@ const AGE_BUCKETS: [f64; 13] = [
 const ROW_COUNT_BUCKETS: [f64; 10] = [
     0.0, 1.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 10_000.0,
 ];
-
-/// Counts calls by method and result code, wherever they end. Clones share the counters.
-#[derive(Debug, Clone)]
-pub struct RejectionMetrics(Family<RequestLabels, Counter>);
-
-impl Default for RejectionMetrics {
-    /// Creates the counters, with the value 0 for each usual result. Otherwise Prometheus would not
-    /// see the first call of a kind as an increase.
-    fn default() -> Self {
-        let metrics = Self(Family::default());
-        let access_errors = [ErrorReason::Unauthenticated, ErrorReason::Forbidden];
-        for method in ApiMethod::ALL {
-            let errors = method.usual_errors().iter().chain(&access_errors);
-            for reason in errors {
-                metrics.counter(method, reason.as_str(), |_| {});
-            }
-            if method != ApiMethod::Other {
-                metrics.counter(method, OK, |_| {});
-            }
-        }
-        metrics
-    }
-}
-
-/// The result code of a call that succeeded.
-const OK: &str = "OK";
-
-impl RejectionMetrics {
-    /// Counts a call that failed.
-    pub fn record_rejection(&self, method: ApiMethod, reason: ErrorReason) {
-        self.counter(method, reason.as_str(), |counter| {
-            counter.inc();
-        });
-    }
-
-    /// Counts a call that succeeded.
-    pub fn record_success(&self, method: ApiMethod) {
-        self.counter(method, OK, |counter| {
-            counter.inc();
-        });
-    }
-
-    fn counter(&self, method: ApiMethod, code: &'static str, change: impl FnOnce(&Counter)) {
-        let method = method.as_str();
-        change(&self.0.get_or_create(&RequestLabels { method, code }));
-    }
-}
 
 /// A family whose labels are names of definitions, so that it has no series at first. It is exported
 /// all the same, so that people and `check.sh` can find its name.

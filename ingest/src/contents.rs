@@ -3,34 +3,13 @@
 use crate::{
     SchemaReference, SkipReason, SourceRecord,
     avro::AvroEncoding,
-    connect,
     field_value::FieldValue,
     framing::{self, NamedSchema, RecordPart},
-    hopsworks,
-    record_schema::RecordSchema,
+    hopsworks, invalid,
+    record_schema::{DecodedContents, RecordSchema, parse_json, read_json},
 };
-use proto::{
-    reason::{ErrorReason, RequestError},
-    source::RecordFormat,
-};
-use std::{collections::BTreeMap, fmt, sync::Arc};
-
-/// The format of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ContentsFormat {
-    Json,
-    /// JSON of Kafka Connect with its schema beside it.
-    JsonWithSchema,
-    Avro,
-    Protobuf,
-}
-
-/// The value or the key of a record.
-#[derive(Debug)]
-pub struct DecodedContents<'a> {
-    pub format: ContentsFormat,
-    pub value: FieldValue<'a>,
-}
+use proto::{reason::RequestError, source::RecordFormat};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Why a record gives no row.
 #[derive(Debug)]
@@ -58,17 +37,6 @@ impl From<RequestError> for RecordError {
 impl From<SkipReason> for RecordError {
     fn from(reason: SkipReason) -> Self {
         Self::Skipped(reason)
-    }
-}
-
-impl fmt::Display for ContentsFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Json => "JSON",
-            Self::JsonWithSchema => "JSON with its schema",
-            Self::Avro => "Avro",
-            Self::Protobuf => "Protobuf",
-        })
     }
 }
 
@@ -176,36 +144,4 @@ impl ContentsReader {
             _ => FieldValue::Text(text.into()),
         })
     }
-}
-
-/// Reads a JSON object.
-pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
-    let contents = parse_json(bytes).map_err(|error| error.to_string())?;
-    match contents.value {
-        FieldValue::Record(_) => Ok(contents),
-        value => Err(format!("{value} is not an object")),
-    }
-}
-
-fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error> {
-    // One check of the whole text is faster than the parser's checks of each string.
-    let value: FieldValue<'_> = match std::str::from_utf8(bytes) {
-        Ok(text) => serde_json::from_str(text)?,
-        Err(_) => serde_json::from_slice(bytes)?,
-    };
-    Ok(if connect::has_schema(&value) {
-        DecodedContents {
-            format: ContentsFormat::JsonWithSchema,
-            value: connect::apply_schema(value),
-        }
-    } else {
-        DecodedContents {
-            format: ContentsFormat::Json,
-            value,
-        }
-    })
-}
-
-pub fn invalid(message: impl Into<String>) -> RequestError {
-    RequestError::new(ErrorReason::InvalidRequest, message)
 }

@@ -3,12 +3,12 @@
 use crate::{
     IngestOutcome, RecordRow, SchemaReference, SkipReason, SourceRecord, SourceSettings,
     ViewFields, ViewMapping,
-    contents::{ContentsFormat, ContentsReader, DecodedContents, RecordError, invalid},
+    contents::{ContentsReader, RecordError},
     debezium::{self, ChangeEvent},
     field_value::FieldValue,
-    hopsworks,
+    hopsworks, invalid,
     mapping::{CompiledMapping, RecordFields, read_timestamp},
-    record_schema::RecordSchema,
+    record_schema::{ContentsFormat, DecodedContents, RecordSchema},
     registry::RegisteredSchema,
 };
 use proto::{

@@ -1,8 +1,8 @@
 //! Shows a record as it was read, and what it does to a view. For people.
 
 use crate::{
-    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, contents::DecodedContents, debezium,
-    field_value::FieldValue, hopsworks, mapping::RecordFields,
+    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, debezium, field_value::FieldValue,
+    hopsworks, mapping::RecordFields, record_schema::DecodedContents,
 };
 use proto::{
     cell_list::CellListBuilder,

@@ -36,7 +36,7 @@ pub use mapping_report::{FieldReport, MappingReport};
 use proto::{
     cell_list::CellList,
     key::EntityKey,
-    reason::RequestError,
+    reason::{ErrorReason, RequestError},
     source::{NullHandling, RecordFormat, TombstoneHandling},
     time::{EventTime, TimeUnit},
     types::{FeatureType, ScalarType},
@@ -171,4 +171,8 @@ impl fmt::Display for SchemaReference {
             Self::Guid(guid) => write!(f, "schema {guid}"),
         }
     }
+}
+
+fn invalid(message: impl Into<String>) -> RequestError {
+    RequestError::new(ErrorReason::InvalidRequest, message)
 }

@@ -1,8 +1,8 @@
-//! A schema of any kind, parsed.
+//! A schema of any kind, parsed, and the contents that are read with it.
 
 use crate::{
     avro::{AvroEncoding, AvroSchema},
-    contents::{ContentsFormat, DecodedContents, read_json},
+    connect,
     field_shape::FieldShape,
     field_value::FieldValue,
     framing::read_message_indexes,
@@ -10,6 +10,35 @@ use crate::{
     registry::{RegisteredSchema, SchemaKind},
 };
 use serde_json::Value as Json;
+use std::fmt;
+
+/// The format of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContentsFormat {
+    Json,
+    /// JSON of Kafka Connect with its schema beside it.
+    JsonWithSchema,
+    Avro,
+    Protobuf,
+}
+
+impl fmt::Display for ContentsFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Json => "JSON",
+            Self::JsonWithSchema => "JSON with its schema",
+            Self::Avro => "Avro",
+            Self::Protobuf => "Protobuf",
+        })
+    }
+}
+
+/// The value or the key of a record.
+#[derive(Debug)]
+pub struct DecodedContents<'a> {
+    pub format: ContentsFormat,
+    pub value: FieldValue<'a>,
+}
 
 /// A parsed schema.
 #[derive(Debug)]
@@ -134,6 +163,34 @@ fn describe_json(schema: &Json, field: &Json) -> Option<FieldShape> {
     };
     let ty = ty.to_owned();
     Some(FieldShape { ty, samples })
+}
+
+/// Reads a JSON object.
+pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
+    let contents = parse_json(bytes).map_err(|error| error.to_string())?;
+    match contents.value {
+        FieldValue::Record(_) => Ok(contents),
+        value => Err(format!("{value} is not an object")),
+    }
+}
+
+pub fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error> {
+    // One check of the whole text is faster than the parser's checks of each string.
+    let value: FieldValue<'_> = match std::str::from_utf8(bytes) {
+        Ok(text) => serde_json::from_str(text)?,
+        Err(_) => serde_json::from_slice(bytes)?,
+    };
+    Ok(if connect::has_schema(&value) {
+        DecodedContents {
+            format: ContentsFormat::JsonWithSchema,
+            value: connect::apply_schema(value),
+        }
+    } else {
+        DecodedContents {
+            format: ContentsFormat::Json,
+            value,
+        }
+    })
 }
 
 #[cfg(test)]

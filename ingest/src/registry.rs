@@ -1,7 +1,7 @@
 //! Calls schema registries with the interface of Confluent's, which Apicurio, Karapace, Redpanda and
 //! Hopsworks have too.
 
-use crate::{SchemaReference, contents::invalid};
+use crate::{SchemaReference, invalid};
 use proto::reason::RequestError;
 use reqwest::{Client, StatusCode, Url};
 use serde::Deserialize;

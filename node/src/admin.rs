@@ -1,6 +1,5 @@
 //! Implements `AdminService`: reports the state of the cluster and carries out operators' commands.
 
-pub mod audit_log;
 mod backups;
 mod cluster_backend;
 pub mod debug_bundle;
@@ -28,17 +27,18 @@ use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     backup::restore::RestoreWriter,
     clock::offsets::ClockOffsets,
-    endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
+    controllers::region_operations::RegionOperationDriver,
+    endpoints::{audit_log, catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
     ingest::SourceOperator,
     maintenance::consistency_check::ConsistencyChecker,
     membership::gossip::liveness::Liveness,
     metadata::{
-        group::MetadataGroup, region_directory::RegionDirectory,
-        region_operations::RegionOperationDriver, region_view::RegionView,
+        group::MetadataGroup, region_directory::RegionDirectory, region_view::RegionView,
         registry_client::RegistryClient,
     },
     region_link::other_regions::OtherRegions,
-    shard::{ShardStatusTable, scans::BackupReader},
+    scans::BackupReader,
+    shard::ShardStatusTable,
 };
 use gateway::{
     access::{AuditLog, AuditNote, Caller},

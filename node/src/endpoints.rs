@@ -1,7 +1,8 @@
-//! What the gateway needs from a node to serve clients: listeners, TLS, access tokens, definitions
-//! and readiness.
+//! What the gateway needs from a node to serve clients: listeners, TLS, access tokens, the audit
+//! log, definitions and readiness.
 
 pub mod access_guard;
+pub mod audit_log;
 pub mod catalog_feed;
 pub mod listeners;
 pub mod readiness;

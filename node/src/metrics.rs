@@ -3,10 +3,7 @@
 mod region;
 mod replication;
 
-use crate::{
-    admin::AdminHandler,
-    shard::{ShardStatusTable, snapshot_transfer::SnapshotProgressMap},
-};
+use crate::{admin::AdminHandler, shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},

@@ -1,6 +1,6 @@
-//! The calls and messages between nodes, and their dispatch to handlers.
+//! The calls and messages between nodes, and their encodings.
 
-pub mod dispatcher;
 pub mod encoding;
 pub mod message_header;
 pub mod methods;
+pub mod raft_groups;

@@ -20,8 +20,6 @@ mod replication_status;
 mod reports;
 mod row_merge;
 pub mod runner;
-pub mod scans;
-pub mod snapshot_transfer;
 mod snapshots;
 mod status_table;
 mod streams;
@@ -41,10 +39,10 @@ pub use row_merge::row_hash;
 pub use snapshots::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::{ReplicaStatus, ReplicaStatusMap, ShardStatusTable};
 pub use streams::{
-    BacklogPermit, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable, ReceiveBacklog,
-    RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkDependencies,
-    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowRepairCommand,
-    StreamMap, StreamProblem,
+    BacklogPermit, Confirmations, CopiedStreamPosition, NodeHeartbeat, OwnStreamKey,
+    OwnStreamTable, ReceiveBacklog, RecordOutcome, RegionCopyCommand, RegionCopyError,
+    RegionCopyEvent, RegionLinkDependencies, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent,
+    ReplicationCounts, RowRepairCommand, StreamMap, StreamProblem,
 };
 pub use tombstone_collectors::CompletePosition;
 pub use write_preparer::WritePreparer;

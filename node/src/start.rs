@@ -4,6 +4,7 @@
 mod bound_listeners;
 mod gateway_startup;
 mod gossip_startup;
+mod metadata_startup;
 mod node_files;
 mod peer_runtime;
 mod pre_join_servers;
@@ -17,25 +18,26 @@ use crate::{
     background_tasks::BackgroundTasks,
     clock::{monitored_clock::MonitoredClock, offsets::ClockOffsets},
     config::{ClusterConfig, NodeConfig},
+    controllers::region_activation,
     endpoints::{access_guard, catalog_feed::CatalogFeed},
     maintenance::expiry,
     membership::{cluster_init, gossip::liveness::Liveness, node_registration},
-    metadata::{
-        self, region_activation, region_directory::RegionDirectory, registry_client::RegistryClient,
-    },
+    metadata::{self, region_directory::RegionDirectory, registry_client::RegistryClient},
     start::running_node::RunningNode,
     start_error::StartError,
 };
 use bound_listeners::ClientListeners;
 use gateway_startup::GatewayStartup;
+use metadata_startup::MetadataStartup;
 use node_files::NodeFiles;
 use peer_runtime::PeerRuntime;
 use pre_join_servers::PreJoinServers;
 use std::sync::Arc;
 use transport::{
-    components::{Clock, Components, NodeStorage, Socket},
+    components::{Clock, Components, Socket},
     peer::Mesh,
     security::{GossipAuthentication, NodeIdentity},
+    storage::NodeStorage,
 };
 
 /// The settings of the node that is being started, and the system components that it uses.
@@ -234,7 +236,7 @@ async fn join_cluster(
         background,
     )?;
     let mut init_requests = peering.accept_init_requests();
-    let startup = metadata::MetadataStartup {
+    let startup = MetadataStartup {
         settings,
         cluster_config,
         components,

@@ -13,8 +13,7 @@ use crate::{
     event::ReplicaEvent,
     log_receiver::LogReceiver,
     message::{AppendRequest, IgnoreReason, ReplicaMessageBody},
-    replica::ReplicaRole,
-    replica_core::{PendingSnapshot, ReplicaCore},
+    replica_core::{PendingSnapshot, ReplicaCore, ReplicaRole},
 };
 use proto::id::{LogPosition, Position, ProcessRunId};
 

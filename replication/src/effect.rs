@@ -5,7 +5,6 @@ use crate::{
     configuration::{ConfigProposal, FencingToken},
     context::MonotonicMicros,
     entry::LogEntry,
-    log::LogWriteId,
     message::{IgnoreReason, ReplicaMessage},
     write::{ReplyId, ShardWriteOutcome},
 };
@@ -13,6 +12,12 @@ use proto::{
     hlc::Hlc,
     id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId},
 };
+
+/// Identifies one write to the store's log. Reports of written or durable data name the last write
+/// that they cover. A log position could not serve for this, because a position can be assigned
+/// again after a truncation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct LogWriteId(pub u64);
 
 /// An action that the driver carries out for a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]

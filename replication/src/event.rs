@@ -3,8 +3,8 @@
 use crate::{
     checkpoint::ShardCheckpoint,
     configuration::{FencingToken, ReplicaSetConfig},
+    effect::LogWriteId,
     entry::LogEntry,
-    log::LogWriteId,
     message::ReplicaMessage,
     remote::RemoteEntry,
     streams::DrainState,

@@ -15,8 +15,8 @@ pub const PEER_TIMEOUT: MonotonicMicros = MonotonicMicros(1_400_000);
 pub const DISCONNECTED_PEER_TIMEOUT: MonotonicMicros = MonotonicMicros(500_000);
 /// A peer that responds but makes no progress for this long also counts as silent: its disk hangs.
 pub const PEER_PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(3_000_000);
-/// Commits begin to wait for a joining replica once it is at most this far behind. They may pause
-/// for about as long, until it has the rest.
+/// Commits begin to wait for a joining replica once it is at most this far behind. They wait for at
+/// most as long until it has the rest of what is committed.
 pub const MAX_JOIN_LAG: MonotonicMicros = MonotonicMicros(1_000_000);
 /// If ticks are further apart than this, this process itself was paused, so its peers are not to
 /// blame.

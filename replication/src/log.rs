@@ -8,7 +8,7 @@ use crate::{
     checkpoint::{RecoveredLog, ShardCheckpoint},
     context::{InFlightBudget, MonotonicMicros, StepContext},
     deduplication::{RequestKey, WriteReceipt},
-    effect::{InvariantViolation, ReplicaEffect},
+    effect::{InvariantViolation, LogWriteId, ReplicaEffect},
     entry::LogEntry,
     limits::REQUEST_RETENTION,
     streams::StreamHeadMap,
@@ -20,12 +20,6 @@ use proto::{
     request::RequestId,
 };
 use std::collections::{BTreeMap, VecDeque};
-
-/// Identifies one write to the store's log. Reports of written or durable data name the last write
-/// that they cover. A log position could not serve for this, because a position can be assigned
-/// again after a truncation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct LogWriteId(pub u64);
 
 #[derive(Debug, Clone)]
 struct TailEntry {

@@ -11,8 +11,8 @@ use crate::{
     context::MonotonicMicros,
     deduplication::RequestKey,
     limits::RECOVERY_TIMEOUT,
-    replica::{ReplicaProtocol, ReplicaRole},
-    replica_core::PendingSnapshot,
+    replica::ReplicaProtocol,
+    replica_core::{PendingSnapshot, ReplicaRole},
     streams::{DrainState, StreamHead},
     token::{TokenCoverage, check_coverage},
 };

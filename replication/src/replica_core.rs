@@ -10,12 +10,54 @@ use crate::{
     injected_bug::{BugInjection, InjectedBug},
     log::ReplicaLog,
     message::{ReplicaMessage, ReplicaMessageBody},
-    replica::ShardReplicaId,
 };
 use proto::{
     hlc::Hlc,
-    id::{NodeId, Position, ReplicaId},
+    id::{NodeId, Position, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},
 };
+
+/// The identity of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShardReplicaId {
+    pub shard: ShardId,
+    pub region: RegionId,
+    pub node: NodeId,
+    /// The id of the node's disk.
+    pub store: StoreId,
+    /// The node's process run.
+    pub process_run: ProcessRunId,
+}
+
+impl ShardReplicaId {
+    /// This replica as a member of its shard if only data on disk counts as durable. The id then
+    /// has no process run; see [`ReplicaId::process_run`].
+    #[must_use]
+    pub const fn member(&self) -> ReplicaId {
+        ReplicaId {
+            node: self.node,
+            store: self.store,
+            process_run: None,
+        }
+    }
+}
+
+/// The role of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ReplicaRole {
+    /// It appends entries.
+    Primary,
+    /// It follows the primary's log, and commits wait for it.
+    Secondary,
+    /// It follows the primary's log in order to join the in-sync set.
+    Joining,
+    /// It follows the primary's log only to answer lookups. Commits never wait for it, and it never
+    /// becomes primary.
+    ReadReplica,
+    /// It does not take part in replication.
+    Idle,
+    /// It stopped after an invariant was violated.
+    Stopped,
+}
 
 /// A snapshot that is being installed. Meanwhile the log is empty and nothing is appended to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -23,8 +23,8 @@ mod unsynced_writes;
 
 pub use components::{HostClock, SeededEntropy, SimNetwork, build_components};
 pub use datagrams::SimDatagrams;
-pub use hosts::{HostResult, Simulation, SimulationConfig, SimulationError};
-pub use machine::{DiskLossKind, DiskWrapper, SimulatedMachine, inject_power_losses};
+pub use hosts::{Simulation, SimulationConfig, SimulationError};
+pub use machine::{DiskLossKind, DiskWrapper, HostResult, SimulatedMachine, inject_power_losses};
 pub use node_log::{NodeLog, NodeLogLine};
 pub use trace::{RunTrace, TraceHash};
 pub use traffic_inspector::{SearchPattern, TrafficInspector};

@@ -22,7 +22,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::{sleep, timeout},
 };
-use transport::components::Network;
+use transport::network::Network;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 const PORT: u16 = 7000;

@@ -71,3 +71,9 @@ impl StoreConfig {
         }
     }
 }
+
+/// The start of the deduplication window if the log's newest HLC timestamp is `newest`.
+pub(crate) fn window_start(newest: Hlc, window: Duration) -> Hlc {
+    let window = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
+    Hlc::from_millis(newest.millis().saturating_sub(window))
+}

@@ -1,8 +1,8 @@
 //! Divides the rows of a shard into hash ranges and records when each range was last written. A
 //! reader that caches data derived from a range uses this to check whether the data is still valid.
 
-use crate::{index::index_order, store::Store};
-use proto::id::{Position, ShardId};
+use crate::index::index_order;
+use proto::id::Position;
 use serde::{Deserialize, Serialize};
 
 /// The number of hash ranges in a shard.
@@ -84,21 +84,6 @@ impl HashRangeWrites {
             self.positions = vec![Position(0); HASH_RANGES];
         }
         self.positions[usize::from(hash_range_of(hash))] = position;
-    }
-}
-
-impl Store {
-    /// The last writes to the hash ranges of a shard.
-    #[must_use]
-    pub fn hash_range_writes(&self, shard: ShardId) -> HashRangeWrites {
-        self.shard(shard)
-            .map_or_else(HashRangeWrites::default, |shard| {
-                let rows = shard.rows.read();
-                HashRangeWrites {
-                    reset_group: rows.state.reset_group,
-                    ..rows.range_writes.clone()
-                }
-            })
     }
 }
 

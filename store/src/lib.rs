@@ -20,10 +20,10 @@
 //! 2. `segment/writer.rs` writes and syncs the groups.
 //! 3. `writer/commit.rs` adds the rows of an entry to the index, once the driver reports that
 //!    enough replicas have the entry.
-//! 4. `maintenance/hints.rs` writes the hint file of a full segment once all its entries are
+//! 4. `store/maintenance/hints.rs` writes the hint file of a full segment once all its entries are
 //!    committed or truncated.
-//! 5. `maintenance/compact.rs` copies the live rows of mostly dead segments, and
-//!    `maintenance/delete.rs` deletes these segments.
+//! 5. `store/maintenance/compact.rs` copies the live rows of mostly dead segments, and
+//!    `store/maintenance/delete.rs` deletes these segments.
 //!
 //! # Steps of a read
 //! 1. `read/mod.rs` sorts the keys by shard and looks them up under each shard's lock. It copies
@@ -49,9 +49,9 @@
 //! - `group_prefix`, `state`, `hint`: stored formats.
 //! - `index_entry`, `index`, `hash_ranges`, `views`, `shard`, `segment_table`: the state in memory.
 //!   `cache`: rows in memory. `uncommitted`, `tail`: entries in memory.
-//! - `store`: the state that all parties share.
-//! - `writer`, `read`, `scan`, `catchup`, `snapshot`, `corruption`, `log_consumers`: operations.
-//! - `maintenance`: background steps. `recover`: opening a store.
+//! - `store`: the state that all parties share, with its parts `corruption`, `counters`,
+//!   `log_consumers` and `maintenance` (the background steps).
+//! - `writer`, `read`, `scan`, `catchup`, `snapshot`: operations. `recover`: opening a store.
 //! - `inspect`: reads the files of a stopped store. `sizing`: estimates memory and disk space
 //!   before a store exists.
 
@@ -78,15 +78,11 @@ mod error;
 mod store;
 
 mod catchup;
-mod corruption;
-mod log_consumers;
 mod read;
 mod scan;
 mod snapshot;
 mod writer;
 
-mod counters;
-mod maintenance;
 mod recover;
 
 pub mod inspect;
@@ -94,14 +90,8 @@ pub mod sizing;
 
 pub use catchup::LogReadOutcome;
 pub use config::StoreConfig;
-pub use corruption::{CorruptRow, RepairCounts};
-pub use counters::StoreCounters;
 pub use error::{CommitError, EntryAppendError, StoreFullError, StoreOpenError, TruncateError};
 pub use hash_ranges::{HASH_RANGES, HashRangeSet, HashRangeWrites, hash_range_of};
-pub use log_consumers::LogConsumerId;
-pub use maintenance::{
-    CompactionOutcome, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
-};
 pub use read::{
     ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
 };
@@ -113,6 +103,14 @@ pub use snapshot::{
 };
 pub use state::{RecentRequest, ShardHealth, ShardState, StoredWatermark};
 pub use store::Store;
+pub use store::{
+    corruption::{CorruptRow, RepairCounts},
+    counters::StoreCounters,
+    log_consumers::LogConsumerId,
+    maintenance::{
+        CompactionOutcome, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
+    },
+};
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};
 
 #[cfg(test)]

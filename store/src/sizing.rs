@@ -1,7 +1,7 @@
 //! Estimates the memory and disk space that rows need, for planning a cluster. The store uses the
 //! same numbers itself.
 
-use crate::{index, maintenance};
+use crate::{index, store::maintenance};
 use proto::{codec::align16, entry, record};
 
 /// The memory that an index entry needs at most, in bytes. Keys are spread evenly, so all tables of

@@ -1,12 +1,15 @@
-//! The state that readers, the writer and background steps share.
+//! The state that readers, the writer and background steps share. The child modules are the parts of
+//! [`Store`] that have state of their own.
+
+pub(crate) mod corruption;
+pub(crate) mod counters;
+pub(crate) mod log_consumers;
+pub(crate) mod maintenance;
 
 use crate::{
     cache::RowCache,
     config::StoreConfig,
-    corruption::CorruptRowMap,
-    counters::AtomicStoreCounters,
-    log_consumers::LogConsumerMap,
-    maintenance::MaintenanceState,
+    hash_ranges::HashRangeWrites,
     segment::SegmentDirectory,
     segment_table::SegmentTable,
     shard::{Shard, ShardRows},
@@ -15,6 +18,10 @@ use crate::{
     views::{PurgePolicy, ViewNumber, ViewTable},
 };
 use bytes::Bytes;
+use corruption::CorruptRowMap;
+use counters::AtomicStoreCounters;
+use log_consumers::LogConsumerMap;
+use maintenance::MaintenanceState;
 use parking_lot::{Mutex, RwLock};
 use proto::{
     hlc::Hlc,
@@ -179,6 +186,18 @@ impl Store {
     pub fn applied_position(&self, shard: ShardId) -> Position {
         self.shard(shard)
             .map_or(Position(0), |shard| shard.rows.read().applied_position())
+    }
+
+    /// The last writes to the hash ranges of a shard.
+    #[must_use]
+    pub fn hash_range_writes(&self, shard: ShardId) -> HashRangeWrites {
+        self.shard(shard)
+            .map_or_else(HashRangeWrites::default, |shard| {
+                let rows = shard.rows.read();
+                let mut writes = rows.range_writes.clone();
+                writes.reset_group = rows.state.reset_group;
+                writes
+            })
     }
 
     /// The number of rows in the shard's index, tombstones included.

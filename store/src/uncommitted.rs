@@ -1,7 +1,7 @@
 //! Entries that are appended and not committed. The merges of a primary see their rows; lookups do
 //! not.
 
-use crate::segment_table::TrackedSegment;
+use crate::{hint::HintEntry, segment_table::TrackedSegment};
 use bytes::Bytes;
 use hashbrown::HashTable;
 use proto::{
@@ -73,6 +73,26 @@ impl UncommittedEntry {
         (self.header.kind != EntryKind::Rows)
             .then(|| start_extras_of(&self.bytes))
             .flatten()
+    }
+
+    pub(crate) fn to_hint_entry(&self) -> HintEntry {
+        let header = &self.header;
+        HintEntry {
+            shard: header.shard,
+            position: header.position,
+            offset: u32::try_from(self.offset).expect("segments are below 256 MiB"),
+            length: u32::try_from(self.bytes.len()).expect("entries have a size limit"),
+            epoch: header.epoch,
+            incarnation: header.incarnation,
+            origin: header.origin,
+            residency: header.residency,
+            part: header.part,
+            kind: header.kind as u8,
+            has_start_extras: self.start_extras().is_some(),
+            sequence: header.sequence,
+            hlc: header.hlc,
+            request: header.request,
+        }
     }
 
     pub(crate) fn record(&self, row: UncommittedRow) -> RecordView<'_> {

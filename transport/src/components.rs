@@ -3,24 +3,23 @@
 //! A node reaches the machine only through them: time, randomness, network, files, and threads for
 //! blocking work. Settings, which an operator chooses, do not belong here.
 
-mod clock;
 mod datagrams;
 mod links;
-mod network;
 mod recent_log;
 mod runtime;
-mod storage;
 
-pub use clock::SystemClock;
 pub use datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket, UdpNetwork};
 pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
-pub use network::{Connection, Listener, Network, TcpNetwork, accept_next};
 pub use proto::environment::{Clock, ClockReading, Entropy};
 pub use recent_log::RecentLog;
 pub use runtime::{runtime_builder, wait_for_next_period};
-pub use storage::{FileSystemStorage, NodeStorage, StorageProvider};
 
-use crate::source_topic::{KafkaTopics, TopicProvider};
+use crate::{
+    clock::SystemClock,
+    network::{Network, TcpNetwork},
+    source_topic::{KafkaTopics, TopicProvider},
+    storage::{FileSystemStorage, StorageProvider},
+};
 use raft::group::BlockingExecutor;
 use replication::injected_bug::BugInjection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -4,6 +4,7 @@
 //! `clippy-core.toml`), and those that need the dependency graph belong to `deps`.
 
 mod clippy_bans;
+mod import_circles;
 mod markdown;
 mod names;
 mod scan;
@@ -27,6 +28,7 @@ pub fn run(root: &Path) -> Result<Vec<Finding>> {
     markdown::check(&tree, &mut findings);
     source::check(&tree, &mut findings);
     names::check(&tree, &mut findings);
+    import_circles::check(&tree, &mut findings);
     vocabulary::check(&tree, &mut findings);
     unsafe_exceptions::check(&tree, unsafe_exceptions::UNSAFE, &mut findings);
     clippy_bans::check(&tree, &mut findings);

@@ -29,7 +29,7 @@ use test_harness::{
     ports,
 };
 use tokio::time::sleep;
-use transport::components::{SystemEntropy, TcpNetwork};
+use transport::{components::SystemEntropy, network::TcpNetwork};
 
 /// One port each for gRPC, HTTP, peers, region links and gossip.
 const NODE_PORTS: u16 = 5;

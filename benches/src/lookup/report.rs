@@ -105,6 +105,9 @@ pub fn measure(
             None,
         );
     }
+    if scope == ReportScope::Full {
+        comparison.add_writes_to_few_shards()?;
+    }
     if let Some(program) = baseline {
         comparison.add_baseline(program)?;
     }
@@ -176,6 +179,24 @@ impl Comparison<'_> {
             Some(null_name),
         );
         self.servers.push(null_server);
+        Ok(())
+    }
+
+    /// Adds the same writes to a node with so few shards that each log entry has many rows. The
+    /// difference is the cost of the entries.
+    fn add_writes_to_few_shards(&mut self) -> anyhow::Result<()> {
+        let node = ServerProcess::node_with_shards(4, &self.folder.join("few-shards"))?;
+        let data = self.runtime.block_on(Dataset::load(node.address()))?;
+        let writes = self
+            .runtime
+            .block_on(ArticleWriteLoad::new(node.address(), &data))?;
+        self.add(
+            "the same writes with 4 shards instead of 64",
+            LoadGenerator::Writes(writes),
+            vec![node.id()],
+            Some(WRITES),
+        );
+        self.servers.push(node);
         Ok(())
     }
 

@@ -43,6 +43,11 @@ impl ServerProcess {
         Self::start("serve-node", data_dir, &[])
     }
 
+    /// Like [`Self::node`], with another number of shards.
+    pub fn node_with_shards(shards: u16, data_dir: &Path) -> anyhow::Result<Self> {
+        Self::start("serve-node", data_dir, &[format!("--shards={shards}")])
+    }
+
     /// Like [`Self::node`], but the process uses only one core, so the client can use the others.
     pub fn node_on(core: usize, data_dir: &Path) -> anyhow::Result<Self> {
         Self::start("serve-node", data_dir, &[format!("--core={core}")])
@@ -79,10 +84,11 @@ impl ServerProcess {
 }
 
 /// Runs a single-node cluster until standard input is closed.
-pub fn run_node(data_dir: &Path, core: Option<usize>) -> anyhow::Result<()> {
+pub fn run_node(data_dir: &Path, core: Option<usize>, shards: Option<u16>) -> anyhow::Result<()> {
     core.map_or(Ok(()), pin_to_core)?;
     let runtime = start_runtime()?;
-    let (node_config, config) = single::config(data_dir, find_free_ports(PORTS_PER_NODE)?);
+    let (node_config, mut config) = single::config(data_dir, find_free_ports(PORTS_PER_NODE)?);
+    config.cluster.shards = shards.unwrap_or(config.cluster.shards);
     let running = runtime.block_on(start_single(
         node_config,
         config,

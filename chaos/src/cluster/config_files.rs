@@ -1,10 +1,7 @@
 //! The configuration files of a cluster and of its nodes.
 
-use super::{ClusterShape, NodeProcess, NodeSpec};
+use super::{ClusterShape, NodeProcess, NodeSpec, node_process::REGION};
 use std::fmt::Write as _;
-
-/// The region of every node in scenarios with one region.
-pub const REGION: &str = "eu";
 
 /// The configuration file for `atoll init`.
 pub fn build_cluster_config(shape: &ClusterShape) -> String {

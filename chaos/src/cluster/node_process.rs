@@ -1,6 +1,6 @@
 //! One node of a cluster: its process, its files and its addresses.
 
-use super::{NodeHost, config_files::REGION};
+use super::NodeHost;
 use crate::atoll_binary::AtollBinary;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
@@ -34,6 +34,9 @@ pub enum ProcessState {
 
 /// All roles of a node. In a small region every node has them.
 pub const ALL_ROLES: &[&str] = &["node", "gateway", "voter"];
+
+/// The region of every node in scenarios with one region.
+pub const REGION: &str = "eu";
 
 /// The identity and the roles of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

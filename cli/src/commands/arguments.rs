@@ -1,6 +1,7 @@
 //! The flags that several commands share.
 
-use clap::{Args, ValueEnum};
+use crate::output::OutputFormat;
+use clap::Args;
 use client::gateway_address::GatewayAddress;
 use std::path::PathBuf;
 
@@ -61,15 +62,6 @@ pub struct GlobalArguments {
     /// Print only the result
     #[arg(short, long, global = true, display_order = 901)]
     pub quiet: bool,
-}
-
-/// How results are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum OutputFormat {
-    /// A table for people
-    Table,
-    /// JSON for programs, in a stable format
-    Json,
 }
 
 /// The access token flag of commands without any other token flag.

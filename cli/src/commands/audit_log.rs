@@ -1,6 +1,7 @@
 //! `atoll audit-log`: the administrative calls that the answering node has logged.
 
-use super::{arguments::AccessArguments, context::CommandContext, output::format_table};
+use super::{arguments::AccessArguments, context::CommandContext};
+use crate::output::format_table;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, value_text};
 use serde_json::{Value as Json, json};

@@ -2,12 +2,12 @@
 //! checks a backup.
 
 use super::{
-    arguments::SubcommandAccessArguments,
-    context::CommandContext,
-    exit_status::UsageError,
+    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
+};
+use crate::{
+    backup::{create, open::Backup},
     output::{Output, PartProgress},
 };
-use crate::{backup::create, backup::open::Backup};
 use clap::{Args, Subcommand};
 use client::value_text::format_micros;
 use net::object_location::ObjectLocation;

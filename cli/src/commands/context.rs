@@ -1,6 +1,7 @@
 //! The context of a command: the gateways that it calls, and how it prints its result.
 
-use super::{arguments::GlobalArguments, output::Output};
+use super::arguments::GlobalArguments;
+use crate::output::Output;
 use anyhow::Context as _;
 use client::{gateway_client::GatewayClient, tls::TlsOptions};
 use net::tls::ClientCertificate;

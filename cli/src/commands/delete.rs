@@ -6,8 +6,8 @@ use super::{
     exit_status::{PartialFailureError, UsageError},
     key_values::{self, KeyArgument},
     write::AckArgument,
-    write_output::WriteSummary,
 };
+use crate::output::write_output::WriteSummary;
 use clap::Args;
 use client::{InvalidValueError, calls::COMMAND_DEADLINE, definition, request_id, value_text};
 use wire::v1::{self, delete_request::What as DeleteTarget};

@@ -5,8 +5,8 @@ use super::{
     context::CommandContext,
     exit_status::UsageError,
     key_values::{self, KeyArgument},
-    output::format_table,
 };
+use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
 use client::{definition, duration, request_id, value_text::format_micros};

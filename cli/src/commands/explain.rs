@@ -5,8 +5,8 @@ use super::{
     arguments::AccessArguments,
     context::CommandContext,
     key_values::{self, KeyArgument},
-    output::format_table,
 };
+use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, definition, value_text::format_micros};

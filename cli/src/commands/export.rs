@@ -1,9 +1,7 @@
 //! `atoll export`: exports the rows of a view as Parquet files with event times.
 
-use super::{
-    arguments::AccessArguments, context::CommandContext, exit_status::UsageError,
-    output::PartProgress,
-};
+use super::{arguments::AccessArguments, context::CommandContext, exit_status::UsageError};
+use crate::output::PartProgress;
 use clap::Args;
 use client::{
     calls::COMMAND_DEADLINE,

@@ -1,12 +1,12 @@
 //! `atoll get`: looks up features.
 
 use super::{
-    consistency_token,
     context::CommandContext,
     exit_status::UsageError,
     key_values::{self, KeyArgument},
-    lookup_output,
 };
+use crate::output::lookup_output;
+use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
@@ -85,7 +85,7 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
     let token = arguments
         .token
         .as_deref()
-        .map(consistency_token::parse)
+        .map(parse_consistency_token)
         .transpose()?;
     let keys = load_join_keys(context, &arguments).await?;
     let shared = build_key_columns(&arguments.shared, &keys, key_values::single_value_column)?;
@@ -172,4 +172,16 @@ fn parse_view(reference: &str) -> &str {
     reference
         .split_once(':')
         .map_or(reference, |(view, _)| view)
+}
+
+/// Parses the base64 text of a consistency token, as the HTTP API has it.
+pub(super) fn parse_consistency_token(text: &str) -> Result<Bytes, UsageError> {
+    if text.starts_with("atoll_") {
+        let message = "--token takes a consistency token here, and this is an access token; write it before the \
+                       command, as in `atoll --token TOKEN get`, or in ATOLL_TOKEN";
+        return Err(UsageError(message.to_owned()));
+    }
+    value_text::decode_bytes(text.trim()).map(Bytes::from).map_err(|_| {
+        UsageError("--token is not a consistency token; copy the complete token that a write or lookup printed".to_owned())
+    })
 }

@@ -1,9 +1,8 @@
 //! `atoll health`: whether the node on this machine is ready. For the health checks of containers and
 //! for scripts that restart nodes.
 
-use super::{
-    arguments::GlobalArguments, context::tls_options, exit_status::UsageError, output::Output,
-};
+use super::{arguments::GlobalArguments, context::tls_options, exit_status::UsageError};
+use crate::output::Output;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use client::duration;

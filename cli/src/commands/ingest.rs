@@ -2,8 +2,8 @@
 
 use super::{
     arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
-    output::format_table,
 };
+use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},

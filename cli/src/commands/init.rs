@@ -1,6 +1,6 @@
 //! `atoll init`: initializes a cluster on a node that has no data.
 
-use super::output::Output;
+use crate::output::Output;
 use clap::Args;
 use node::{
     InitOptions,
@@ -8,7 +8,7 @@ use node::{
 };
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
-use transport::components::{SystemEntropy, TcpNetwork};
+use transport::{components::SystemEntropy, network::TcpNetwork};
 
 /// How long the node may take to initialize the cluster.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,13 +1,13 @@
 //! `atoll inspect`: shows the contents of stored files without a node or a cluster.
 
-use super::{
-    exit_status::{PartialFailureError, UsageError},
+use super::exit_status::{PartialFailureError, UsageError};
+use crate::{
+    inspect::{
+        InspectedItem, InspectionCounts, InspectionReport, ItemFilter, LogEnds,
+        backup::{self, ManifestObjects},
+        raft, segment, topic,
+    },
     output::Output,
-};
-use crate::inspect::{
-    InspectedItem, InspectionCounts, InspectionReport, ItemFilter, LogEnds,
-    backup::{self, ManifestObjects},
-    raft, segment, topic,
 };
 use anyhow::Context as _;
 use clap::{Args, Subcommand};

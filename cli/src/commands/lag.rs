@@ -1,9 +1,8 @@
 //! `atoll lag`: shows how stale reads in this region can be with respect to each region, and the
 //! state of the replication streams between them.
 
-use super::{
-    arguments::AccessArguments, context::CommandContext, output::format_table, status::format_bytes,
-};
+use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
+use crate::output::format_table;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::lag_json::{LagJson, describe_blocked_streams};

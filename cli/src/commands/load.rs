@@ -11,12 +11,12 @@ use client::{
     calls::COMMAND_DEADLINE,
     definition,
     load::{
-        batch::BatchLimits,
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
         load_run::{LoadOptions, LoadSummary, load as run_load},
         send::RetryLimits,
+        source_row::BatchLimits,
         state::{self, LoadIdentity},
     },
 };

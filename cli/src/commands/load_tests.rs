@@ -1,15 +1,14 @@
 //! Tests of `atoll load` with several files, against a gateway over a real connection.
 
 use super::{
-    arguments::OutputFormat,
     context::CommandContext,
     dispatch::{Cli, Command},
     load::run,
-    output::Output,
 };
+use crate::output::{Output, OutputFormat};
 use clap::Parser as _;
 use client::{
-    rows::CellInput,
+    column::CellInput,
     test_gateway::{InjectedFault, TestGateway},
 };
 use proto::value::TypedValue;

@@ -9,12 +9,8 @@ pub mod dispatch;
 pub mod help;
 
 pub mod exit_status;
-pub mod output;
 
-pub mod consistency_token;
 pub mod key_values;
-pub mod lookup_output;
-pub mod write_output;
 
 pub mod delete;
 pub mod erase;

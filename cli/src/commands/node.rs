@@ -4,9 +4,9 @@ use super::{
     arguments::SubcommandAccessArguments,
     context::CommandContext,
     exit_status::UsageError,
-    output::format_table,
     status::{format_bytes, format_moves},
 };
+use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use serde_json::{Value as Json, json};

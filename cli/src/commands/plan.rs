@@ -2,8 +2,9 @@
 
 use super::{
     arguments::AccessArguments, context::CommandContext, definition_files,
-    exit_status::PartialFailureError, output::format_table,
+    exit_status::PartialFailureError,
 };
+use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;

@@ -1,6 +1,7 @@
 //! `atoll quota`: limits what each project may use per second.
 
-use super::{arguments::SubcommandAccessArguments, context::CommandContext, output::format_table};
+use super::{arguments::SubcommandAccessArguments, context::CommandContext};
+use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE};
 use node::config::ByteSize;

@@ -1,11 +1,9 @@
 //! `atoll recover`: recovers shards without a valid replica from the longest log that is left.
 
 use super::{
-    arguments::AccessArguments,
-    context::CommandContext,
-    exit_status::PartialFailureError,
-    output::{confirm_cluster_name, format_table},
+    arguments::AccessArguments, context::CommandContext, exit_status::PartialFailureError,
 };
+use crate::output::{confirm_cluster_name, format_table};
 use anyhow::bail;
 use clap::Args;
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};

@@ -1,12 +1,10 @@
 //! `atoll region`: lists, adds, drains and removes regions.
 
 use super::{
-    arguments::SubcommandAccessArguments,
-    context::CommandContext,
-    exit_status::UsageError,
-    output::{confirm_cluster_name, format_table},
+    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
     region_config::AddRegionArguments,
 };
+use crate::output::{confirm_cluster_name, format_table};
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use gateway::cluster::json::RegionWithGatewaysJson;

@@ -5,10 +5,10 @@ use super::{
     arguments::SubcommandAccessArguments,
     context::CommandContext,
     exit_status::{PartialFailureError, UsageError},
-    output::format_table,
     plan::{self, PlanFlags},
     registry_export,
 };
+use crate::output::format_table;
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
 use client::{

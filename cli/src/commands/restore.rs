@@ -4,9 +4,11 @@
 use super::{
     arguments::{AccessArguments, GlobalArguments},
     context::{CommandContext, tls_options},
+};
+use crate::{
+    backup::{open::Backup, restore},
     output::PartProgress,
 };
-use crate::backup::{open::Backup, restore};
 use anyhow::anyhow;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
@@ -26,7 +28,8 @@ use std::{
     time::{Duration, Instant},
 };
 use transport::{
-    components::{SystemEntropy, TcpNetwork},
+    components::SystemEntropy,
+    network::TcpNetwork,
     security::{AUTHORITY, FIRST_TOKEN},
 };
 use wire::v1::StatusRequest;

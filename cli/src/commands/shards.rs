@@ -1,6 +1,7 @@
 //! `atoll shards`: prints the shard map, one line for each shard.
 
-use super::{arguments::AccessArguments, context::CommandContext, output::format_table};
+use super::{arguments::AccessArguments, context::CommandContext};
+use crate::output::format_table;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::json;

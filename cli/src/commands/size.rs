@@ -1,11 +1,10 @@
 //! `atoll size`: estimates cores, memory, disk and nodes for a given load.
 
-use super::{
-    exit_status::UsageError,
+use super::{exit_status::UsageError, status::format_bytes};
+use crate::{
     output::{Output, format_table},
-    status::format_bytes,
+    sizing::{Amount, MachineSpec, ResourceRequirement, SizingInput, estimate_requirements},
 };
-use crate::sizing::{Amount, MachineSpec, ResourceRequirement, SizingInput, estimate_requirements};
 use clap::{Args, value_parser};
 use node::config::{ByteSize, ItemCount};
 use proto::limits::{KEY_BYTES, REGIONS, ROW_BYTES};

@@ -1,13 +1,12 @@
 //! Tests of the command line arguments.
 
 use super::{
-    arguments::OutputFormat,
-    consistency_token,
     demo::DemoArguments,
     dispatch::{Cli, Command},
     registry::RegistrySubcommand,
     serve::ServeArguments,
 };
+use crate::output::OutputFormat;
 use clap::{Args, CommandFactory as _, Parser as _, error::ErrorKind};
 use proto::time::TimeUnit;
 use std::time::Duration;
@@ -50,7 +49,7 @@ fn get_accepts_keys_and_a_consistency_token() {
 
 #[test]
 fn access_token_is_not_taken_for_a_consistency_token() {
-    let error = consistency_token::parse("atoll_0123456789abcdef_secret").unwrap_err();
+    let error = super::get::parse_consistency_token("atoll_0123456789abcdef_secret").unwrap_err();
     assert!(error.0.contains("`atoll --token TOKEN get`"), "{error}");
 }
 

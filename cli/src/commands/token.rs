@@ -2,8 +2,8 @@
 
 use super::{
     arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
-    output::format_table,
 };
+use crate::output::format_table;
 use clap::{Args, Subcommand, ValueEnum};
 use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE, value_text};
 use node::config::ConfigDuration;

@@ -1,6 +1,7 @@
 //! `atoll verify`: checks that all replicas in all regions have the same rows.
 
-use super::{arguments::AccessArguments, context::CommandContext, output::format_table};
+use super::{arguments::AccessArguments, context::CommandContext};
+use crate::output::format_table;
 use clap::Args;
 use client::consistency_report::ConsistencyReport;
 use serde_json::{Value as Json, json};

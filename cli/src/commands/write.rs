@@ -4,8 +4,8 @@ use super::{
     arguments::AccessArguments,
     context::CommandContext,
     exit_status::{PartialFailureError, UsageError},
-    write_output::WriteSummary,
 };
+use crate::output::write_output::WriteSummary;
 use anyhow::{Context as _, anyhow};
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
@@ -17,8 +17,7 @@ use client::{
         column_binding::ColumnBinding,
         jsonl::JsonlSource,
         send::{self, RetryLimits},
-        source::FormatError,
-        source_row::{RowError, SourceRow},
+        source_row::{FormatError, RowError, SourceRow},
     },
     request_id,
     rows::{TypedRow, view_rows},

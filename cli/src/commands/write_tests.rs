@@ -1,13 +1,13 @@
 //! Tests of `atoll write` against a gateway over a real connection.
 
 use super::{
-    arguments::{AccessArguments, OutputFormat},
+    arguments::AccessArguments,
     context::CommandContext,
     exit_status::PartialFailureError,
-    output::Output,
     write::{AckArgument, WriteArguments, run},
 };
-use client::{rows::CellInput, test_gateway::TestGateway};
+use crate::output::{Output, OutputFormat};
+use client::{column::CellInput, test_gateway::TestGateway};
 use proto::value::TypedValue;
 use std::{fs, io::Write as _};
 use tempfile::NamedTempFile;

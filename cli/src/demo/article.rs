@@ -3,11 +3,7 @@
 use super::{data, definitions, shop_views};
 use anyhow::Context as _;
 use arrow_array::RecordBatch;
-use client::{
-    definition::ViewSchema,
-    load::arrow_value,
-    rows::{CellInput, TypedRow},
-};
+use client::{column::CellInput, definition::ViewSchema, load::arrow_value, rows::TypedRow};
 use jiff::{civil::Date, tz::TimeZone};
 use proto::{
     types::{FeatureType, ScalarType},

@@ -8,8 +8,7 @@ use super::{
 };
 use anyhow::{Context as _, anyhow};
 use client::{
-    gateway_address::GatewayAddress,
-    gateway_client::{ClientSetupError, GatewayClient},
+    gateway_address::GatewayAddress, gateway_client::GatewayClient, gateway_error::ClientSetupError,
 };
 use futures::future::{join_all, try_join_all};
 use node::{

@@ -6,7 +6,7 @@ use super::{
     embedded_cluster::RegionClient,
     load_monitor::STATUS_DEADLINE,
 };
-use crate::commands::{lookup_output, output::format_table};
+use crate::output::{format_table, lookup_output};
 use client::{duration, key_column::KeyColumnBuilder, value_text};
 use proto::{types::ScalarType, value::TypedValue};
 use std::time::Duration;

@@ -6,9 +6,10 @@ use super::{
 };
 use anyhow::Context as _;
 use client::{
+    column::CellInput,
     definition::ViewSchema,
     request_id,
-    rows::{CellInput, TypedRow, view_rows},
+    rows::{TypedRow, view_rows},
 };
 use proto::value::TypedValue;
 use wire::v1;

@@ -1,6 +1,5 @@
 //! Builders of Arrow arrays for each of Atoll's types.
 
-use super::columns::timestamp_type;
 use arrow_array::{
     ArrayRef,
     builder::{
@@ -9,6 +8,7 @@ use arrow_array::{
         StringBuilder, TimestampMicrosecondBuilder,
     },
 };
+use arrow_schema::{DataType, TimeUnit};
 use proto::{
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,
@@ -189,4 +189,9 @@ impl ArrayBuilder for ScalarArrayBuilder {
     fn into_box_any(self: Box<Self>) -> Box<dyn Any> {
         self
     }
+}
+
+/// The Arrow type of timestamps.
+pub(super) fn timestamp_type() -> DataType {
+    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }

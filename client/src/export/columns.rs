@@ -5,10 +5,10 @@
 //! never written, or a value beyond the view's ttl. Of these, only the first has an event time, so
 //! that a load can tell them apart: it must not replace an expired value by null.
 
-use super::array_builder::ColumnArrayBuilder;
+use super::array_builder::{ColumnArrayBuilder, timestamp_type};
 use crate::{column::value_at, definition::ViewSchema};
 use arrow_array::{ArrayRef, RecordBatch, builder::TimestampMicrosecondBuilder};
-use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use proto::{
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,
@@ -61,11 +61,6 @@ pub enum ScanPageError {
     ViewChanged(String),
     #[error(transparent)]
     Arrow(#[from] ArrowError),
-}
-
-/// The Arrow type of timestamps.
-pub(super) fn timestamp_type() -> DataType {
-    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
 fn data_type(ty: FeatureType) -> DataType {

@@ -3,7 +3,7 @@
 
 use super::{
     source::{RowSource, SourceError},
-    source_row::{self, OriginalRow, RowError, SourceRow},
+    source_row::{self, BatchLimits, OriginalRow, RowError, SourceRow},
 };
 use crate::rows::{TypedRow, view_rows};
 use arrow_array::RecordBatch;
@@ -11,14 +11,6 @@ use hashbrown::HashTable;
 use std::sync::Arc;
 use wire::{codec, packed};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// The size at which a batch ends.
-#[derive(Debug, Clone, Copy)]
-pub struct BatchLimits {
-    pub rows: usize,
-    /// The approximate number of bytes. A single larger row is a batch of its own.
-    pub bytes: usize,
-}
 
 /// Consecutive rows of a file.
 #[derive(Debug)]

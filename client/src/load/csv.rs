@@ -4,8 +4,7 @@
 
 use super::{
     column_binding::{ColumnBinding, ColumnTarget},
-    source::FormatError,
-    source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
+    source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, rows::TypedRow, value_text};
 use ::csv::{ByteRecord, Reader, ReaderBuilder, StringRecord};

@@ -3,8 +3,7 @@
 
 use super::{
     column_binding::{ColumnBinding, is_named_like_a_time},
-    source::FormatError,
-    source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
+    source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, rows::TypedRow, value_json, value_text};
 use proto::{

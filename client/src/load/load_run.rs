@@ -2,14 +2,14 @@
 //! is sent and after it is answered.
 
 use super::{
-    batch::{BatchLimits, BatchReader, ConflictHashes, LoadBatch},
+    batch::{BatchReader, ConflictHashes, LoadBatch},
     column_binding::{ColumnBinding, ColumnBindingError},
     progress::LoadProgress,
     rate_limiter::RowRateLimiter,
     rejects_file::{RejectCounts, RejectsFile},
     send::{self, RetryLimits},
     source::{RowSource, SourceError},
-    source_row::{OriginalRow, RowError},
+    source_row::{BatchLimits, OriginalRow, RowError},
     state::{self, LoadIdentity, LoadState, LoadStateError, RowCounts, SentBatch},
 };
 use crate::{

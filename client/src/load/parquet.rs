@@ -2,11 +2,9 @@
 
 use super::{
     arrow_value,
-    batch::BatchLimits,
     column_binding::{ColumnBinding, ColumnTarget},
     parquet_columns,
-    source::FormatError,
-    source_row::{OriginalRow, RowBuilder, RowError, SourceRow},
+    source_row::{BatchLimits, FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, rows::TypedRow};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, cast::AsArray};

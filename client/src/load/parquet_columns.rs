@@ -7,9 +7,8 @@ use super::{
     event_time,
 };
 use crate::{
-    column::ColumnBuilder,
+    column::{CellInput, ColumnBuilder},
     definition::{ClientFeature, ClientJoinKey},
-    rows::CellInput,
 };
 use arrow_array::{
     Array, RecordBatch,

@@ -2,12 +2,11 @@
 //! row.
 
 use super::{
-    batch::BatchLimits,
     column_binding::{ColumnBinding, ColumnBindingError},
     csv::{self, CsvSource},
     jsonl::JsonlSource,
     parquet::ParquetSource,
-    source_row::SourceRow,
+    source_row::{BatchLimits, FormatError, SourceRow},
 };
 use arrow_array::RecordBatch;
 use flate2::read::MultiGzDecoder;
@@ -142,23 +141,6 @@ fn is_parquet(mut file: File) -> bool {
 
 fn is_gzip(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "gz")
-}
-
-/// The error of a format's reader. [`RowSource`] adds the file's name.
-#[derive(Debug)]
-pub enum FormatError {
-    /// The columns do not match the view.
-    Columns(ColumnBindingError),
-    /// Columns have types that cannot be converted.
-    ColumnTypes(String),
-    /// The rest of the file cannot be read.
-    Damaged(String),
-}
-
-impl From<ColumnBindingError> for FormatError {
-    fn from(error: ColumnBindingError) -> Self {
-        Self::Columns(error)
-    }
 }
 
 impl RowSource {

@@ -1,10 +1,8 @@
 //! One row of the loaded file: its number, its values, and its original text for the rejects file.
+//! Also what the readers of all formats share: their error, and the limits of a batch.
 
-use super::column_binding::{ColumnBinding, RowField};
-use crate::{
-    InvalidValueError,
-    rows::{CellInput, TypedRow},
-};
+use super::column_binding::{ColumnBinding, ColumnBindingError, RowField};
+use crate::{InvalidValueError, column::CellInput, rows::TypedRow};
 use arrow_array::RecordBatch;
 use proto::{reason::ErrorReason, value::TypedValue};
 use std::sync::Arc;
@@ -214,4 +212,29 @@ fn value_bytes(value: &TypedValue) -> usize {
         | TypedValue::Float64(_)
         | TypedValue::Timestamp(_) => 8,
     }
+}
+
+/// The error of a format's reader. `RowSource` adds the file's name.
+#[derive(Debug)]
+pub enum FormatError {
+    /// The columns do not match the view.
+    Columns(ColumnBindingError),
+    /// Columns have types that cannot be converted.
+    ColumnTypes(String),
+    /// The rest of the file cannot be read.
+    Damaged(String),
+}
+
+impl From<ColumnBindingError> for FormatError {
+    fn from(error: ColumnBindingError) -> Self {
+        Self::Columns(error)
+    }
+}
+
+/// The size at which a batch ends.
+#[derive(Debug, Clone, Copy)]
+pub struct BatchLimits {
+    pub rows: usize,
+    /// The approximate number of bytes. A single larger row is a batch of its own.
+    pub bytes: usize,
 }

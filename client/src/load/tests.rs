@@ -4,15 +4,15 @@
 mod files;
 
 use super::{
-    batch::BatchLimits,
     column_binding::ColumnBinding,
     load_run::{LoadError, LoadOptions, LoadSummary, load},
     send::RetryLimits,
+    source_row::BatchLimits,
     state::{LoadIdentity, RowCounts},
 };
 use crate::{
+    column::CellInput,
     definition::load_view_schema,
-    rows::CellInput,
     test_gateway::{InjectedFault, TestGateway},
 };
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;

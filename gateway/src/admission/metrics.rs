@@ -1,11 +1,13 @@
-//! The state of admission control as metrics.
+//! The state of admission control as metrics, and the counters of calls by result.
 
 use super::{AdmissionController, RequestClass};
+use crate::api_method::ApiMethod;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _},
-    metrics::gauge::ConstGauge,
+    metrics::{counter::Counter, family::Family, gauge::ConstGauge},
 };
+use proto::reason::ErrorReason;
 use std::{fmt, sync::Arc};
 
 /// Collects the metrics of an admission controller.
@@ -67,5 +69,58 @@ impl Collector for AdmissionMetrics {
             "Bytes of responses that clients have not read yet",
             self.0.pending_responses().bytes(),
         )
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct RequestLabels {
+    method: &'static str,
+    code: &'static str,
+}
+
+/// Counts calls by method and result code, wherever they end. Clones share the counters.
+#[derive(Debug, Clone)]
+pub struct RejectionMetrics(pub(crate) Family<RequestLabels, Counter>);
+
+impl Default for RejectionMetrics {
+    /// Creates the counters, with the value 0 for each usual result. Otherwise Prometheus would not
+    /// see the first call of a kind as an increase.
+    fn default() -> Self {
+        let metrics = Self(Family::default());
+        let access_errors = [ErrorReason::Unauthenticated, ErrorReason::Forbidden];
+        for method in ApiMethod::ALL {
+            let errors = method.usual_errors().iter().chain(&access_errors);
+            for reason in errors {
+                metrics.counter(method, reason.as_str(), |_| {});
+            }
+            if method != ApiMethod::Other {
+                metrics.counter(method, OK, |_| {});
+            }
+        }
+        metrics
+    }
+}
+
+/// The result code of a call that succeeded.
+const OK: &str = "OK";
+
+impl RejectionMetrics {
+    /// Counts a call that failed.
+    pub fn record_rejection(&self, method: ApiMethod, reason: ErrorReason) {
+        self.counter(method, reason.as_str(), |counter| {
+            counter.inc();
+        });
+    }
+
+    /// Counts a call that succeeded.
+    pub fn record_success(&self, method: ApiMethod) {
+        self.counter(method, OK, |counter| {
+            counter.inc();
+        });
+    }
+
+    fn counter(&self, method: ApiMethod, code: &'static str, change: impl FnOnce(&Counter)) {
+        let method = method.as_str();
+        change(&self.0.get_or_create(&RequestLabels { method, code }));
     }
 }

@@ -19,7 +19,7 @@ pub(super) use describe::{error_responses, operations};
 
 use super::error::HttpError;
 use crate::{
-    Gateway,
+    FeastCompatibility, Gateway,
     access::{Caller, Permission},
     catalog::{GatewayProject, GatewayView},
     error::ApiError,
@@ -34,28 +34,6 @@ use axum::{
 use error::FeastError;
 use proto::name::Name;
 use std::sync::Arc;
-
-/// Which behaviour to follow where Feast's specification and its Python server differ.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum FeastCompatibility {
-    /// The specification: a stored null is `NULL_VALUE`, types are exact, and errors of the caller
-    /// are 4xx.
-    #[default]
-    Spec,
-    /// The Python server: statuses `PRESENT` and `NOT_FOUND`, Python's type conversions and error
-    /// statuses.
-    Python,
-}
-
-/// The settings of the Feast interface.
-#[derive(Debug, Clone, Default)]
-pub struct FeastConfig {
-    /// The project of requests whose path names none. By default, the only project that the caller
-    /// can see.
-    pub project: Option<String>,
-    /// Which behaviour to follow.
-    pub compat: FeastCompatibility,
-}
 
 type GatewayState = State<Arc<Gateway>>;
 

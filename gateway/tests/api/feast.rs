@@ -6,7 +6,7 @@ use crate::support::{
     GatewayHarness, START_MICROS,
     catalog::{catalog, entity, feature, view},
 };
-use gateway::http::{FeastCompatibility, FeastConfig};
+use gateway::{FeastCompatibility, FeastConfig};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 

@@ -11,7 +11,7 @@ use crate::support;
 use crate::support::{GatewayHarness, catalog};
 use axum::http::uri::PathAndQuery;
 use bytes::{Buf as _, BufMut as _};
-use gateway::http::{FeastCompatibility, FeastConfig};
+use gateway::{FeastCompatibility, FeastConfig};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tonic::{

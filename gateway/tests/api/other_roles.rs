@@ -2,9 +2,8 @@
 
 use crate::support::{GatewayHarness, catalog};
 use gateway::{
-    ClientTraffic, GatewayConfig,
+    ClientTraffic, FeastConfig, GatewayConfig,
     access::{AccessRequirement, Permission},
-    http::FeastConfig,
 };
 
 const FRAME: &str = r#"{ "customer_id": [], "orders": [] }"#;

@@ -1,7 +1,7 @@
 //! Handles the admin calls for backups and restores.
 
 use super::AdminHandler;
-use crate::{metadata::registry_client::idempotency_key, shard::scans::BackupPartReader};
+use crate::{metadata::registry_client::idempotency_key, scans::BackupPartReader};
 use bytes::Bytes;
 use futures::{
     StreamExt as _,

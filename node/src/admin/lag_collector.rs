@@ -5,9 +5,8 @@
 use super::lag::{NodeLagReport, writing_regions};
 use crate::{
     peer::{
-        dispatcher::PeerCallHandler,
         encoding::{decode, encode},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
     },
     region_link::stream_status::StreamStatusCache,
     shard::ShardStatusTable,

@@ -67,7 +67,7 @@ mod tests {
             replica_positions::ReplicaPosition,
             test_fixtures::{replica, shard_on},
         },
-        shard::snapshot_transfer::SnapshotProgress,
+        snapshot_transfer::SnapshotProgress,
     };
     use proto::id::{Epoch, Position};
     use std::sync::Arc;

@@ -3,14 +3,11 @@
 
 use crate::{
     peer::{
-        dispatcher::PeerCallHandler,
         encoding::{decode, encode},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
     },
-    shard::{
-        ShardDriverEvent,
-        snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
-    },
+    shard::ShardDriverEvent,
+    snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
 use async_trait::async_trait;
 use bytes::Bytes;

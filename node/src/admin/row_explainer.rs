@@ -7,9 +7,8 @@ use super::AdminHandler;
 use crate::{
     maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
     peer::{
-        dispatcher::PeerCallHandler,
         encoding::{decode, encode},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
     },
 };
 use async_trait::async_trait;

@@ -7,7 +7,10 @@ use crate::{
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
     },
-    peer::{dispatcher::PeerCallHandler, encoding, methods::PeerCall},
+    peer::{
+        encoding,
+        methods::{PeerCall, PeerCallHandler},
+    },
 };
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -9,9 +9,8 @@ use super::monitored_clock::MonitoredClock;
 use crate::{
     metadata::group::MetadataGroup,
     peer::{
-        dispatcher::PeerCallHandler,
         encoding::{decode_unversioned, encode_unversioned},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
     },
 };
 use async_trait::async_trait;
@@ -237,7 +236,7 @@ impl ClockOffsets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use transport::components::SystemClock;
+    use transport::clock::SystemClock;
 
     fn at(monotonic: u64, wall_micros: u64) -> ClockReading {
         ClockReading::new(Duration::from_micros(monotonic), wall_micros)

@@ -1,13 +1,14 @@
 //! Keeps the gateway's access guard up to date with the access tokens in the registry.
 
 use crate::{
-    admin::audit_log, background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
+    background_tasks::BackgroundTasks, endpoints::audit_log,
+    metadata::registry_client::RegistryClient,
 };
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use proto::id::Revision;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
-use transport::components::{Components, NodeStorage};
+use transport::{components::Components, storage::NodeStorage};
 
 /// How long a caller that changed the registry waits for the guard to apply the change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);

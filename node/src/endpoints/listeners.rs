@@ -13,7 +13,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::Mutex,
 };
-use transport::components::{Connection, Listener, accept_next};
+use transport::network::{Connection, Listener, accept_next};
 
 /// A connection that implements the traits that the servers need.
 pub struct ServerConnection(Box<dyn Connection>);

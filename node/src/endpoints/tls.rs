@@ -18,8 +18,10 @@ use std::{
 };
 use tokio::time::sleep;
 use transport::{
-    components::{Clock, Listener, NodeStorage},
+    components::Clock,
+    network::Listener,
     security::{CredentialsError, NodeIdentity, ServerTlsIdentity, SharedTlsAcceptor, TlsListener},
+    storage::NodeStorage,
 };
 
 /// How often the files are checked for changes.

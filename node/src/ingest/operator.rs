@@ -15,7 +15,7 @@ use crate::{
         region_view::RegionView,
         registry_client::{RegistryClient, idempotency_key},
     },
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
 };
 use async_trait::async_trait;
 use bytes::Bytes;

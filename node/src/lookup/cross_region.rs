@@ -23,8 +23,8 @@ use super::{
 };
 use crate::{
     peer::{
-        dispatcher::PeerCallHandler,
         message_header::{begin_message, finish_message, read_message},
+        methods::PeerCallHandler,
     },
     region_link::other_regions::CrossRegionCallKind,
 };

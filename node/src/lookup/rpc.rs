@@ -9,7 +9,7 @@ use super::{
     cross_region::{CrossRegionResponse, RegionPair},
     local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse},
 };
-use crate::peer::{dispatcher::PeerCallHandler, methods::PeerCall};
+use crate::peer::methods::{PeerCall, PeerCallHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{call_log::SlowLog, lookup::staging::RowLayout};

@@ -11,8 +11,8 @@
 use crate::{
     config::NodeConfig,
     peer::{
-        dispatcher::{LocalRaftGroups, PeerCallHandler},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
+        raft_groups::LocalRaftGroups,
     },
 };
 use async_trait::async_trait;
@@ -26,7 +26,8 @@ use std::{
     time::Duration,
 };
 use transport::{
-    components::{Network, wait_for_next_period},
+    components::wait_for_next_period,
+    network::Network,
     peer::{Mesh, PeerHandlerError, TrafficClass, call_address},
 };
 

@@ -6,7 +6,7 @@ use crate::{
         ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
         RegionSection, TlsSection,
     },
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,7 +24,8 @@ use tokio::sync::{
     oneshot,
 };
 use transport::{
-    components::{Entropy, Network},
+    components::Entropy,
+    network::Network,
     peer::{
         ClusterMembership, LocalNode, PeerCallError, PeerHandlerError, SingleCallError,
         call_address,

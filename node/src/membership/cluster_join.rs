@@ -8,7 +8,7 @@ use crate::{
         group::{GroupInfo, MetadataGroup},
         region_directory::RegionDirectory,
     },
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
 };
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -12,7 +12,7 @@ pub use client::{certificate_request, load_credentials, request_credentials};
 
 use crate::{
     metadata::{group::MetadataGroup, region_directory::RegionDirectory},
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,12 +28,13 @@ use raft::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use transport::{
-    components::{Clock, NodeStorage},
+    components::Clock,
     peer::{LocalNode, Mesh, PeerHandlerError, TrafficClass},
     security::{
         CertificateAuthority, CertificateRequest, NodeCredentials, PreviousCertificate,
         load_authority, public_key_bytes,
     },
+    storage::NodeStorage,
 };
 
 /// How long a voter may take to answer a forwarded request. Several voters may be called in turn.

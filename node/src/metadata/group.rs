@@ -7,7 +7,7 @@
 use super::state_feed::{MetadataStateRequest, MetadataStateResponse};
 use crate::{
     background_tasks::BackgroundTasks,
-    peer::{dispatcher::MeshRaftNetwork, methods::PeerCall},
+    peer::{methods::PeerCall, raft_groups::MeshRaftNetwork},
 };
 use futures::future::join_all;
 use parking_lot::Mutex;

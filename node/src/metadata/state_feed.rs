@@ -4,7 +4,7 @@
 //! for a while. So changes arrive at once, and an idle group causes little traffic.
 
 use super::group::{GroupInfo, MetadataGroup};
-use crate::peer::dispatcher::PeerCallHandler;
+use crate::peer::methods::PeerCallHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::id::{NodeId, Revision};

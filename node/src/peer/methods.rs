@@ -1,6 +1,10 @@
-//! The calls and messages between nodes, with their numbers in the protocol.
+//! The calls and messages between nodes, with their numbers in the protocol, and the trait of
+//! their handlers.
 
-use transport::peer::NonMember;
+use async_trait::async_trait;
+use bytes::Bytes;
+use proto::id::NodeId;
+use transport::peer::{NonMember, PeerHandlerError};
 
 /// Calls, which have a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,4 +154,11 @@ impl PeerMessage {
             .into_iter()
             .find(|message| *message as u8 == number)
     }
+}
+
+/// Handles one kind of call from other nodes.
+#[async_trait]
+pub trait PeerCallHandler: Send + Sync {
+    /// Handles a call from node `from`.
+    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError>;
 }

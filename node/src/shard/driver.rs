@@ -29,8 +29,8 @@ use proto::{
 use raft::registry::Catalog;
 use replication::{
     ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
-    ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, StepContext, injected_bug::BugInjection,
-    replica::ShardReplicaId, write::ReplyId,
+    ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext,
+    injected_bug::BugInjection, write::ReplyId,
 };
 use std::{
     collections::{BTreeMap, VecDeque},

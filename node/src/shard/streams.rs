@@ -24,7 +24,7 @@ mod stream_problem;
 pub use apply::RowRepairCommand;
 pub use backlog::{BacklogPermit, ReceiveBacklog};
 pub use counters::{RecordOutcome, ReplicationCounters, ReplicationCounts};
-pub use own_stream_table::OwnStreamTable;
+pub use own_stream_table::{Confirmations, OwnStreamKey, OwnStreamTable};
 pub use region_copy::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent};
 pub use remote_log::{NodeHeartbeat, RemoteLogBatch, RemoteLogEvent};
 pub use stream_map::StreamMap;
@@ -34,7 +34,6 @@ use super::{
     driver::{ShardDriver, step_time},
     tombstone_collectors::CompletePosition,
 };
-use crate::write::confirmations::Confirmations;
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};
 use proto::id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId, StreamKey};

@@ -11,8 +11,10 @@ use crate::{
 use net::connection_limits::MAX_CONNECTIONS;
 use std::{net::SocketAddr, sync::Arc};
 use transport::{
-    components::{Components, Listener, NodeStorage, Socket},
+    components::{Components, Socket},
+    network::Listener,
     security::GossipAuthentication,
+    storage::NodeStorage,
 };
 
 /// The bound addresses.

@@ -12,7 +12,7 @@ use crate::{
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     metrics,
     peer::methods::PeerCall,
-    shard::scans::{BackupReader, ShardScanner},
+    scans::{BackupReader, ShardScanner},
     write::{
         confirmations::ConfirmationWaiter,
         forwarding::{ForwardedWriteHandler, WriteForwarder},
@@ -21,9 +21,7 @@ use crate::{
     },
 };
 use gateway::{
-    ClientTraffic, Gateway, Readiness,
-    access::AccessGuard,
-    http::{FeastCompatibility, FeastConfig},
+    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, Readiness, access::AccessGuard,
 };
 use proto::{id::ClusterId, limits::MESSAGE_BYTES};
 use raft::group::BlockingExecutor;

@@ -12,7 +12,7 @@ use proto::{
 };
 use std::sync::Arc;
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
-use transport::components::{Components, NodeStorage};
+use transport::{components::Components, storage::NodeStorage};
 
 /// The contents of the data directory.
 pub(super) struct NodeFiles {

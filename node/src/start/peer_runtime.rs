@@ -7,6 +7,8 @@ use crate::{
     background_tasks::BackgroundTasks,
     clock::offsets::{ClockHandler, ClockOffsets},
     config::NodeConfig,
+    controllers::voter_manager::VoterManager,
+    dispatcher::PeerDispatcher,
     membership::{
         address_exchange::AddressExchange,
         cluster_init::{InitHandler, InitRequest},
@@ -23,13 +25,10 @@ use crate::{
         region_directory::{DirectoryHandler, RegionDirectory},
         registry_client::RegistryClient,
         state_feed::MetadataStateHandler,
-        voter_manager::VoterManager,
     },
-    peer::{
-        dispatcher::{LocalRaftGroups, PeerDispatcher},
-        methods::PeerCall,
-    },
-    shard::{self, ShardDriverEvent, snapshot_transfer::SnapshotProgressMap},
+    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
+    shard::{self, ShardDriverEvent},
+    snapshot_transfer::SnapshotProgressMap,
     start_error::StartError,
     write::{router::LocalShardWriter, rpc::WriteHandler},
 };
@@ -38,9 +37,10 @@ use raft::placement::RegisteredNode;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 use transport::{
-    components::{Listener, NodeStorage},
+    network::Listener,
     peer::{self, ClusterMembership, LocalNode, Mesh},
     security::PeerSecurity,
+    storage::NodeStorage,
 };
 
 /// The parts of a node that communicate with other nodes.

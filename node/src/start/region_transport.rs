@@ -9,12 +9,11 @@ use crate::{
         direct_transport::{DirectLogServer, DirectRegionLogs},
         kafka_region_logs::KafkaRegionLogs,
     },
+    scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
     shard::{
-        OwnStreamTable, RegionCopyCommand, RegionLinkDependencies, ShardDriverEvent,
-        scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
+        Confirmations, OwnStreamTable, RegionCopyCommand, RegionLinkDependencies, ShardDriverEvent,
     },
     start_error::{StartError, io},
-    write::confirmations::Confirmations,
 };
 use proto::id::RegionId;
 use raft::registry::region::LinkTransport;

@@ -17,7 +17,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use transport::components::NodeStorage;
+use transport::storage::NodeStorage;
 
 /// How long a stop waits until other nodes are primaries of this node's shards. This covers a few
 /// rounds of the controller and the group's log, including an election.

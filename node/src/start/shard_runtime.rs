@@ -11,6 +11,11 @@ use crate::{
     },
     background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
+    controllers::{
+        placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
+        region_operations::RegionOperationDriver,
+    },
+    dispatcher::PeerDispatcher,
     endpoints::readiness::{self, ReadinessSources},
     ingest::{SourceConnector, SourceOperator, SourceProgressTable},
     lookup::{FetchHandler, LocalShardReader},
@@ -19,30 +24,20 @@ use crate::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
     },
     metadata::{
-        MetadataGroups,
-        placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
-        region_directory::RegionDirectory,
-        region_operations::RegionOperationDriver,
-        region_view::RegionView,
+        MetadataGroups, region_directory::RegionDirectory, region_view::RegionView,
         registry_client::RegistryClient,
     },
-    peer::{
-        dispatcher::{PeerCallHandler, PeerDispatcher},
-        methods::PeerCall,
-    },
+    peer::methods::{PeerCall, PeerCallHandler},
     region_link::{other_regions::OtherRegions, stream_status::StreamStatusCache},
+    scans::{BackupReader, ScanHandler},
     shard::{
-        self, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
+        self, Confirmations, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
         ShardDriverDependencies, ShardDriverEvent, ShardProposal, ShardStatusTable,
         SnapshotRequest, SyncPolicy, WritePreparer,
-        scans::{BackupReader, ScanHandler},
-        snapshot_transfer::{self, SnapshotProgressMap},
     },
+    snapshot_transfer::{self, SnapshotProgressMap},
     start_error::StartError,
-    write::{
-        confirmations::{ConfirmationHandler, Confirmations},
-        router::LocalShardWriter,
-    },
+    write::{confirmations::ConfirmationHandler, router::LocalShardWriter},
 };
 use gateway::Readiness;
 use proto::id::{RegionId, StoreId};

@@ -14,7 +14,7 @@ use super::{
     rpc::{check_request, into_write_batch, response_for_call_error},
 };
 use crate::{
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
     region_link::other_regions::{CrossRegionCallKind, OtherRegions},
 };
 use async_trait::async_trait;

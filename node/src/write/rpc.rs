@@ -16,7 +16,7 @@ use super::{
     },
 };
 use crate::{
-    peer::{dispatcher::PeerCallHandler, methods::PeerCall},
+    peer::methods::{PeerCall, PeerCallHandler},
     shard::PartWriteResponse,
 };
 use async_trait::async_trait;

@@ -54,7 +54,7 @@ impl Primary {
     }
 
     /// Makes commits wait for a joining replica that has nearly caught up, and no longer for one
-    /// that failed before it was proposed. Only one replica joins at a time.
+    /// that fails or stays behind before it is proposed. Only one replica joins at a time.
     ///
     /// If the epoch entry waits for a failed member that cannot be removed because of
     /// `min_in_sync`, a joining replica that has the entry can replace that member. This is safe:
@@ -76,18 +76,18 @@ impl Primary {
             .any(|peer| peer.join_progress != JoinProgress::None && !peer.is_failed(now));
         for peer in self.peers.values_mut() {
             let cannot_join = peer.is_failed(now) || peer.role != MemberRole::Joining;
-            let required_position = peer
-                .update_join_target(committed, now)
-                .max(epoch_entry_position);
+            let target = peer.update_join_target(committed, now);
+            let is_close = !cannot_join && has_log_through(peer, target.max(epoch_entry_position));
+            if cannot_join {
+                peer.join_target = None;
+            }
             match peer.join_progress {
-                JoinProgress::Required { .. } if cannot_join => {
+                JoinProgress::Required { .. } if !is_close => {
                     peer.join_progress = JoinProgress::None;
                 }
-                JoinProgress::None
-                    if !cannot_join
-                        && !is_another_joining
-                        && has_log_through(peer, required_position) =>
-                {
+                JoinProgress::None if is_close && !is_another_joining => {
+                    // When this target expires, the next one is the commit point that waits for it.
+                    peer.join_target = Some((target, now));
                     peer.join_progress = JoinProgress::Required {
                         position,
                         round,

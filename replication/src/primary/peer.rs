@@ -83,7 +83,7 @@ pub(super) struct Peer {
     /// Since when the peer has made no progress although it lacks entries.
     behind_since: Option<MonotonicMicros>,
     /// A recent commit point that a joining peer has to reach, and when it was set.
-    join_target: Option<(Position, MonotonicMicros)>,
+    pub(super) join_target: Option<(Position, MonotonicMicros)>,
     in_flight: VecDeque<(Position, usize)>,
     last_rewind: Option<(Position, MonotonicMicros)>,
 }

@@ -95,6 +95,27 @@ fn replica_that_stays_seconds_behind_does_not_join() {
 }
 
 #[test]
+fn commits_wait_only_a_second_for_a_joining_replica_that_is_far_behind() {
+    let mut harness = primary(configuration(2, 1, &[1]));
+    for number in 1..=50 {
+        harness.write(2, request_id(number.into()), 1, number);
+    }
+    harness.complete_syncs();
+    assert_eq!(harness.committed(), 52);
+    // It has what was committed a moment ago, and then gets two entries every 100 ms.
+    harness.ack(member(2), 2, 1, 0);
+    harness.write(2, request_id(51), 1, 51);
+    harness.complete_syncs();
+    let mut committed = Vec::new();
+    for step in 1..=12 {
+        harness.advance_time(100);
+        harness.ack(member(2), 2, 1 + 2 * step, 0);
+        committed.push(harness.committed());
+    }
+    assert_eq!((committed[8], committed[11]), (52, 53));
+}
+
+#[test]
 fn commits_stop_requiring_a_silent_joining_replica_that_was_not_proposed() {
     let mut harness = primary(configuration(2, 1, &[1]));
     harness.ack(member(2), 2, 1, 0);

@@ -1,40 +1,14 @@
 //! The complete write history of one cell, indexed for the checks of reads. All times are
 //! microseconds.
 
-use super::{calls::PossibleWrite, token::ObservedPositions, write_order::WriteOrderRule};
-use crate::history::{CellBytes, HistoryHeader, HistoryOrderBy, RecordedRowChange, ViewRule};
+use super::{
+    calls::PossibleWrite,
+    token::ObservedPositions,
+    write_order::{CellWrite, WriteOrderRule, WrittenContent},
+};
+use crate::history::{HistoryHeader, HistoryOrderBy, RecordedRowChange, ViewRule};
 use proto::{id::FeatureId, time::EventTime};
 use std::{cmp::Reverse, collections::BTreeMap, rc::Rc};
-
-/// The state of the cell after a write.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WrittenContent {
-    Deleted,
-    Null,
-    Value(CellBytes),
-}
-
-/// One write from the point of view of one cell.
-#[derive(Debug)]
-pub struct CellWrite {
-    /// The event time, or 0 if the view is ordered by write time. The write with the larger value
-    /// wins; the write time decides between equal ones.
-    pub order_micros: u64,
-    /// The earliest and the latest time from which the TTL may count. Event times and wall clock
-    /// times count from the Unix epoch.
-    pub ttl_start_range: (u64, u64),
-    /// The earliest possible write time.
-    pub issued_at_micros: u64,
-    /// The latest possible write time.
-    pub latest_write_micros: u64,
-    /// When the write was acknowledged; `None` if it was not, or if its loss was accepted later.
-    pub acknowledged_at_micros: Option<u64>,
-    /// The token that its acknowledgement returned.
-    pub token: Option<Rc<ObservedPositions>>,
-    pub content: WrittenContent,
-    /// The index of the write in `CallIndex::writes`.
-    pub write_index: usize,
-}
 
 /// The index of a write in a [`CellHistory`].
 pub type CellWriteId = usize;

@@ -2,9 +2,10 @@
 //! returned values.
 
 use super::{
-    cell::{CellHistory, CellWrite, CellWriteId, WrittenContent},
+    cell::{CellHistory, CellWriteId},
     report::{CheckerReport, Invariant},
     token::ObservedPositions,
+    write_order::{CellWrite, WrittenContent},
 };
 use crate::history::{
     CallId, HistoryHeader, HistoryOrderBy, ReadCell, ReadCellStatus, RowKey, ViewRule,

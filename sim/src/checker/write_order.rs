@@ -1,7 +1,8 @@
 //! Decides which write supersedes another. It calls the merge rule with the write times that favour
 //! the explanation of a read most.
 
-use super::cell::{CellWrite, WrittenContent};
+use super::token::ObservedPositions;
+use crate::history::CellBytes;
 use proto::{
     hlc::Hlc,
     id::{FeatureId, RegionId, SchemaVersion, ViewId},
@@ -11,6 +12,37 @@ use proto::{
     time::EventTime,
     version::CellVersion,
 };
+use std::rc::Rc;
+
+/// One write from the point of view of one cell.
+#[derive(Debug)]
+pub struct CellWrite {
+    /// The event time, or 0 if the view is ordered by write time. The write with the larger value
+    /// wins; the write time decides between equal ones.
+    pub order_micros: u64,
+    /// The earliest and the latest time from which the TTL may count. Event times and wall clock
+    /// times count from the Unix epoch.
+    pub ttl_start_range: (u64, u64),
+    /// The earliest possible write time.
+    pub issued_at_micros: u64,
+    /// The latest possible write time.
+    pub latest_write_micros: u64,
+    /// When the write was acknowledged; `None` if it was not, or if its loss was accepted later.
+    pub acknowledged_at_micros: Option<u64>,
+    /// The token that its acknowledgement returned.
+    pub token: Option<Rc<ObservedPositions>>,
+    pub content: WrittenContent,
+    /// The index of the write in `CallIndex::writes`.
+    pub write_index: usize,
+}
+
+/// The state of the cell after a write.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WrittenContent {
+    Deleted,
+    Null,
+    Value(CellBytes),
+}
 
 /// The merge rule for one column, with a tolerance for wrong clocks.
 #[derive(Debug)]

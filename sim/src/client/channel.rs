@@ -4,7 +4,7 @@ use hyper_util::rt::TokioIo;
 use std::{sync::Arc, time::Duration};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::service_fn;
-use transport::components::Network;
+use transport::network::Network;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an open connection is probed. A simulated network never resends messages that a

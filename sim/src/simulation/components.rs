@@ -14,11 +14,12 @@ use std::{
         atomic::{AtomicI64, Ordering},
     },
 };
-use transport::components::{
-    Clock, ClockReading, Components, Connection, Entropy, Listener, Network, PlainLinkNetwork,
-    StorageProvider,
-};
 use transport::source_topic::MemoryTopics;
+use transport::{
+    components::{Clock, ClockReading, Components, Entropy, PlainLinkNetwork},
+    network::{Connection, Listener, Network},
+    storage::StorageProvider,
+};
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Builds the components of a host: its own randomness, a wall clock whose error `clock` sets, and

@@ -2,6 +2,7 @@
 
 use super::{
     links::{LinkChange, LinkPartition, LinkTable, SimulatedLink},
+    machine::HostResult,
     node::NodeStoppedError,
     trace::RunTrace,
 };
@@ -11,9 +12,6 @@ use crate::{
     run,
 };
 use std::{future::Future, ops::Range, time::Duration};
-
-/// The result of a host's or client's software; an error ends the run.
-pub type HostResult = Result<(), Box<dyn std::error::Error>>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimulationConfig {

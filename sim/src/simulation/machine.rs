@@ -4,10 +4,7 @@
 //! the writes that the disk had not synced. It never loses the identity of the node, because
 //! production writes the identity durably in one step. So plain values represent it.
 
-use super::{
-    hosts::HostResult,
-    unsynced_writes::{UnsyncedWriteMap, WriteTrackingDisk},
-};
+use super::unsynced_writes::{UnsyncedWriteMap, WriteTrackingDisk};
 use crate::{faults::PowerLoss, random::Random};
 use proto::id::{ClusterId, NodeId, StoreId};
 use raft::group::applied::{AppliedState, MemoryState};
@@ -26,8 +23,8 @@ use store::{
 };
 use tokio::time::{Instant, sleep_until};
 use transport::{
-    components::{NodeStorage, StorageProvider},
     data_dir::DataDirError,
+    storage::{NodeStorage, StorageProvider},
 };
 
 /// Wraps the disk of a node.
@@ -44,6 +41,9 @@ pub enum DiskLossKind {
     /// id seems to have the data of the old one.
     StoreButNotItsId,
 }
+
+/// The result of a host's or client's software; an error ends the run.
+pub type HostResult = Result<(), Box<dyn std::error::Error>>;
 
 /// A simulated machine. Clones share its state.
 #[derive(Clone)]

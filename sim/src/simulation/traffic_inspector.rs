@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use transport::components::{Connection, Listener, Network};
+use transport::network::{Connection, Listener, Network};
 
 /// A byte pattern to search for: a number in the encoding of messages.
 pub type SearchPattern = [u8; 8];

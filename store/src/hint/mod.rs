@@ -18,10 +18,7 @@ mod file;
 pub(crate) use codec::{ENTRY_BYTES, MAGIC, ROW_BYTES, encode};
 pub(crate) use file::{HintFile, hint_path, rows_offset};
 
-use crate::{
-    index_entry::{IndexEntry, RecordLocation, ViewAndEventTime},
-    uncommitted::UncommittedEntry,
-};
+use crate::index_entry::{IndexEntry, RecordLocation, ViewAndEventTime};
 use proto::{
     entry::{EntryHeader, EntryKind},
     hlc::Hlc,
@@ -104,26 +101,6 @@ pub(crate) struct HintContent {
 }
 
 impl HintEntry {
-    pub(crate) fn new(entry: &UncommittedEntry) -> Self {
-        let header = &entry.header;
-        Self {
-            shard: header.shard,
-            position: header.position,
-            offset: u32::try_from(entry.offset).expect("segments are below 256 MiB"),
-            length: u32::try_from(entry.bytes.len()).expect("entries have a size limit"),
-            epoch: header.epoch,
-            incarnation: header.incarnation,
-            origin: header.origin,
-            residency: header.residency,
-            part: header.part,
-            kind: header.kind as u8,
-            has_start_extras: entry.start_extras().is_some(),
-            sequence: header.sequence,
-            hlc: header.hlc,
-            request: header.request,
-        }
-    }
-
     /// The entry's header, with the fields that hint files store. `None` if the kind is unknown.
     pub(crate) fn header(&self) -> Option<EntryHeader> {
         Some(EntryHeader {

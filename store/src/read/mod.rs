@@ -14,13 +14,12 @@ pub use staging::{RowState, StagedRow, StagingBuffer};
 use crate::{
     cache::RecordId,
     config::ROWS_PER_LOCK,
-    counters::ReadCounts,
     disk::BatchRead,
     index::RowIndex,
     index_entry::{IndexEntry, RecordLocation},
     segment_table::TrackedSegment,
     state::ShardState,
-    store::Store,
+    store::{Store, counters::ReadCounts},
     views::ViewNumber,
 };
 use proto::{

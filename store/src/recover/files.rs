@@ -1,6 +1,6 @@
 //! Reads the files of a store's directory: finds the valid hint files and the base segments.
 
-use super::{discarded::DiscardReason, identity::StoreIdentity, replay::CorruptionLoss};
+use super::{discarded::DiscardReason, identity::StoreIdentity};
 use crate::{
     disk::Disk,
     error::StoreOpenError,
@@ -24,6 +24,16 @@ use std::{
 
 /// The valid hint files by segment.
 pub(super) struct HintFileMap(BTreeMap<SegmentId, Arc<HintFile>>);
+
+/// Data that corruption destroyed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CorruptionLoss {
+    /// The shard that lost the data; `None` if it may be any shard.
+    pub(super) shard: Option<ShardId>,
+    /// The lost data was appended in this group or before it. Shards that were reset later lost
+    /// nothing.
+    pub(super) through_group: u64,
+}
 
 /// The result of opening the base segments.
 #[derive(Default)]

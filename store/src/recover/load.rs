@@ -3,14 +3,8 @@
 
 use super::replay::{ReplayedShard, ReplayedStoreLog};
 use crate::{
-    error::StoreOpenError,
-    hint::{HintEntry, HintRow},
-    segment::SegmentId,
-    segment_table::TrackedSegment,
-    shard::ShardRows,
-    state::ShardHealth,
-    store::Store,
-    writer::committed_rows,
+    error::StoreOpenError, hint::HintRow, segment::SegmentId, segment_table::TrackedSegment,
+    shard::ShardRows, state::ShardHealth, store::Store, writer::committed_rows,
 };
 use proto::id::ShardId;
 use std::{cmp::Reverse, sync::Arc};
@@ -48,10 +42,7 @@ fn take_committed_rows(store: &Store, replayed: &mut ReplayedShard) -> Vec<HintR
             .map(|row| row.row)
             .collect();
         let mut lifecycle = entry.segment.lifecycle.lock();
-        lifecycle
-            .unwritten_hint
-            .entries
-            .push(HintEntry::new(&entry));
+        lifecycle.unwritten_hint.entries.push(entry.to_hint_entry());
         lifecycle.unwritten_hint.rows.extend(&entry_rows);
         rows.extend(entry_rows);
     }

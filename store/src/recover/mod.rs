@@ -14,18 +14,15 @@ mod replay;
 mod requests;
 
 pub use identity::StoreIdCandidates;
-pub(crate) use requests::window_start;
 
 use crate::{
     cache::RowCache,
     config::StoreConfig,
-    counters::AtomicStoreCounters,
     disk::Disk,
     error::StoreOpenError,
-    maintenance::MaintenanceState,
     segment::{CorruptRange, ScannedGroup, SegmentLogWriter, WriteGroup},
     state::{RecentRequest, ShardHealth, ShardState},
-    store::{LogProgress, Store},
+    store::{LogProgress, Store, counters::AtomicStoreCounters, maintenance::MaintenanceState},
     tail::TailCache,
     writer::StoreWriter,
 };

@@ -1,7 +1,7 @@
 //! Replays the part of the log that has no hint files. It determines which entries of each shard
 //! are valid, up to which position they are committed, and what is missing.
 
-use super::files::BaseSegmentScan;
+use super::files::{BaseSegmentScan, CorruptionLoss};
 use crate::{
     group_prefix::LogGroupPrefix,
     segment::{CorruptRange, SegmentId, WriteGroup},
@@ -27,16 +27,6 @@ pub(super) struct ReplayedStoreLog {
     pub(super) shards: BTreeMap<ShardId, ReplayedShard>,
     /// Data that corruption destroyed.
     losses: Vec<CorruptionLoss>,
-}
-
-/// Data that corruption destroyed.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CorruptionLoss {
-    /// The shard that lost the data; `None` if it may be any shard.
-    pub(super) shard: Option<ShardId>,
-    /// The lost data was appended in this group or before it. Shards that were reset later lost
-    /// nothing.
-    pub(super) through_group: u64,
 }
 
 /// The result of replaying the log for one shard.

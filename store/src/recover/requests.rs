@@ -1,9 +1,12 @@
 //! Collects the requests of the deduplication window from their log entries.
 
 use super::RecoveredShard;
-use crate::{error::StoreOpenError, hint::HintEntry, state::RecentRequest, store::Store};
+use crate::{
+    config::window_start, error::StoreOpenError, hint::HintEntry, state::RecentRequest,
+    store::Store,
+};
 use proto::{hlc::Hlc, id::ShardId, request::RequestId};
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 /// Adds the committed requests of the window to the recovered shards.
 pub(super) fn collect_requests(
@@ -52,12 +55,6 @@ pub(super) fn collect_requests(
         shard.requests.dedup();
     }
     Ok(())
-}
-
-/// The start of the deduplication window if the log's newest HLC timestamp is `newest`.
-pub(crate) fn window_start(newest: Hlc, window: Duration) -> Hlc {
-    let window = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
-    Hlc::from_millis(newest.millis().saturating_sub(window))
 }
 
 fn add_if_recent(entry: &HintEntry, oldest: Hlc, shards: &mut BTreeMap<ShardId, RecoveredShard>) {

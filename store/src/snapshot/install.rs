@@ -10,11 +10,13 @@ use crate::{
     config::ROWS_PER_LOCK,
     hint::HintRow,
     index_entry::{RecordLocation, SegmentSlot, ViewAndEventTime, key_check},
-    maintenance::{BaseSegmentWriter, PublishedSegment, RelocatedRow},
     segment,
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, SnapshotAttachment, StateRecord},
-    store::Store,
+    store::{
+        Store,
+        maintenance::{BaseSegmentWriter, PublishedSegment, RelocatedRow},
+    },
     writer::StoreWriter,
 };
 use proto::{

@@ -5,7 +5,7 @@ use crate::{
     cache::RecordId,
     config::ROWS_PER_LOCK,
     error::CommitError,
-    hint::{HintEntry, HintRow},
+    hint::HintRow,
     index_entry::{RecordLocation, ViewAndEventTime, key_check},
     shard::{CommittedRow, Shard},
     store::Store,
@@ -117,7 +117,7 @@ fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRo
     }
     let mut lifecycle = entry.segment.lifecycle.lock();
     lifecycle.uncommitted_entries -= 1;
-    lifecycle.unwritten_hint.entries.push(HintEntry::new(entry));
+    lifecycle.unwritten_hint.entries.push(entry.to_hint_entry());
     lifecycle
         .unwritten_hint
         .rows

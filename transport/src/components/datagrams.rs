@@ -3,8 +3,10 @@
 //! The payload is chitchat's own message type. Its byte format is private to that crate, so the
 //! simulator transfers messages where UDP transfers bytes.
 
-use super::network::{PAUSE_AFTER_ERROR, log_listener_error};
-use crate::security::{AuthenticatedUdpSocket, GossipAuthentication};
+use crate::{
+    network::{PAUSE_AFTER_ERROR, log_listener_error},
+    security::{AuthenticatedUdpSocket, GossipAuthentication},
+};
 use async_trait::async_trait;
 use std::{io, net::SocketAddr, sync::Arc};
 

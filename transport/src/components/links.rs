@@ -5,8 +5,10 @@ mod quic;
 
 pub use quic::QuicLinkNetwork;
 
-use super::{Connection, Listener, Network, accept_next};
-use crate::security::PeerSecurity;
+use crate::{
+    network::{Connection, Listener, Network, accept_next},
+    security::PeerSecurity,
+};
 use async_trait::async_trait;
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::sync::Mutex;

@@ -2,7 +2,7 @@
 //! counts as broken.
 
 use super::frame::{Frame, FrameKind, MAX_FRAME_BYTES};
-use crate::components::Connection;
+use crate::network::Connection;
 use std::{io, time::Duration};
 use tokio::{
     io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split},

@@ -4,7 +4,7 @@ use super::{
     frame::{Hello, PeerHandlerError, TrafficClass},
     peer_channel::PeerChannel,
 };
-use crate::{components::Network, security::PeerSecurity};
+use crate::{network::Network, security::PeerSecurity};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -9,7 +9,7 @@ use super::{
     mesh::{LocalNode, NonMember, PeerHandler},
 };
 use crate::{
-    components::{Connection, Listener, accept_next},
+    network::{Connection, Listener, accept_next},
     security::{AcceptedPeerConnection, PeerProof},
 };
 use futures::FutureExt as _;

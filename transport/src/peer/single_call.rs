@@ -10,7 +10,7 @@ use super::{
     mesh::{LocalNode, PeerCallError},
     peer_channel::{check_hello_response, exchange_hellos},
 };
-use crate::components::Network;
+use crate::network::Network;
 use bytes::Bytes;
 use proto::id::NodeId;
 use std::{io, time::Duration};

@@ -6,7 +6,7 @@ use super::{
     serve,
 };
 use crate::{
-    components::{Network, TcpNetwork},
+    network::{Network, TcpNetwork},
     security::PeerSecurity,
 };
 use async_trait::async_trait;

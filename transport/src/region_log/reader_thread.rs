@@ -5,8 +5,8 @@
 //! times per second, and in tests a Kafka client sometimes stopped without an error.
 
 use super::{LogPartition, LogReadEvent, PartitionFlow, RegionLogReader};
-use crate::components::Clock;
 use parking_lot::Mutex;
+use proto::environment::Clock;
 use replication::link::ReadStart;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -295,7 +295,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::{super::PartitionReadError, *};
-    use crate::components::SystemClock;
+    use crate::clock::SystemClock;
 
     const PARTITION: LogPartition = LogPartition(3);
 

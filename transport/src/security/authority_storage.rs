@@ -2,7 +2,7 @@
 //! initialized.
 
 use super::{CertificateAuthority, FIRST_TOKEN, random_bits};
-use crate::components::NodeStorage;
+use crate::storage::NodeStorage;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
 use raft::registry::access::{

@@ -9,9 +9,12 @@
 //! a socket of the library on loopback: datagrams that the library writes there are tagged and
 //! sent, and received datagrams with a valid tag are forwarded to it.
 
-use crate::components::{Envelope, ReceiveOutcome, SendOutcome, Socket};
 use anyhow::Context as _;
 use async_trait::async_trait;
+use chitchat::{
+    ChitchatEnvelope as Envelope,
+    transport::{RecvOutcome as ReceiveOutcome, SendOutcome, Socket},
+};
 use ring::hmac;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::UdpSocket, time::timeout};

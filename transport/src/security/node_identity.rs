@@ -2,7 +2,7 @@
 //! issued.
 
 use super::{authority_storage::AUTHORITY, certificate_authority::CertificateAuthority};
-use crate::components::NodeStorage;
+use crate::storage::NodeStorage;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
 use rcgen::{KeyPair, PublicKeyData as _};

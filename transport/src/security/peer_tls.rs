@@ -7,10 +7,13 @@ use super::{
     node_identity::NodeIdentity,
     tls_error::{OwnCertificate, explain_tls_error},
 };
-use crate::components::{Clock, Connection};
+use crate::network::Connection;
 use net::tls::{CredentialsError, credentials_error, provider};
 use parking_lot::RwLock;
-use proto::id::{ClusterId, NodeId};
+use proto::{
+    environment::Clock,
+    id::{ClusterId, NodeId},
+};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,

@@ -5,13 +5,14 @@
 //! that it is not ready.
 
 use super::peer_tls::{CertificateClock, disable_session_resumption};
-use crate::components::{Clock, Connection, Listener, accept_next};
+use crate::network::{Connection, Listener, accept_next};
 use async_trait::async_trait;
 use net::{
     connection_limits::ConnectionTasks,
     tls::{CredentialsError, certificates, credentials_error, provider},
 };
 use parking_lot::RwLock;
+use proto::environment::Clock;
 use rustls::{
     RootCertStore, ServerConfig,
     pki_types::{PrivateKeyDer, pem::PemObject},

@@ -4,13 +4,10 @@
 //! offset before which all letters of the partition are sent. A producer reads the mark after it has
 //! fenced all earlier producers, and leaves out the letters before it.
 
-use super::{DeadLetter, TopicPass, kafka::REQUEST_TIMEOUT};
-use crate::{
-    components::{Clock as _, SystemClock},
-    region_log::kafka::BrokerConfig,
-};
+use super::{DeadLetter, TopicPass};
+use crate::{clock::SystemClock, region_log::kafka::BrokerConfig};
 use parking_lot::Mutex;
-use proto::id::SourcePartition;
+use proto::{environment::Clock as _, id::SourcePartition};
 use rdkafka::{
     ClientContext, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
@@ -22,6 +19,9 @@ use rdkafka::{
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, thread, time::Duration};
+
+/// The timeout of requests to a broker.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A record that was compressed in its topic may be much larger than the brokers' default limit.
 const MAX_LETTER_BYTES: &str = "16000000";

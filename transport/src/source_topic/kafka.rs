@@ -7,7 +7,7 @@
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
     SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
-    dead_letters::{DeadLetterWriter, partition_number},
+    dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
     native::{describe_topic, read_headers},
 };
 use crate::region_log::kafka::{BrokerConfig, LastError};
@@ -21,11 +21,9 @@ use rdkafka::{
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::BorrowedMessage,
 };
-use std::{collections::BTreeMap, ops::Range, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, thread};
 use tokio::sync::{OnceCell, oneshot};
 
-/// The timeout of requests to a broker.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of a buffer for the keys and values of several records.
 const SHARED_BUFFER_BYTES: usize = 16 << 10;
 /// How many log messages of the library are taken from its queue after each description of a topic.

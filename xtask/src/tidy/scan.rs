@@ -201,12 +201,12 @@ fn attribute_style(before: &[TokenTree]) -> Option<AttributeStyle> {
     }
 }
 
-fn is_punct(token: &TokenTree, character: char) -> bool {
+pub fn is_punct(token: &TokenTree, character: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
 }
 
 /// Whether the condition of a `cfg` requires `test`; `not(test)` does not count.
-fn requires_test(condition: &TokenStream) -> bool {
+pub fn requires_test(condition: &TokenStream) -> bool {
     let mut negated = false;
     for token in condition.clone() {
         match token {

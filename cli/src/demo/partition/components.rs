@@ -5,9 +5,9 @@ use async_trait::async_trait;
 use std::{io, net::SocketAddr, sync::Arc};
 use transport::{
     components::{
-        Connection, DatagramNetwork, Envelope, LinkEndpoint, LinkNetwork, Listener, Network,
-        ReceiveOutcome, SendOutcome, Socket,
+        DatagramNetwork, Envelope, LinkEndpoint, LinkNetwork, ReceiveOutcome, SendOutcome, Socket,
     },
+    network::{Connection, Listener, Network},
     security::{GossipAuthentication, PeerSecurity},
 };
 

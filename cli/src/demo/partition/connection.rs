@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use transport::components::Connection;
+use transport::network::Connection;
 
 pub struct CrossRegionConnection {
     inner: Box<dyn Connection>,

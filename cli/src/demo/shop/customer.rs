@@ -4,7 +4,7 @@ use super::{
     transaction_line::{LineKind, OrderId, TransactionLine, pounds},
     window::{EventSums, KeyEvent, SlidingWindows},
 };
-use client::rows::CellInput;
+use client::column::CellInput;
 use jiff::{Timestamp, civil::Weekday, tz::TimeZone};
 use proto::value::TypedValue;
 use std::{collections::BTreeMap, sync::Arc};

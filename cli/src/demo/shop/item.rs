@@ -5,7 +5,7 @@ use super::{
     transaction_line::{LineKind, TransactionLine, pounds},
     window::{EventSums, KeyEvent, SlidingWindows},
 };
-use client::rows::CellInput;
+use client::column::CellInput;
 use proto::value::TypedValue;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -9,7 +9,7 @@ use super::{
     window::WINDOW_LENGTHS_MICROS,
 };
 use crate::demo::data;
-use client::rows::CellInput;
+use client::column::CellInput;
 use proto::value::TypedValue;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Tests how requests and unread responses are counted, and what happens when memory is full.
 
 use super::*;
-use crate::{admission::RequestClass, metrics::RejectionMetrics};
+use crate::admission::{RejectionMetrics, RequestClass};
 use http_body_util::BodyExt as _;
 use proto::environment::{Clock, ClockReading};
 use std::{sync::atomic::AtomicU64, time::Duration};

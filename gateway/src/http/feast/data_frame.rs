@@ -1,7 +1,7 @@
 //! The data frames of Feast's writes: converts named columns into the rows of a view.
 
-use super::{FeastCompatibility, error::FeastError, time, value};
-use crate::{catalog::GatewayView, http::body::JsonObject, suggestion};
+use super::{error::FeastError, time, value};
+use crate::{FeastCompatibility, catalog::GatewayView, http::body::JsonObject, suggestion};
 use proto::{name::Name, types::FeatureType};
 use serde_json::{Map, Value, map::Entry};
 

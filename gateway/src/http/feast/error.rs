@@ -1,8 +1,7 @@
 //! Errors in the form of Feast's server: a JSON string that contains an exception, or the
 //! validation details of a body.
 
-use super::FeastCompatibility;
-use crate::error::ApiError;
+use crate::{FeastCompatibility, error::ApiError};
 use axum::{
     Json,
     http::StatusCode,

@@ -1,14 +1,14 @@
 //! `POST /get-online-features`.
 
 use super::{
-    FeastCall, FeastCompatibility,
+    FeastCall,
     error::FeastError,
     find_foreign_view, time,
     validate::{BodyValidator, Flag},
     value,
 };
 use crate::{
-    Gateway,
+    FeastCompatibility, Gateway,
     catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
     http::{
         lookup::new_typed_key_column,

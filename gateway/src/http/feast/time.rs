@@ -1,6 +1,6 @@
 //! Parses and formats times in Feast's formats.
 
-use super::FeastCompatibility;
+use crate::FeastCompatibility;
 use jiff::{SignedDuration, civil::DateTime, tz::Offset};
 use proto::{
     conversion::value_text::format_timestamp,

@@ -1,7 +1,8 @@
 //! Converts Feast's JSON values to the values of Atoll's own requests. In Python mode, it converts
 //! what Feast's Python server converts, and fails where that server fails.
 
-use super::{FeastCompatibility, time};
+use super::time;
+use crate::FeastCompatibility;
 use proto::time::TimeUnit;
 use proto::types::{FeatureType, ScalarType};
 use serde_json::{Value, json};

@@ -5,14 +5,14 @@
 //! request, whatever its size is.
 
 use super::{
-    FeastCall, FeastCompatibility,
+    FeastCall,
     data_frame::DataFrame,
     error::FeastError,
     find_foreign_view,
     validate::{BodyValidator, Flag},
 };
 use crate::{
-    Gateway, admission::PendingRequest, catalog::GatewayView, error::ApiError,
+    FeastCompatibility, Gateway, admission::PendingRequest, catalog::GatewayView, error::ApiError,
     http::write::columns::ViewRowsBuilder,
 };
 use axum::{body::Body, http::StatusCode};

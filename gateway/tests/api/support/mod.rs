@@ -7,12 +7,11 @@ pub mod openapi;
 pub mod rows;
 
 use gateway::{
-    Gateway, GatewayConfig, GatewayDependencies, Readiness,
+    FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Readiness,
     access::{AccessGuard, Caller},
     catalog::GatewayCatalog,
     cluster::{ClusterBackend, ErasureRetention},
     error::ApiError,
-    http::FeastConfig,
     registry::RegistryBackend,
 };
 use proto::{

@@ -17,7 +17,7 @@ use proto::{
     time::EventTime,
     token::StreamPosition,
 };
-use transport::components::{ClockReading, SystemClock};
+use transport::{clock::SystemClock, components::ClockReading};
 
 const CLUSTER: ClusterId = ClusterId(4);
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    lookup::local_shards::ShardReadStatus,
-    peer::dispatcher::{LocalRaftGroups, PeerDispatcher},
+    dispatcher::PeerDispatcher, lookup::local_shards::ShardReadStatus,
+    peer::raft_groups::LocalRaftGroups,
 };
 use gateway::{
     deadline::Deadline,
@@ -17,7 +17,7 @@ use proto::{
 use replication::token::TokenCoverage;
 use tokio::sync::mpsc;
 use transport::{
-    components::{Network as _, TcpNetwork},
+    network::{Network as _, TcpNetwork},
     peer::{ClusterMembership, LocalNode, serve},
 };
 

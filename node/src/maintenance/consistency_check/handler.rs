@@ -7,9 +7,8 @@ use super::{
 };
 use crate::{
     peer::{
-        dispatcher::PeerCallHandler,
         encoding::{decode, encode},
-        methods::PeerCall,
+        methods::{PeerCall, PeerCallHandler},
     },
     shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent},
 };

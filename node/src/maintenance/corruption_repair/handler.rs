@@ -2,8 +2,8 @@
 
 use super::ROWS_PER_REQUEST;
 use crate::peer::{
-    dispatcher::PeerCallHandler,
     encoding::{decode, encode},
+    methods::PeerCallHandler,
 };
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -8,12 +8,13 @@ use proto::id::NodeId;
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use transport::{
-    components::{Clock, Components, NodeStorage},
+    components::{Clock, Components},
     peer::{LocalNode, call_address},
     security::{
         CertificateRequest, JoinToken, NodeCredentials, NodeIdentity, NodeKey, PeerSecurity,
         load_authority_certificate,
     },
+    storage::NodeStorage,
 };
 
 /// How long a seed may take. It may have to call another node and the global group.

@@ -11,10 +11,10 @@ use std::{
 };
 use tokio::time::sleep;
 use transport::{
-    components::NodeStorage,
     security::{
         CertificateAuthority, CertificateRequest, NodeCredentials, NodeIdentity, save_authority,
     },
+    storage::NodeStorage,
 };
 
 /// How often the node checks whether it needs new credentials and whether it needs the

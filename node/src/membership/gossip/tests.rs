@@ -5,7 +5,10 @@ use proto::id::{ProcessRunId, RegionId, StoreId};
 use raft::placement::{Placement, state::NodeAddresses};
 use std::io;
 use tokio::sync::mpsc;
-use transport::components::{Envelope, ReceiveOutcome, SendOutcome, SystemClock};
+use transport::{
+    clock::SystemClock,
+    components::{Envelope, ReceiveOutcome, SendOutcome},
+};
 
 type Datagram = (SocketAddr, Envelope);
 type MemoryNetwork = Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Datagram>>>>;

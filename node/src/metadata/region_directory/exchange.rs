@@ -4,7 +4,7 @@
 //! older list of the caller's region, the caller then sends its own.
 
 use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
-use crate::peer::{dispatcher::PeerCallHandler, methods::PeerCall};
+use crate::peer::methods::{PeerCall, PeerCallHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::id::{NodeId, RegionId};

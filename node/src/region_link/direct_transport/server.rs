@@ -20,7 +20,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
-use transport::components::{Connection, LinkEndpoint};
+use transport::{components::LinkEndpoint, network::Connection};
 
 /// The approximate limit on the bytes that are read from one shard's log before the next shard's
 /// turn. It is also the limit on the bytes of all shards in one round.

@@ -11,7 +11,7 @@ use tokio::{
     sync::mpsc,
     time::timeout,
 };
-use transport::components::{Connection, LinkEndpoint};
+use transport::{components::LinkEndpoint, network::Connection};
 
 /// A session without frames for this long is ended. Heartbeats arrive four times a second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);

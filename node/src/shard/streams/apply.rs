@@ -1,7 +1,7 @@
 //! Merges rows of other regions with the current rows, and appends the merged rows to the shard's
 //! log. A repair merges the rows of other replicas in the same way.
 
-use super::{ShardDriver, region_copy::parse_page, step_time};
+use super::{ShardDriver, step_time};
 use crate::shard::{
     prepare::{CurrentRows, IndexedRowKey, KnownRowState},
     row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
@@ -22,8 +22,9 @@ use replication::{
     link::{RegionCopy, can_repair},
 };
 use smallvec::SmallVec;
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
+use transport::components::ClockReading;
 
 /// How long entries that could not be appended wait before they are read again.
 pub(super) const RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(250_000);
@@ -319,4 +320,24 @@ impl ShardDriver {
         let last_rows = self.merge_rows(&source, records.into_iter())?;
         self.append_merged_rows(&source, last_rows)
     }
+}
+
+/// Parses the records of a page. Also returns their largest write time.
+pub(super) fn parse_page(
+    page: &Bytes,
+    now: ClockReading,
+    max_offset: Duration,
+) -> Result<(Vec<RecordView<'_>>, Hlc), String> {
+    let mut records = Vec::new();
+    let (mut rest, mut hlc) = (&page[..], Hlc::ZERO);
+    while !rest.is_empty() {
+        let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
+        hlc = hlc.max(record.version().write_time);
+        rest = &rest[record.bytes().len()..];
+        records.push(record);
+    }
+    if hlc.ahead_of(now.wall_millis()) > max_offset {
+        return Err("a row's write time is too far ahead of this node's clock".into());
+    }
+    Ok((records, hlc))
 }

@@ -1,13 +1,14 @@
 //! Merges a copy of another region's rows, page by page. The stream's watermark is appended last,
 //! so an incomplete copy does not advance the stream.
 
-use super::{ShardDriver, apply::RowOrigin};
+use super::{
+    ShardDriver,
+    apply::{RowOrigin, parse_page},
+};
 use crate::failpoint;
 use bytes::Bytes;
 use proto::{
-    hlc::Hlc,
     id::{RegionId, ResidencyId, ShardId, StreamKey},
-    record::RecordView,
     token::StreamPosition,
     tombstone::TombstoneWatermarks,
 };
@@ -16,9 +17,8 @@ use replication::{
     FencingToken, RemoteEntry, ReplicaEvent,
     link::{AppliedWatermark, LinkEvent, RegionCopy},
 };
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use tokio::sync::oneshot;
-use transport::components::ClockReading;
 
 /// Requests a copy of rows from another region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -308,24 +308,4 @@ impl ShardDriver {
         };
         self.handle_local_event(shard, stream, event);
     }
-}
-
-/// Parses the records of a page. Also returns their largest write time.
-pub(super) fn parse_page(
-    page: &Bytes,
-    now: ClockReading,
-    max_offset: Duration,
-) -> Result<(Vec<RecordView<'_>>, Hlc), String> {
-    let mut records = Vec::new();
-    let (mut rest, mut hlc) = (&page[..], Hlc::ZERO);
-    while !rest.is_empty() {
-        let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
-        hlc = hlc.max(record.version().write_time);
-        rest = &rest[record.bytes().len()..];
-        records.push(record);
-    }
-    if hlc.ahead_of(now.wall_millis()) > max_offset {
-        return Err("a row's write time is too far ahead of this node's clock".into());
-    }
-    Ok((records, hlc))
 }

@@ -8,7 +8,7 @@ use tokio::{
     sync::mpsc,
     task::AbortHandle,
 };
-use transport::components::{Connection, Listener, Network};
+use transport::network::{Connection, Listener, Network};
 
 const BUFFER_BYTES: usize = 1 << 20;
 

@@ -8,19 +8,18 @@ use super::{
 };
 use crate::{
     clock::hlc_bound::HlcBound,
+    dispatcher::PeerDispatcher,
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
-    peer::{
-        dispatcher::{LocalRaftGroups, PeerDispatcher},
-        methods::PeerCall,
-    },
+    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     shard::{
-        CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
-        RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
-        ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
+        Confirmations, CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer,
+        RegionCopyCommand, RegionLinkDependencies, ReplicaHost, ShardDriver,
+        ShardDriverDependencies, ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy,
+        WritePreparer,
         prepare::tests::{catalog, row, set},
-        recover_shards, runner, snapshot_transfer,
+        recover_shards, runner,
     },
-    write::confirmations::Confirmations,
+    snapshot_transfer,
 };
 use gateway::write::writer::WriteRow;
 use parking_lot::Mutex;
@@ -45,7 +44,8 @@ use tokio::{
     time::Instant,
 };
 use transport::{
-    components::{Clock, ClockReading, Network},
+    components::{Clock, ClockReading},
+    network::Network,
     peer::{self, ClusterMembership, LocalNode, Mesh},
     region_log::RegionLogs,
 };

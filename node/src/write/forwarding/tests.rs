@@ -3,11 +3,12 @@
 
 use super::*;
 use crate::{
+    dispatcher::PeerDispatcher,
     metadata::region_view::RegionView,
-    peer::dispatcher::{LocalRaftGroups, PeerDispatcher},
-    shard::{PartWriteRequest, ShardDriverEvent},
+    peer::raft_groups::LocalRaftGroups,
+    shard::{Confirmations, PartWriteRequest, ShardDriverEvent},
     write::{
-        confirmations::{ConfirmationWaiter, Confirmations},
+        confirmations::ConfirmationWaiter,
         router::CrossRegionWrites,
         rpc::{
             WriteClient,
@@ -23,7 +24,8 @@ use proto::{id::ShardId, token::ConsistencyToken};
 use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use transport::{
-    components::{Network, SystemClock, TcpNetwork},
+    clock::SystemClock,
+    network::{Network, TcpNetwork},
     peer::serve,
 };
 

@@ -3,8 +3,9 @@
 
 use super::*;
 use crate::{
+    dispatcher::PeerDispatcher,
     metadata::region_view::RegionView,
-    peer::dispatcher::{LocalRaftGroups, PeerDispatcher},
+    peer::raft_groups::LocalRaftGroups,
     shard::{PartWriteRequest, ShardDriverEvent, WritePreparer},
     write::router::WriteRouter,
 };
@@ -34,7 +35,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::{Store, StoreConfig, disk::FaultDisk};
 use tokio::sync::mpsc;
 use transport::{
-    components::{Network, SystemClock, TcpNetwork},
+    clock::SystemClock,
+    network::{Network, TcpNetwork},
     peer::{ClusterMembership, LocalNode, serve},
 };
 

@@ -6,8 +6,10 @@
 //! verified.
 
 use super::{Connection, LinkEndpoint, LinkNetwork};
-use crate::components::network::{PAUSE_AFTER_ERROR, log_listener_error};
-use crate::security::{LinkTlsConfig, PeerSecurity};
+use crate::{
+    network::{PAUSE_AFTER_ERROR, log_listener_error},
+    security::{LinkTlsConfig, PeerSecurity},
+};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use quinn::{

@@ -2,7 +2,9 @@
 
 use super::{AUTHENTICATED_JOIN, JOIN, TIMEOUT, local_node, mesh, start_server};
 use crate::{
-    components::{Clock, SystemClock, TcpNetwork},
+    clock::SystemClock,
+    components::Clock,
+    network::TcpNetwork,
     peer::{LocalNode, PeerCallError, SingleCallError, TrafficClass, call_address},
     security::{
         CertificateAuthority, CertificateRequest, NodeIdentity, PeerSecurity, generate_key_pair,

@@ -81,14 +81,14 @@ impl Listener for TcpListener {
 }
 
 /// The pause before the next attempt.
-pub const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 /// At 20 attempts a second, a line for each would flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 static NEXT_LOG: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Logs an error of the listener at `address`, unless an error of any listener was logged recently.
-pub fn log_listener_error(address: Option<SocketAddr>, error: &dyn Display) {
+pub(crate) fn log_listener_error(address: Option<SocketAddr>, error: &dyn Display) {
     let now = Instant::now();
     let mut next_log = NEXT_LOG.lock();
     if next_log.is_none_or(|next| next <= now) {

@@ -7,12 +7,11 @@
 
 mod other_regions;
 
-use super::{
-    group::MetadataGroup,
-    placement_driver::{change_voters, maintain_voters, set_voters},
-    region_directory::RegionDirectory,
+use super::placement_driver::{change_voters, maintain_voters, set_voters};
+use crate::{
+    membership::gossip::liveness::Liveness,
+    metadata::{group::MetadataGroup, region_directory::RegionDirectory},
 };
-use crate::membership::gossip::liveness::Liveness;
 use futures::future::join_all;
 use proto::id::NodeId;
 use raft::{

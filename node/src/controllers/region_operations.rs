@@ -6,13 +6,11 @@
 //! [`raft::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
-use super::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use crate::{
     background_tasks::BackgroundTasks,
-    peer::{
-        dispatcher::{PeerCallHandler, PeerDispatcher},
-        methods::PeerCall,
-    },
+    dispatcher::PeerDispatcher,
+    metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
+    peer::methods::{PeerCall, PeerCallHandler},
     shard::{RegionLinkEvent, ShardDriverEvent},
 };
 use async_trait::async_trait;

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     lookup::LocalShardReader,
-    peer::{dispatcher::PeerCallHandler, encoding},
+    peer::{encoding, methods::PeerCallHandler},
 };
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -54,7 +54,7 @@ pub fn start(
 }
 
 /// Answers a query for the newest entries.
-pub(super) fn list_newest(audit_log: &AuditLog, limit: u32) -> Vec<v1::AuditLogEntry> {
+pub fn list_newest(audit_log: &AuditLog, limit: u32) -> Vec<v1::AuditLogEntry> {
     let limit = match limit as usize {
         0 => DEFAULT_LIMIT,
         limit => limit,

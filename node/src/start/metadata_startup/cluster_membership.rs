@@ -1,6 +1,6 @@
 //! Makes a node part of a cluster: the one in its data directory, a new one, or that of its seeds.
 
-use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataError, MetadataStartup, NO_CLUSTER_MESSAGE};
+use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataStartup, NO_CLUSTER_MESSAGE};
 use crate::{
     background_tasks::BackgroundTasks,
     config::ClusterConfig,
@@ -9,8 +9,8 @@ use crate::{
         cluster_join::{JoinResponse, find_groups_through_seeds},
         enrollment,
     },
-    metadata::group::MetadataGroup,
-    peer::dispatcher::LocalRaftGroups,
+    metadata::{MetadataError, group::MetadataGroup},
+    peer::raft_groups::LocalRaftGroups,
 };
 use proto::id::ClusterId;
 use raft::registry::{Registry, RegistryRequest, access::ClusterSecurity};

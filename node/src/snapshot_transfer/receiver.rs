@@ -4,7 +4,7 @@
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
 use crate::{
-    peer::{dispatcher::PeerCallHandler, encoding::decode_unversioned},
+    peer::{encoding::decode_unversioned, methods::PeerCallHandler},
     shard::{ShardDriverEvent, SnapshotEvent, SnapshotId},
 };
 use async_trait::async_trait;

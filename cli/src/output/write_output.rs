@@ -1,6 +1,5 @@
 //! The outcome of a write, as text and as JSON. The JSON is the body of `POST /v1/write`.
 
-use super::consistency_token;
 use client::value_text;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
@@ -99,7 +98,7 @@ impl WriteSummary {
         if !self.token.is_empty() {
             text.push_str(&format!(
                 "\ntoken {}",
-                consistency_token::format(&self.token)
+                value_text::encode_bytes(&self.token)
             ));
         }
         text
@@ -148,7 +147,7 @@ impl WriteSummary {
             "forwarded_to": self.forwarded_to,
             "copies": self.copies,
             "confirmed": self.confirmed,
-            "token": consistency_token::format(&self.token),
+            "token": value_text::encode_bytes(&self.token),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Deletes segments that have no live rows and whose entries nobody needs, and creates spare files.
 
 use super::{MaintenanceError, MaintenanceState};
-use crate::{hint::hint_path, recover::window_start, segment_table::TrackedSegment, store::Store};
+use crate::{config::window_start, hint::hint_path, segment_table::TrackedSegment, store::Store};
 use proto::hlc::Hlc;
 use std::{
     io,

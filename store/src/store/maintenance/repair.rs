@@ -5,12 +5,11 @@
 
 use super::BaseSegmentWriter;
 use crate::{
-    corruption::CorruptRow,
     hint::HintRow,
     index_entry::{IndexEntry, RecordLocation, SegmentSlot, ViewAndEventTime, key_check},
     segment::SegmentId,
     segment_table::TrackedSegment,
-    store::Store,
+    store::{Store, corruption::CorruptRow},
 };
 use proto::{
     codec::DecodeError,

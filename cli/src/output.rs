@@ -1,12 +1,24 @@
 //! What commands show: results on standard output, as tables for people or JSON for programs, and
 //! notes, progress and questions on standard error.
 
-use super::arguments::OutputFormat;
+pub mod lookup_output;
+pub mod write_output;
+
 use anyhow::bail;
+use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value as Json;
 use std::io::{self, IsTerminal as _, Write as _};
+
+/// How results are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    /// A table for people
+    Table,
+    /// JSON for programs, in a stable format
+    Json,
+}
 
 /// How a command prints its result and its notes.
 #[derive(Debug, Clone, Copy)]

@@ -11,8 +11,11 @@ mod piece;
 mod receiver;
 mod sender;
 
-use super::{ShardDriverEvent, SnapshotRequest};
-use crate::peer::{dispatcher::PeerDispatcher, methods::PeerCall};
+use crate::{
+    dispatcher::PeerDispatcher,
+    peer::methods::PeerCall,
+    shard::{ShardDriverEvent, SnapshotRequest},
+};
 use parking_lot::Mutex;
 use proto::id::{NodeId, ShardId};
 use raft::group::BlockingExecutor;

@@ -1,6 +1,5 @@
 //! The response to a lookup, as a table and as JSON. The JSON is the body of `POST /v1/lookup`.
 
-use super::consistency_token;
 use client::{column, key_column, value_json, value_text};
 use proto::value::TypedValue;
 use serde_json::{Map, Value as Json, json};
@@ -129,11 +128,11 @@ pub fn format_values(
     lines.sort_by_key(|(shared, row, _)| (!shared, *row));
     let lines = lines.into_iter().map(|(_, _, line)| line);
     if event_times {
-        super::output::format_table(["key", "feature", "value", "status", "event time"], lines)
+        super::format_table(["key", "feature", "value", "status", "event time"], lines)
     } else {
         let without_time =
             lines.map(|[key, feature, value, status, _]| [key, feature, value, status]);
-        super::output::format_table(["key", "feature", "value", "status"], without_time)
+        super::format_table(["key", "feature", "value", "status"], without_time)
     }
 }
 
@@ -163,7 +162,7 @@ fn format_metadata(response: &LookupResponse) -> String {
         response.revision,
         staleness_by_origin.join(", "),
         format_regions("staleness excludes", &response.excluded_regions),
-        consistency_token::format(&response.token)
+        value_text::encode_bytes(&response.token)
     )
 }
 
@@ -216,7 +215,7 @@ pub fn format_json(response: &LookupResponse) -> Json {
         "stale": response.stale,
         "staleness": { "worst": worst, "origins": origins },
         "excluded_regions": response.excluded_regions,
-        "token": consistency_token::format(&response.token),
+        "token": value_text::encode_bytes(&response.token),
     })
 }
 

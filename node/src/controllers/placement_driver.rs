@@ -2,10 +2,9 @@
 //! sends proposals of primaries to the placement group and status reports to its voters, and runs
 //! the controller, which acts on the leader only.
 
-use super::{group::MetadataGroup, region_view};
 use crate::{
     background_tasks::BackgroundTasks,
-    metadata,
+    metadata::{self, group::MetadataGroup, region_view},
     peer::methods,
     region_link::stream_status::StreamStatusCache,
     shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
