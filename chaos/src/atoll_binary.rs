@@ -11,7 +11,9 @@ use std::{
     thread,
     time::{Duration, Instant, SystemTime},
 };
-use test_harness::process::{ChildProcess, CommandOutput, atoll_path, command_without_settings};
+use test_harness::process::{
+    ChildProcess, CommandOutput, atoll_path, build_atoll, command_without_settings,
+};
 
 /// The folders with the sources of the binary.
 const SOURCE_FOLDERS: [&str; 10] = [
@@ -95,7 +97,8 @@ fn find_or_build() -> Result<PathBuf> {
     }
     let binary = atoll_path()?;
     if is_stale(&binary) {
-        build_binary(binary.parent().context("find the folder of the binary")?)?;
+        eprintln!("building {}", binary.display());
+        build_atoll(&["--workspace"])?;
     }
     Ok(binary)
 }
@@ -149,41 +152,6 @@ fn parse_sources(rule: &str) -> impl Iterator<Item = PathBuf> + '_ {
         .map(|name| name.replace('\0', " "))
         .collect();
     names.into_iter().map(PathBuf::from)
-}
-
-fn build_binary(profile: &Path) -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(program);
-    command
-        .current_dir(root)
-        .args([
-            "build",
-            "--locked",
-            "--quiet",
-            "--workspace",
-            "--bin",
-            "atoll",
-        ])
-        .env("CARGO_TARGET_DIR", profile.parent().unwrap_or(profile));
-    if profile.ends_with("release") {
-        command.arg("--release");
-    }
-    // The build script of `ring` depends on these variables, so `ring` and all that needs it would be
-    // built again.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            command.env_remove(name);
-        }
-    }
-    eprintln!("building the atoll binary in {}", profile.display());
-    let status = command.status().context("start cargo")?;
-    ensure!(
-        status.success(),
-        "the atoll binary could not be built; see the errors of cargo above"
-    );
-    Ok(())
 }
 
 #[cfg(test)]

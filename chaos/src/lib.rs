@@ -28,7 +28,6 @@ pub mod frozen_replica;
 pub mod full_disk;
 pub mod one_way;
 pub mod operations;
-pub mod preload;
 pub mod regions;
 pub mod report;
 pub mod requests;

@@ -21,7 +21,6 @@ use crate::{
     cluster::{Cluster, NodeProcess},
 };
 use anyhow::{Context as _, Result, anyhow};
-use bulk_rows::BulkRows;
 use parking_lot::Mutex;
 use proto::{
     id::{ClusterId, EntityId, ViewId},
@@ -95,7 +94,7 @@ impl ClientLoad {
         cluster
             .apply_definitions(0, &WORKLOAD_SCHEMA.definition())
             .context("define the views of the load")?;
-        let bulk_rows = BulkRows::load(cluster, config.bulk_row_count).context("load rows")?;
+        bulk_rows::load(cluster, config.bulk_row_count).context("load rows")?;
         let state = cluster.fetch_state()?;
         let id = state.cluster_id.parse::<ClusterId>();
         let id = id.with_context(|| format!("{:?} is no cluster id", state.cluster_id))?;
@@ -109,7 +108,6 @@ impl ClientLoad {
                 HistoryLimits::default(),
             ),
             clock,
-            bulk_rows,
             cluster: id,
             addresses: addresses.collect(),
             gateway_count: running.count(),

@@ -13,7 +13,6 @@ use crate::{
     clock::RunClock,
     cluster::{Cluster, NodeHost},
     degraded_node::{self, DegradedNodeOptions, DegradedNodeRun, NodeFault},
-    preload,
     report::RunReport,
 };
 use anyhow::{Context as _, Result};
@@ -22,6 +21,7 @@ use std::{
     path::PathBuf,
 };
 use tempfile::TempDir;
+use test_harness::preload;
 
 const SOURCE: &str = include_str!("slow_disk/slow_sync.c");
 

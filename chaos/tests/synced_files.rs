@@ -5,7 +5,7 @@
 
 mod settings;
 
-use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster, preload};
+use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster};
 use serde_json::json;
 use settings::SINGLE_NODE;
 use std::{
@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use test_harness::http;
+use test_harness::{http, preload};
 
 const DEFINITIONS: &str = "
 project: lab

@@ -1,6 +1,11 @@
 //! The part of the registry that the gateway needs, at one revision, indexed by name.
 //!
 //! It is built once for each revision, shared, and never changes.
+//!
+//! It exists beside [`raft::registry::Catalog`], from which it is built, because that one contains
+//! the whole registry and links its objects by id. Here a name leads straight to the view, and a
+//! service's column to its view, so a request resolves no ids. An unknown name is an [`ApiError`]
+//! with suggestions, and tests of the gateway can build a catalog without a registry.
 
 mod registry;
 

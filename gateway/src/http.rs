@@ -18,7 +18,6 @@ mod read_body;
 mod feast;
 
 mod arrow;
-mod cluster;
 mod lookup;
 mod lookup_format;
 mod lookup_response;
@@ -27,7 +26,7 @@ mod text;
 mod values;
 mod write;
 
-pub use openapi::document;
+pub use endpoints::document;
 pub use server::serve;
 
 use crate::{

@@ -8,8 +8,8 @@ pub mod plan;
 mod select;
 pub mod staging;
 
-pub(crate) use select::check_feature_count;
 pub use select::{EntityGroup, FeatureSelection, SelectedColumn, SelectedView, SelectionCache};
+pub(crate) use select::{check_feature_count, type_number};
 
 use crate::{
     admission::PendingRequests,
@@ -18,10 +18,10 @@ use crate::{
     error::ApiError,
     trace::TraceContext,
 };
-use assemble::{EncodedColumns, LookupOptions, MatrixLayout, ValueCounts};
+use assemble::{EncodedColumns, LookupOptions, ValueCounts};
 use bytes::Bytes;
 use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
-use plan::response_too_large_error;
+use plan::{MatrixLayout, response_too_large_error};
 use prost::Message as _;
 use proto::{
     duration::format_seconds,

@@ -17,15 +17,13 @@ mod source;
 mod units;
 
 pub use cluster::{ClusterConfig, ClusterSection, RegionConfigFile, RegionSection};
-pub use credentials::{
-    BrokerConfigError, CredentialFileError, CredentialsSection, Password, broker_config,
-};
+pub use credentials::{BrokerConfigError, CredentialFileError, broker_config};
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use node::{
-    AdvertiseSection, ClusterJoinSection, FeastCompat, FeastSection, ListenSection, LogSection,
-    NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection, StoreSection, TlsSection,
+    AdvertiseSection, ClusterJoinSection, CredentialsSection, FeastCompat, FeastSection,
+    ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password, RemoteReadCacheSection,
+    SchemaRegistrySection, SourceBrokersSection, StoreSection, TlsSection,
 };
 pub use raft::registry::region::{Durability, LinkTransport};
 pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};
-pub use source::{SchemaRegistrySection, SourceBrokersSection};
 pub use units::{ByteSize, ConfigDuration, ItemCount};

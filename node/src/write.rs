@@ -5,5 +5,7 @@ pub mod attempts;
 pub mod codec;
 pub mod confirmations;
 pub mod forwarding;
+pub(crate) mod part_attempt;
+pub(crate) mod region_response;
 pub mod router;
 pub mod rpc;

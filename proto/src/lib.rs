@@ -2,7 +2,7 @@
 //!
 //! Ids and names, typed values and their forms in text and JSON, entity keys and their shards, the
 //! hybrid logical clock, versions and the merge rule, the encoding of rows and entries, limits and
-//! error reasons. The crate is pure: it reads no clock, draws no random numbers, does no IO and has
+//! error reasons. The crate is pure: it reads no clock and no source of entropy, does no IO and has
 //! no async runtime. The protobuf schema is a separate crate, `wire`.
 
 pub mod id;
@@ -18,6 +18,7 @@ pub mod value;
 pub mod duration;
 pub mod environment;
 pub mod hlc;
+pub mod random;
 pub mod time;
 pub mod version;
 

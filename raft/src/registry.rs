@@ -26,7 +26,6 @@ mod columns;
 mod apply;
 pub mod command;
 mod define;
-mod expiry;
 mod export;
 pub mod plan;
 mod region_lifecycle;

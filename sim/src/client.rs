@@ -4,10 +4,10 @@
 //! runs in the simulation and against real processes. [`crate::workload`] generates the operations,
 //! and [`crate::checker`] checks the recorded history afterwards.
 
-mod channel;
 mod lookup;
 mod recording_client;
 mod write;
 
-pub use channel::create_channel;
-pub use recording_client::{HistoryClock, LookupCompletion, RecordingClient, WriteCompletion};
+pub use recording_client::{
+    HistoryClock, LookupCompletion, RecordingClient, WriteCompletion, create_channel,
+};

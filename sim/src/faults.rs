@@ -6,9 +6,7 @@
 //! them any more. At the end of a schedule all faults are healed.
 
 mod generator;
-mod power;
 mod schedule;
 
-pub use generator::{FaultBudget, generate};
-pub use power::PowerLoss;
+pub use generator::{FaultBudget, PowerLoss, generate};
 pub use schedule::{FaultSchedule, Host, HostFault, ParseScheduleError, ScheduledFault};

@@ -10,6 +10,7 @@
 pub mod bytes_codec;
 pub mod http;
 pub mod ports;
+pub mod preload;
 pub mod process;
 pub mod reference_page;
 pub mod small_file_system;

@@ -39,6 +39,36 @@ pub fn atoll_path() -> Result<PathBuf> {
     Ok(profile_folder(&program)?.join("atoll"))
 }
 
+/// Builds the `atoll` binary in the build profile of this program, and returns its path. `packages`
+/// are cargo's arguments that select packages. If they are those with which this program was built,
+/// cargo selects the same features, and does not build shared dependencies twice.
+pub fn build_atoll(packages: &[&str]) -> Result<PathBuf> {
+    let profile = profile_folder(&env::current_exe().context("find this program")?)?;
+    let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    build
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
+        .args(["build", "--locked", "--quiet", "--bin", "atoll"])
+        .args(packages)
+        .env("CARGO_TARGET_DIR", profile.parent().unwrap_or(&profile));
+    if profile.ends_with("release") {
+        build.arg("--release");
+    }
+    // The build script of `ring` depends on these variables, so `ring` and all that needs it would be
+    // built again.
+    for (name, _) in env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            build.env_remove(name);
+        }
+    }
+    let status = build.status().context("start cargo")?;
+    ensure!(
+        status.success(),
+        "the atoll binary could not be built; see the errors of cargo above"
+    );
+    Ok(profile.join("atoll"))
+}
+
 /// Returns the folder of the build profile of `program`. Test programs are in its subfolder `deps`.
 fn profile_folder(program: &Path) -> Result<PathBuf> {
     let mut folder = program.parent();

@@ -3,6 +3,7 @@
 use crate::{
     CLOCK_LIBRARY, http,
     ports::free_ports,
+    preload,
     process::{ChildProcess, atoll, wait_for},
 };
 use rustix::process::Signal;
@@ -11,14 +12,14 @@ use std::{
     fs::{self, File},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Stdio,
 };
 use tempfile::TempDir;
 
 const NODES: usize = 3;
 /// The number of additional shards for entities with `copies: every_node`.
 const REFERENCE_SHARDS: u64 = 4;
-const CLOCK_LIBRARY_NAME: &str = "clock_offset.so";
+const CLOCK_LIBRARY_NAME: &str = "clock_offset";
 /// Settings that a test adds to those of each node.
 const MORE_SETTINGS: &str = "more.toml";
 /// More bytes than any test writes. With a much larger limit, a store would refuse writes if the
@@ -68,12 +69,7 @@ impl SingleRegionCluster {
     /// Starts a cluster whose clocks [`Self::set_clock`] can change.
     pub fn start_with_changeable_clocks() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let source = dir.path().join("clock_offset.c");
-        fs::write(&source, CLOCK_LIBRARY).unwrap();
-        let library = dir.path().join(CLOCK_LIBRARY_NAME);
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o"]).arg(library);
-        assert!(compiler.arg(source).status().unwrap().success());
+        preload::build_library(CLOCK_LIBRARY_NAME, CLOCK_LIBRARY, dir.path()).unwrap();
         for node in 0..NODES {
             fs::write(clock_file(dir.path(), node), 0_i64.to_ne_bytes()).unwrap();
         }
@@ -380,7 +376,7 @@ fn start_node(
         .env("ATOLL_STORE__ROW_CACHE", "0")
         .stdout(Stdio::null())
         .stderr(File::create(dir.join(format!("{name}.log"))).unwrap());
-    let clock_library = dir.join(CLOCK_LIBRARY_NAME);
+    let clock_library = dir.join(CLOCK_LIBRARY_NAME).with_extension("so");
     if clock_library.exists() {
         command
             .env("LD_PRELOAD", clock_library)

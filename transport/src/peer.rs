@@ -5,6 +5,7 @@
 //! Messages may be lost when the connection breaks: the protocols above repeat them. This module
 //! takes no decisions.
 
+mod context;
 pub mod frame;
 mod frame_io;
 mod mesh;
@@ -12,8 +13,9 @@ mod peer_channel;
 mod server;
 mod single_call;
 
+pub use context::{ClusterMembership, LocalNode, NonMember, PeerCallError, PeerHandler};
 pub use frame::{Hello, PeerHandlerError, TrafficClass};
-pub use mesh::{ClusterMembership, LocalNode, Mesh, NonMember, PeerCallError, PeerHandler};
+pub use mesh::Mesh;
 pub use server::serve;
 pub use single_call::{SingleCallError, call_address};
 

@@ -19,7 +19,7 @@ mod gossip_socket;
 mod tls_listener;
 
 pub use authority_storage::{
-    AUTHORITY, create_authority, load_authority, load_authority_certificate, save_authority,
+    create_authority, load_authority, load_authority_certificate, save_authority,
 };
 pub use certificate_authority::CertificateAuthority;
 pub use gossip_socket::{AuthenticatedUdpSocket, GossipAuthentication};
@@ -27,7 +27,7 @@ pub use join_token::{JoinToken, JoinTokenError};
 pub use link_tls::LinkTlsConfig;
 pub use net::tls::CredentialsError;
 pub use node_identity::{
-    CertificateRequest, NodeCredentials, NodeIdentity, NodeKey, public_key_bytes,
+    AUTHORITY, CertificateRequest, NodeCredentials, NodeIdentity, NodeKey, public_key_bytes,
 };
 pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;

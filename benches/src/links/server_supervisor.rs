@@ -2,9 +2,8 @@
 //! its CPU time, and stops it when the run ends for any reason.
 
 use crate::{machine::read_process_cpu, server_process::run_control_loop};
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use std::{
-    env,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -14,37 +13,7 @@ use test_harness::process::command_without_settings;
 /// Builds the `atoll` command in this program's build profile if it is not up to date. Returns its
 /// path.
 pub fn build_atoll() -> anyhow::Result<PathBuf> {
-    let program = env::current_exe().context("find this program")?;
-    let profile_folder = program.parent().context("find this program's folder")?;
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .args(["build", "--locked", "--quiet", "--bin", "atoll"])
-        // The package `benches` is named too because cargo then selects the same features as for
-        // this program, and does not build shared dependencies twice.
-        .args(["--package", "cli", "--package", "benches"])
-        .env(
-            "CARGO_TARGET_DIR",
-            profile_folder.parent().unwrap_or(profile_folder),
-        );
-    if profile_folder.ends_with("release") {
-        build.arg("--release");
-    }
-    // The build script of `ring` depends on these variables, so `ring` and all that needs it would be
-    // built again.
-    for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(name);
-        }
-    }
-    let status = build.status().context("start cargo")?;
-    ensure!(
-        status.success(),
-        "the atoll command could not be built; see the errors of cargo above"
-    );
-    Ok(profile_folder.join("atoll"))
+    test_harness::process::build_atoll(&["--package", "cli", "--package", "benches"])
 }
 
 /// Runs a node that listens on `address` until standard input is closed.

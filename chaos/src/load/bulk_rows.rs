@@ -44,47 +44,39 @@ const MIN_ROWS_PER_SECOND: u64 = 200;
 /// The maximum number of errors that a check of all rows reports.
 const MAX_ERRORS: usize = 5;
 
-/// The loaded rows. Their keys are the numbers from 0 to `rows` - 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BulkRows {
-    row_count: u64,
-}
-
-impl BulkRows {
-    /// Defines the view, writes a CSV file and loads it.
-    pub fn load(cluster: &Cluster, rows: u64) -> Result<Self> {
-        if rows == 0 {
-            return Ok(Self { row_count: rows });
-        }
-        cluster.apply_definitions(0, DEFINITIONS)?;
-        let file = cluster.file_path("items.csv");
-        write_csv(File::create(&file)?, rows)?;
-        let path = file.display().to_string();
-        let arguments = [
-            "load",
-            "--project",
-            PROJECT,
-            "--view",
-            "items",
-            "--file",
-            &path,
-            "--output",
-            "json",
-            "--quiet",
-        ];
-        let timeout = Duration::from_secs(60 + rows / MIN_ROWS_PER_SECOND);
-        let output = cluster
-            .run_command_with_timeout(0, &arguments, timeout)?
-            .parse_json_lines()?;
-        let accepted = output
-            .first()
-            .and_then(|summary| summary["accepted"].as_u64());
-        ensure!(
-            accepted == Some(rows),
-            "atoll load did not accept all {rows} rows: {output:?}"
-        );
-        Ok(Self { row_count: rows })
+/// Defines the view, writes a CSV file and loads it. The keys are the numbers below `rows`.
+pub fn load(cluster: &Cluster, rows: u64) -> Result<()> {
+    if rows == 0 {
+        return Ok(());
     }
+    cluster.apply_definitions(0, DEFINITIONS)?;
+    let file = cluster.file_path("items.csv");
+    write_csv(File::create(&file)?, rows)?;
+    let path = file.display().to_string();
+    let arguments = [
+        "load",
+        "--project",
+        PROJECT,
+        "--view",
+        "items",
+        "--file",
+        &path,
+        "--output",
+        "json",
+        "--quiet",
+    ];
+    let timeout = Duration::from_secs(60 + rows / MIN_ROWS_PER_SECOND);
+    let output = cluster
+        .run_command_with_timeout(0, &arguments, timeout)?
+        .parse_json_lines()?;
+    let accepted = output
+        .first()
+        .and_then(|summary| summary["accepted"].as_u64());
+    ensure!(
+        accepted == Some(rows),
+        "atoll load did not accept all {rows} rows: {output:?}"
+    );
+    Ok(())
 }
 
 fn write_csv(file: File, row_count: u64) -> Result<()> {
@@ -119,7 +111,7 @@ fn label_of(id: u64) -> String {
 pub async fn run(context: Arc<LoadContext>, gateway: usize, reader: u64) -> Result<()> {
     let mut client = FeatureServiceClient::new(context.create_channel(gateway)?);
     let mut random = context.random_for(&format!("items through {gateway} by {reader}"));
-    let rows = context.bulk_rows.row_count;
+    let rows = context.config.bulk_row_count;
     while !context.is_load_over() {
         let ids: Vec<u64> = (0..ROWS_PER_LOOKUP)
             .map(|_| random.next_below(rows))
@@ -140,8 +132,8 @@ pub async fn check_all_rows(context: &LoadContext, gateway: usize) -> Result<Vec
     let mut client = FeatureServiceClient::new(context.create_channel(gateway)?);
     let mut errors = Vec::new();
     let mut first_id = 0;
-    while first_id < context.bulk_rows.row_count && errors.len() < MAX_ERRORS {
-        let ids: Vec<u64> = (first_id..context.bulk_rows.row_count)
+    while first_id < context.config.bulk_row_count && errors.len() < MAX_ERRORS {
+        let ids: Vec<u64> = (first_id..context.config.bulk_row_count)
             .take(ROWS_PER_READ as usize)
             .collect();
         first_id += ROWS_PER_READ;

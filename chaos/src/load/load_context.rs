@@ -1,6 +1,6 @@
 //! The state that all clients of a load share.
 
-use super::{LoadConfig, WORKLOAD_SCHEMA, bulk_rows::BulkRows};
+use super::{LoadConfig, WORKLOAD_SCHEMA};
 use crate::{
     availability_checker::{LookupRecord, LookupResult, WriteAck},
     clock::RunClock,
@@ -27,8 +27,6 @@ pub struct LoadContext {
     /// Records the history.
     pub recorder: Recorder,
     pub clock: RunClock,
-    /// Rows that were loaded before the faults.
-    pub bulk_rows: BulkRows,
     pub(super) cluster: ClusterId,
     /// The gRPC addresses of all nodes.
     pub(super) addresses: Vec<String>,

@@ -1,12 +1,13 @@
 //! The wall clocks of the nodes. They can be changed while the nodes run.
 
-use crate::{cluster::NodeHost, preload};
+use crate::cluster::NodeHost;
 use anyhow::{Context as _, Result};
 use std::{
     fs::File,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
+use test_harness::preload;
 
 /// A preloaded library that shifts the wall clock, with a file for each node that contains the
 /// offset.

@@ -2,10 +2,8 @@
 
 use super::{
     history::RegionShare,
-    load_meter::{LoadCounts, ObservedLag},
-    load_monitor::CountsByRegion,
+    load_meter::{CountsByRegion, LoadCounts, ObservedLag},
     members::{DemoMember, DemoRegion},
-    run::DemoOptions,
 };
 use client::duration;
 use hdrhistogram::Histogram;
@@ -18,22 +16,6 @@ pub struct RegionSecond {
     pub counts: LoadCounts,
     /// The answer of the region's gateway. `None` if it did not answer in time.
     pub status: Option<StatusResponse>,
-}
-
-/// Explains the line that is printed each second.
-#[must_use]
-pub fn legend(options: &DemoOptions, regions: usize) -> String {
-    let mut text = format!(
-        "The demo now writes {} events per second and makes {} lookups per second, each for one customer with 50 items or 50 articles.",
-        options.events_per_second, options.lookups_per_second
-    );
-    if regions > 1 {
-        text.push_str(
-            " Each line ends with the staleness of reads: \"eu: us 0.4\" means that answers in eu contain \
-             everything that was written in us more than 0.4 s ago. \"?\" means that the staleness is unknown.",
-        );
-    }
-    text
 }
 
 /// Says how many customers belong to each region.
@@ -49,7 +31,8 @@ pub fn customers_per_region(shares: &[RegionShare]) -> String {
     )
 }
 
-/// The line that is printed for one second of the demo.
+/// The line that is printed for one second of the demo. It fits 100 columns unless a region is
+/// degraded.
 #[must_use]
 pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
     let mut all = LoadCounts::default();
@@ -65,8 +48,7 @@ pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
         format!("{} failed", count_failures(&all)),
     ];
     if regions.len() > 1 {
-        let lags: Vec<String> = regions.iter().map(format_region_staleness).collect();
-        parts.push(lags.join(", "));
+        parts.push(format_worst_lag(regions));
     }
     parts.extend(regions.iter().filter_map(degraded_status));
     parts.join(" | ")
@@ -78,19 +60,20 @@ pub fn count_failures(counts: &LoadCounts) -> u64 {
     counts.failed_lookups + counts.failed_writes + counts.rejected_rows
 }
 
-/// The staleness of a region's reads with respect to each other region.
-fn format_region_staleness(second: &RegionSecond) -> String {
-    let lag = |(origin, lag): (&str, ObservedLag)| match lag.was_unknown {
-        true => format!(" {origin} ?"),
-        false => format!(" {origin} {:.1}", lag.longest.as_secs_f64()),
-    };
-    if second.counts.lags.is_empty() {
-        return format!("{}: no answer", second.region);
-    }
-    let lags: String = lags_behind_others(second.region, &second.counts)
-        .map(lag)
+/// The longest lag of any region behind another. It is unknown if one lag is unknown, or if a region
+/// did not answer.
+fn format_worst_lag(regions: &[RegionSecond]) -> String {
+    let lags: Vec<ObservedLag> = regions
+        .iter()
+        .flat_map(|second| lags_behind_others(second.region, &second.counts))
+        .map(|(_, lag)| lag)
         .collect();
-    format!("{}:{lags}", second.region)
+    let is_known = regions.iter().all(|second| !second.counts.lags.is_empty())
+        && lags.iter().all(|lag| !lag.was_unknown);
+    match lags.iter().map(|lag| lag.longest).max() {
+        Some(longest) if is_known => format!("lag {:.1} s", longest.as_secs_f64()),
+        Some(_) | None => "lag unknown".to_owned(),
+    }
 }
 
 /// The lags behind the other regions, in the order of the regions.
@@ -321,9 +304,28 @@ mod tests {
             "   3 s |     0 events/s     0 rows/s |    0 lookups/s p50 - p99 - ms | 0 failed"
         );
         let two_regions = format_second(Duration::from_secs(3), &[eu, us]);
-        let expected =
-            "| eu: us 0.4, us: eu ? | us: 1/2 members reachable, 4/64 shards fully replicated";
+        let expected = "| lag unknown | us: 1/2 members reachable, 4/64 shards fully replicated";
         assert!(two_regions.ends_with(expected), "{two_regions}");
+    }
+
+    #[test]
+    fn line_of_three_healthy_regions_shows_the_worst_lag_in_100_columns() {
+        let mut regions = DemoRegion::ALL.map(|region| {
+            let lags = [("eu", Some(100)), ("us", Some(420)), ("ap", Some(200))];
+            let mut second = region_second(region, &lags);
+            second.status = Some(StatusResponse::default());
+            (second.counts.events, second.counts.rows) = (10_000, 30_000);
+            second.counts.lookups = 1_000;
+            second.counts.items.saturating_record(25_000);
+            second
+        });
+        let line = format_second(Duration::from_secs(3_600), &regions);
+        assert!(line.ends_with("| 0 failed | lag 0.4 s"), "{line}");
+        assert!(line.len() <= 100, "{line}");
+
+        regions[2].counts.lags.clear();
+        let line = format_second(Duration::from_secs(3_600), &regions);
+        assert!(line.ends_with("| lag unknown"), "{line}");
     }
 
     #[test]

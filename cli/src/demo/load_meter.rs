@@ -1,5 +1,6 @@
 //! Counts the demo's load: rates, latencies, value statuses and errors, per second and in total.
 
+use super::members::DemoRegion;
 use hdrhistogram::Histogram;
 use std::{
     collections::BTreeMap,
@@ -13,6 +14,8 @@ use wire::v1::{LookupResponse, ValueStatus};
 const DEFAULTED: u8 = 16;
 /// Longer latencies are recorded as this value.
 const MAX_LATENCY_MICROS: u64 = 60_000_000;
+
+pub type CountsByRegion = BTreeMap<DemoRegion, LoadCounts>;
 
 /// The counts of some span of time.
 #[derive(Debug, Clone)]

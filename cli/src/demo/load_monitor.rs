@@ -3,26 +3,19 @@
 
 use super::{
     display::{self, RegionSecond},
-    embedded_cluster::RegionClient,
-    load_meter::LoadCounts,
+    embedded_cluster::{RegionClient, STATUS_DEADLINE},
+    load_meter::{CountsByRegion, LoadCounts},
     members::DemoRegion,
     screen::{self, NORMAL_ACTIVITY, ScreenExample, ScreenFrame},
 };
 use futures::future::join_all;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::{
-    collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use wire::v1;
-
-/// Timeout of the status request. It is shorter than a second, so that a slow answer does not delay
-/// the next line.
-pub const STATUS_DEADLINE: Duration = Duration::from_millis(900);
-
-pub type CountsByRegion = BTreeMap<DemoRegion, LoadCounts>;
 
 /// The counts since the start of the demo, and their display.
 pub struct LoadMonitor {
@@ -78,6 +71,7 @@ impl LoadMonitor {
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         seconds.tick().await;
+        let mut was_busy = false;
         loop {
             seconds.tick().await;
             let second = join_all(region_clients.iter().map(load_of_last_second)).await;
@@ -91,6 +85,11 @@ impl LoadMonitor {
                     load_per_core: screen::read_load_per_core(),
                 }));
             } else {
+                let busy_note = screen::format_busy_note(screen::read_load_per_core());
+                if let Some(note) = busy_note.as_ref().filter(|_| !was_busy) {
+                    println!("--- {note} ---");
+                }
+                was_busy = busy_note.is_some();
                 println!("{}", display::format_second(started.elapsed(), &second));
             }
             for RegionSecond { region, counts, .. } in second {

@@ -7,7 +7,7 @@ use super::{
     load_meter::{LoadMeter, LookupKind},
 };
 use client::{gateway_client::GatewayClient, key_column::KeyColumnBuilder};
-use proto::{types::ScalarType, value::TypedValue};
+use proto::{random::split_mix, types::ScalarType, value::TypedValue};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
@@ -50,10 +50,7 @@ impl FastRandom {
 
     /// Returns a number below `bound`, which must not be 0.
     pub fn next_below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        split_mix(&mut self.0) % bound
     }
 
     fn choose<'a, T>(&mut self, all: &'a [T]) -> &'a T {

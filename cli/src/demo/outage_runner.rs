@@ -3,9 +3,9 @@
 
 use super::{
     display,
-    embedded_cluster::{EmbeddedCluster, RegionClient},
-    load_meter::LoadCounts,
-    load_monitor::{CountsByRegion, LoadMonitor, STATUS_DEADLINE},
+    embedded_cluster::{EmbeddedCluster, RegionClient, STATUS_DEADLINE},
+    load_meter::{CountsByRegion, LoadCounts},
+    load_monitor::LoadMonitor,
     members::{DemoMember, DemoRegion},
     outage::{Outage, OutageTarget},
     verification,

@@ -79,7 +79,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
     let (example, next_commands) = find_examples(cluster, &example_keys, &lookup_keys);
     let (started, monitor) = (Instant::now(), LoadMonitor::new(example.clone()));
     if !monitor.has_screen() {
-        let legend = display::legend(options, region_clients.len());
+        let legend = legend(options, region_clients.len());
         println!("\n{}\n\n{legend}", example.format_commands());
     }
     println!();
@@ -300,4 +300,19 @@ fn find_examples(
         item: examples.items[0].to_owned(),
     };
     (example, next_steps::format_commands(&examples))
+}
+
+/// Explains the line that is printed each second.
+fn legend(options: &DemoOptions, regions: usize) -> String {
+    let mut text = format!(
+        "The demo now writes {} events per second and makes {} lookups per second, each for one customer with 50 items or 50 articles.",
+        options.events_per_second, options.lookups_per_second
+    );
+    if regions > 1 {
+        text.push_str(
+            " Each line shows the worst lag between regions: \"lag 0.4 s\" means that answers in every region \
+             contain everything that was written in the others more than 0.4 s ago.",
+        );
+    }
+    text
 }

@@ -3,8 +3,7 @@
 use super::{
     definitions::{ITEM_SERVICE, PROJECT},
     display::{self, RegionSecond},
-    embedded_cluster::RegionClient,
-    load_monitor::STATUS_DEADLINE,
+    embedded_cluster::{RegionClient, STATUS_DEADLINE},
 };
 use crate::output::{format_table, lookup_output};
 use client::{duration, key_column::KeyColumnBuilder, value_text};
@@ -96,14 +95,7 @@ impl ScreenExample {
     #[must_use]
     pub fn render(&self, frame: &ScreenFrame<'_>) -> String {
         let title = format!("Atoll demo, {} s", frame.elapsed.as_secs());
-        let busy_note = match frame.load_per_core {
-            Some(load) if load >= 2.0 => {
-                format!(
-                    "This machine is busy ({load:.0} processes for each core), so latencies are high."
-                )
-            }
-            _ => String::new(),
-        };
+        let busy_note = format_busy_note(frame.load_per_core).unwrap_or_default();
         let header = [
             "region",
             "nodes",
@@ -184,6 +176,15 @@ fn format_region(second: &RegionSecond) -> [String; 8] {
         display::count_failures(counts).to_string(),
         behind,
     ]
+}
+
+/// Says that the machine is busy. `None` if it is not.
+#[must_use]
+pub fn format_busy_note(load_per_core: Option<f64>) -> Option<String> {
+    let load = load_per_core.filter(|load| *load >= 2.0)?;
+    Some(format!(
+        "This machine is busy ({load:.0} processes for each core), so latencies are high."
+    ))
 }
 
 /// Returns the load average of the last minute, divided by the number of cores. `None` if the

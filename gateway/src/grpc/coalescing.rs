@@ -5,7 +5,7 @@
 //! When thousands of calls are rejected, the system calls for each of them cost more than everything
 //! else.
 
-use super::server::{InlineRunner, PING_INTERVAL};
+use super::lookup::InlineRunner;
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -31,6 +31,9 @@ use tokio::{
 const BUFFER_BYTES: usize = 128 << 10;
 /// How long a connection is not read after one of its calls was rejected.
 const READ_PAUSE: Duration = Duration::from_millis(1);
+/// The interval of pings on an idle connection, and the time that the client has to answer one.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
+
 /// How long a client whose socket was full may send nothing. By then it has missed a ping, and the
 /// HTTP/2 library wants to close the connection, but only after the client has read all data.
 const SILENCE_LIMIT: Duration = Duration::from_secs(2 * PING_INTERVAL.as_secs() + 5);
@@ -305,7 +308,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for CoalescingConnection<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admission::StartLimiter, grpc::server::InlineLookups};
+    use crate::{admission::StartLimiter, grpc::lookup::InlineLookups};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex},
         task::yield_now,

@@ -1,9 +1,6 @@
 //! The `FeatureService` of the gRPC API, except `Lookup`.
 
-use super::{
-    middleware::{parse_request_timeout, parse_timeout},
-    status::{to_grpc_code, to_status},
-};
+use super::status::{parse_request_timeout, parse_timeout, to_grpc_code, to_status};
 use crate::{
     Gateway,
     access::{AuditNote, Caller},

@@ -1,7 +1,12 @@
 //! What every gRPC call passes on the way to its handler: access control, admission control, and
 //! the limits of its request body in time and memory.
 
-use super::{GrpcServices, lookup, server::InlineOffer, to_status};
+use super::{
+    GrpcServices,
+    lookup::{self, InlineOffer},
+    status::parse_timeout,
+    to_status,
+};
 use crate::{
     access::{
         AccessGuard, AuditLogging, AuditNote, AuditOutcome, Endpoint, RejectedCall, find_endpoint,
@@ -305,33 +310,6 @@ fn read_outcome(headers: &HeaderMap) -> AuditOutcome {
         }
         Some(_) | None => AuditOutcome::Done,
     }
-}
-
-/// Parses the timeout in the call's `grpc-timeout` header. Returns `None` if it is missing or
-/// invalid.
-pub(super) fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_duration(headers.get("grpc-timeout")?.to_str().ok()?)
-}
-
-/// Parses the timeout for each request of a stream. It has the format of `grpc-timeout`, which limits
-/// the whole stream.
-pub(super) fn parse_request_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_duration(headers.get("atoll-request-timeout")?.to_str().ok()?)
-}
-
-fn parse_duration(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // The gRPC protocol allows at most 8 digits.
-    let amount: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
-    Some(match unit {
-        "H" => Duration::from_secs(amount * 3_600),
-        "M" => Duration::from_secs(amount * 60),
-        "S" => Duration::from_secs(amount),
-        "m" => Duration::from_millis(amount),
-        "u" => Duration::from_micros(amount),
-        "n" => Duration::from_nanos(amount),
-        _ => return None,
-    })
 }
 
 /// Adds the limits to the body of a call. Only the time of a method that streams requests is not

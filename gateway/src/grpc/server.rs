@@ -9,8 +9,8 @@
 //! their own, so a busy connection still uses all threads.
 
 use super::{
-    coalescing::{RejectionFlag, ResponseChunks, coalesce},
-    lookup,
+    coalescing::{PING_INTERVAL, RejectionFlag, ResponseChunks, coalesce},
+    lookup::{InlineLookups, InlineRunner},
     middleware::with_limits,
 };
 use crate::admission::{PendingRequests, StartLimiter};
@@ -27,23 +27,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use net::connection_limits::{
     ConnectionSlot, ConnectionTasks, OpenTimeoutConnection, WriteTimeoutConnection,
 };
-use parking_lot::Mutex;
-use std::{
-    convert::Infallible,
-    future::Future,
-    mem::take,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll, Waker, ready},
-    time::Duration,
-};
+use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink},
-    sync::{SemaphorePermit, watch},
-    task::yield_now,
+    sync::watch,
     time::timeout,
 };
 use tokio_stream::{Stream, StreamExt as _};
@@ -60,12 +47,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of concurrent calls on one connection; client libraries delay further calls.
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
-/// The interval of pings on an idle connection, and the time that the client has to answer one.
-pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a client that does not speak HTTP/2 has to read its response and close the connection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of lookups that a connection answers before it reads again.
-const MAX_INLINE_LOOKUPS: usize = 8;
 
 /// Serves at most `max_connections` at a time until `shutdown`, then waits for the calls in
 /// progress.
@@ -274,147 +257,6 @@ fn share_chunks(body: Body, chunks: ResponseChunks) -> Body {
         }
         frame
     }))
-}
-
-/// The lookups that wait for the connection's own task. Clones share them.
-#[derive(Clone, Default)]
-pub(super) struct InlineLookups {
-    calls: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
-    offer: InlineOffer,
-}
-
-impl InlineLookups {
-    /// Returns the offer for the call that starts next, if it may run on the connection's task.
-    fn offer_for(&self, path: &str) -> Option<InlineOffer> {
-        let may_run = path == lookup::PATH && self.calls.lock().len() < MAX_INLINE_LOOKUPS;
-        may_run.then(|| self.offer.clone())
-    }
-
-    /// Starts a call. If it has accepted the offer, it waits for [`InlineRunner::run`]; otherwise
-    /// it gets a task of its own. Returns `false` if the call completed at once.
-    fn start(&self, mut call: BoxFuture<'static, ()>) -> bool {
-        let is_inline = self.offer.take_acceptance();
-        if !is_pending(&mut call) {
-            return false;
-        }
-        if is_inline {
-            self.calls.lock().push(call);
-        } else {
-            tokio::spawn(call);
-        }
-        true
-    }
-
-    fn is_empty(&self) -> bool {
-        self.calls.lock().is_empty()
-    }
-}
-
-/// Polls a call without a waker. Whoever continues the call polls it again and registers one.
-fn is_pending(call: &mut BoxFuture<'static, ()>) -> bool {
-    let mut context = Context::from_waker(Waker::noop());
-    call.as_mut().poll(&mut context).is_pending()
-}
-
-/// Runs the inline lookups of a connection when it is their turn.
-pub(super) struct InlineRunner<'a> {
-    lookups: &'a InlineLookups,
-    limiter: &'a StartLimiter,
-    /// Whether the previous poll of the connection's task answered lookups.
-    has_just_run: bool,
-    next_turn: Option<BoxFuture<'a, Option<SemaphorePermit<'a>>>>,
-}
-
-impl<'a> InlineRunner<'a> {
-    pub(super) fn new(lookups: &'a InlineLookups, limiter: &'a StartLimiter) -> Self {
-        Self {
-            lookups,
-            limiter,
-            has_just_run: false,
-            next_turn: None,
-        }
-    }
-
-    /// Runs each lookup on this task until it is answered or has to wait. In that case it gets a task
-    /// of its own. Returns whether any lookup ran.
-    pub(super) fn run(&mut self, context: &mut Context<'_>) -> bool {
-        let has_just_run = take(&mut self.has_just_run);
-        if self.lookups.is_empty() {
-            return false;
-        }
-        let Poll::Ready(_permit) = self.poll_turn(has_just_run, context) else {
-            return false;
-        };
-        let calls = take(&mut *self.lookups.calls.lock());
-        for mut call in calls {
-            if is_pending(&mut call) {
-                tokio::spawn(call);
-            }
-        }
-        self.has_just_run = true;
-        true
-    }
-
-    /// Makes the task run again if lookups have arrived since [`Self::run`] answered some.
-    pub(super) fn wake_for_next(&self, context: &Context<'_>) {
-        if self.has_just_run && !self.lookups.is_empty() {
-            context.waker().wake_by_ref();
-        }
-    }
-
-    /// Waits for a start permit. Unless the gateway is idle, it also waits until the runtime has
-    /// polled its sockets, so that other connections are read and their calls admitted or rejected.
-    fn poll_turn(
-        &mut self,
-        has_just_run: bool,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<SemaphorePermit<'a>>> {
-        let permits = self.limiter.permits();
-        if !has_just_run
-            && self.next_turn.is_none()
-            && let Ok(permit) = permits.try_acquire()
-        {
-            return Poll::Ready(Some(permit));
-        }
-        let next_turn = self.next_turn.get_or_insert_with(|| {
-            Box::pin(async move {
-                let permit = permits.acquire().await.ok();
-                // A yield ends at the next poll, and the connection's task is polled for many
-                // reasons. A separate task is polled again only after the sockets.
-                let _ = tokio::spawn(yield_now()).await;
-                permit
-            })
-        });
-        let permit = ready!(next_turn.as_mut().poll(context));
-        self.next_turn = None;
-        Poll::Ready(permit)
-    }
-}
-
-/// Drops the lookups of a connection that has ended. Each of them refers to the list that contains
-/// it, so they would otherwise keep their admission permits forever.
-impl Drop for InlineRunner<'_> {
-    fn drop(&mut self) {
-        let calls = take(&mut *self.lookups.calls.lock());
-        drop(calls);
-    }
-}
-
-/// The offer of a connection to run a call on the connection's task. The call then needs no start
-/// permit, because the connection takes one. Only a call that is admitted at once accepts the offer;
-/// from any other request it is removed.
-#[derive(Clone, Default)]
-pub(super) struct InlineOffer(Arc<AtomicBool>);
-
-impl InlineOffer {
-    pub(super) fn accept(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether the offer was accepted, and resets it for the next call.
-    fn take_acceptance(&self) -> bool {
-        self.0.swap(false, Ordering::Relaxed)
-    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! Converts errors to gRPC statuses with machine-readable details.
+//! Converts between gRPC's headers and the gateway's types: errors become statuses with
+//! machine-readable details, and timeout headers become durations.
 
 use crate::error::ApiError;
+use axum::http::HeaderMap;
 use proto::reason::GrpcCode;
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -42,6 +44,33 @@ pub fn to_grpc_code(code: GrpcCode) -> tonic::Code {
         GrpcCode::Unavailable => tonic::Code::Unavailable,
         GrpcCode::Unauthenticated => tonic::Code::Unauthenticated,
     }
+}
+
+/// Parses the timeout in the call's `grpc-timeout` header. Returns `None` if it is missing or
+/// invalid.
+pub(super) fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_duration(headers.get("grpc-timeout")?.to_str().ok()?)
+}
+
+/// Parses the timeout for each request of a stream. It has the format of `grpc-timeout`, which limits
+/// the whole stream.
+pub(super) fn parse_request_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_duration(headers.get("atoll-request-timeout")?.to_str().ok()?)
+}
+
+fn parse_duration(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    // The gRPC protocol allows at most 8 digits.
+    let amount: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
+    Some(match unit {
+        "H" => Duration::from_secs(amount * 3_600),
+        "M" => Duration::from_secs(amount * 60),
+        "S" => Duration::from_secs(amount),
+        "m" => Duration::from_millis(amount),
+        "u" => Duration::from_micros(amount),
+        "n" => Duration::from_nanos(amount),
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

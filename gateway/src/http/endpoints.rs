@@ -2,7 +2,9 @@
 //! built from this list, so every endpoint must declare the access that it requires.
 
 use super::{
-    alive, cluster, feast, lookup,
+    alive,
+    error::HttpError,
+    feast, lookup,
     lookup_format::LookupFormat,
     lookup_response::LookupResponseBody,
     openapi,
@@ -26,10 +28,20 @@ use crate::{
     },
     cluster::{json, lag_json::LagJson},
 };
-use axum::routing::MethodRouter;
+use axum::{
+    Json,
+    extract::State,
+    http::header,
+    response::{IntoResponse as _, Response},
+    routing::MethodRouter,
+};
 use proto::reason::ErrorReason;
-use serde_json::json;
-use std::sync::Arc;
+use serde_json::{Value, json};
+use std::sync::{Arc, OnceLock};
+use wire::v1;
+
+type GatewayState = State<Arc<Gateway>>;
+type JsonResult<T> = Result<Json<T>, HttpError>;
 
 /// All endpoints, in the order of the OpenAPI document.
 #[must_use]
@@ -188,7 +200,7 @@ fn cluster_operations() -> Vec<HttpOperation> {
     vec![
         read_operation(
             get("/v1/status", InCluster(See)),
-            axum::routing::get(cluster::status),
+            axum::routing::get(serve_status),
             "status",
             "cluster",
             "Nodes, Raft groups, and which data could still be lost",
@@ -197,7 +209,7 @@ fn cluster_operations() -> Vec<HttpOperation> {
         ),
         read_operation(
             get("/v1/shards", InCluster(See)),
-            axum::routing::get(cluster::shards),
+            axum::routing::get(serve_shards),
             "shards",
             "cluster",
             "The shard map of the region",
@@ -206,7 +218,7 @@ fn cluster_operations() -> Vec<HttpOperation> {
         ),
         read_operation(
             get("/v1/topology", InCluster(See)),
-            axum::routing::get(cluster::topology),
+            axum::routing::get(serve_topology),
             "topology",
             "cluster",
             "Regions with their states, and gateways",
@@ -215,7 +227,7 @@ fn cluster_operations() -> Vec<HttpOperation> {
         ),
         read_operation(
             get("/v1/lag", InCluster(See)),
-            axum::routing::get(cluster::lag),
+            axum::routing::get(serve_lag),
             "lag",
             "cluster",
             "How stale reads can be, by region, and the state of the replication streams between regions",
@@ -223,6 +235,27 @@ fn cluster_operations() -> Vec<HttpOperation> {
             CLUSTER_ERRORS,
         ),
     ]
+}
+
+async fn serve_status(State(gateway): GatewayState) -> JsonResult<json::ClusterStatusJson> {
+    let status = gateway.cluster().status(v1::StatusRequest {}).await?;
+    Ok(Json(json::ClusterStatusJson::from_response(&status)))
+}
+
+async fn serve_shards(State(gateway): GatewayState) -> JsonResult<json::ShardMapJson> {
+    let all_shards = v1::ShardsRequest { shards: Vec::new() };
+    let shards = gateway.cluster().shards(all_shards).await?;
+    Ok(Json(json::ShardMapJson::from_response(&shards)))
+}
+
+async fn serve_topology(State(gateway): GatewayState) -> JsonResult<json::TopologyJson> {
+    let regions = gateway.cluster().regions()?;
+    Ok(Json(json::TopologyJson::from_response(&regions)))
+}
+
+async fn serve_lag(State(gateway): GatewayState) -> JsonResult<LagJson> {
+    let lag = gateway.cluster().lag(v1::LagRequest {}).await?;
+    Ok(Json(LagJson::from_response(&lag)))
 }
 
 fn process_operations() -> Vec<HttpOperation> {
@@ -269,7 +302,7 @@ fn process_operations() -> Vec<HttpOperation> {
         ),
         new_process_operation(
             get("/openapi.json", Open),
-            axum::routing::get(openapi::serve),
+            axum::routing::get(serve_document),
             "openapi",
             "This document",
             json_body_with_schema(
@@ -353,3 +386,16 @@ pub const LAGS: &[&str] = &[r#"{
             "origins": { "eu": "0.104s", "us": "0.412s", "ap": null } },
         { "node": "eu-2", "reachable": false, "staleness": null, "origins": {} }
     ] }"#];
+
+/// Generates the OpenAPI document.
+#[must_use]
+pub fn document() -> Value {
+    openapi::describe(operations())
+}
+
+/// Returns the OpenAPI document, which is generated once.
+async fn serve_document(State(_): GatewayState) -> Response {
+    static TEXT: OnceLock<String> = OnceLock::new();
+    let text = TEXT.get_or_init(|| document().to_string());
+    ([(header::CONTENT_TYPE, "application/json")], text.as_str()).into_response()
+}

@@ -1,39 +1,22 @@
 //! `GET /openapi.json`: the OpenAPI 3.1 document, generated from the list of endpoints.
 
 use super::{
-    endpoints::operations,
     error::ErrorBody,
     operation::{BodyDescription, BodySchema, ErrorFormat, HttpOperation},
     write::WriteJsonResponse,
 };
-use crate::{Gateway, access::AccessRequirement};
-use axum::{
-    extract::State,
-    http::header,
-    response::{IntoResponse, Response},
-};
+use crate::access::AccessRequirement;
 use proto::reason::ErrorReason;
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::collections::BTreeMap;
 
-/// Returns the document, which is generated once.
-pub async fn serve(State(_): State<Arc<Gateway>>) -> Response {
-    static TEXT: OnceLock<String> = OnceLock::new();
-    let text = TEXT.get_or_init(|| document().to_string());
-    ([(header::CONTENT_TYPE, "application/json")], text.as_str()).into_response()
-}
-
-/// Generates the OpenAPI document.
-#[must_use]
-pub fn document() -> Value {
+/// Generates the OpenAPI document of these endpoints.
+pub(super) fn describe(operations: Vec<HttpOperation>) -> Value {
     let mut schemas = SchemaGenerators::new();
     let error = schemas.responses.subschema_for::<ErrorBody>().to_value();
     let mut paths = Map::new();
-    for operation in operations() {
+    for operation in operations {
         let endpoint = operation.endpoint;
         let path_item = paths.entry(endpoint.path).or_insert_with(|| json!({}));
         path_item[endpoint.method.to_lowercase()] =

@@ -10,9 +10,7 @@ mod exceptional_cell;
 mod matrix;
 mod statuses;
 
-pub(crate) use encode::type_number;
-pub(super) use encode::{ColumnEncoding, EncodedColumns, ValueEncoding};
-pub use matrix::MatrixLayout;
+pub(super) use encode::EncodedColumns;
 pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
 
 use super::{
@@ -26,10 +24,9 @@ use crate::{
     catalog::{GatewayCatalog, GatewayView},
     error::ApiError,
 };
-use encode::{ArrayIndexes, ResolvedView};
 use exceptional_cell::CellResult;
 use proto::time::EventTime;
-use statuses::{ResponseArrays, SharedArrayTable};
+use statuses::{ArrayIndexes, ResponseArrays, SharedArrayTable};
 use std::time::Duration;
 use wire::packed;
 
@@ -208,6 +205,17 @@ fn view_rows_by_node<'a>(
             staging: &mut rows.views[selected.index_in_group],
         })
         .collect()
+}
+
+/// The rows of one view with their final values.
+struct ResolvedView<'a> {
+    /// Whether one row applies to all rows of the response.
+    is_shared: bool,
+    row_count: usize,
+    /// The rows of each node, with their indexes in the response.
+    rows_by_node: Vec<(&'a [u32], &'a StagedRows)>,
+    /// The arrays of each column of the layout; empty if no column has any.
+    array_indexes: Vec<ArrayIndexes>,
 }
 
 /// A row in which not all values are served as they are stored.

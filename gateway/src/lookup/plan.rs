@@ -7,9 +7,8 @@
 //! is read once for the whole request.
 
 use super::{
-    assemble::MatrixLayout,
     fetch::{EntityRead, KeyBatch},
-    select::{EntityGroup, FeatureSelection},
+    select::{EntityGroup, FeatureSelection, SelectedColumn},
 };
 use crate::{
     catalog::GatewayEntity,
@@ -22,8 +21,9 @@ use proto::{
     limits::{MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
     reason::ErrorReason,
     shard::Sharding,
+    types::{ElementType, FeatureType, ScalarType},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use wire::packed;
 
 /// Where a request gives a join key.
@@ -356,4 +356,160 @@ impl ShardNumbering {
         }
         *number - 1
     }
+}
+
+/// The maximum number of features that an error names.
+const MAX_NAMED_FEATURES: usize = 10;
+
+/// The rows and columns of a matrix.
+#[derive(Debug)]
+pub struct MatrixLayout {
+    pub(super) number_type: NumberType,
+    row_count: usize,
+    /// The number of elements in each row.
+    pub(super) row_length: usize,
+    /// The columns of the selection.
+    pub(super) columns: Vec<MatrixColumn>,
+}
+
+/// The type of the numbers in a matrix.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NumberType {
+    Float32,
+    Float64,
+}
+
+/// A column of the selection, and where its numbers come from and go to.
+#[derive(Debug)]
+pub(super) struct MatrixColumn {
+    /// Index into [`FeatureSelection::views`].
+    pub(super) view: usize,
+    /// The offset of the value in a staged row.
+    pub(super) staged_offset: usize,
+    pub(super) format: NumberFormat,
+    /// The indexes of the column's numbers in each row of the matrix.
+    pub(super) element_range: Range<usize>,
+}
+
+/// How the numbers of a feature are stored.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NumberFormat {
+    Bool,
+    Int8,
+    Int32,
+    Int64,
+    Float16,
+    Float32,
+    Float64,
+    /// Stored as float64, but the feature service was defined when the feature was float32.
+    Float64AsFloat32,
+}
+
+impl MatrixColumn {
+    /// Places a column at index `start` of the matrix. Returns `None` if its type is not numeric.
+    fn new(selection: &FeatureSelection, column: &SelectedColumn, start: usize) -> Option<Self> {
+        let staged = &selection.views[column.view].layout.columns()[column.column];
+        let (format, length) = match staged.ty {
+            FeatureType::Scalar(scalar) => {
+                let format = match scalar {
+                    ScalarType::Bool => NumberFormat::Bool,
+                    ScalarType::Int32 => NumberFormat::Int32,
+                    ScalarType::Int64 => NumberFormat::Int64,
+                    ScalarType::Float32 => NumberFormat::Float32,
+                    ScalarType::Float64 if column.ty != staged.ty => NumberFormat::Float64AsFloat32,
+                    ScalarType::Float64 => NumberFormat::Float64,
+                    // As float32, a timestamp would be accurate to only about two minutes.
+                    ScalarType::Timestamp | ScalarType::String | ScalarType::Bytes => return None,
+                };
+                (format, 1)
+            }
+            FeatureType::Vector(element, dimension) => {
+                let format = match element {
+                    ElementType::Float32 => NumberFormat::Float32,
+                    ElementType::Float16 => NumberFormat::Float16,
+                    ElementType::Int8 => NumberFormat::Int8,
+                };
+                (format, dimension as usize)
+            }
+            FeatureType::List(_) => return None,
+        };
+        Some(Self {
+            view: column.view,
+            staged_offset: staged.offset,
+            format,
+            element_range: start..start + length,
+        })
+    }
+}
+
+impl MatrixLayout {
+    /// Returns the layout of the matrix that a request asks for, or `None` if it asks for columns.
+    pub fn for_request(
+        request: &packed::LookupRequest,
+        selection: &FeatureSelection,
+        row_count: usize,
+    ) -> Result<Option<Self>, ApiError> {
+        let number_type = match request.matrix() {
+            packed::MatrixType::NoMatrix => return Ok(None),
+            packed::MatrixType::Float32 => NumberType::Float32,
+            packed::MatrixType::Float64 => NumberType::Float64,
+        };
+        let mut columns = Vec::with_capacity(selection.columns.len());
+        let mut row_length = 0;
+        for column in &selection.columns {
+            let column = MatrixColumn::new(selection, column, row_length)
+                .ok_or_else(|| not_numeric_error(selection))?;
+            row_length = column.element_range.end;
+            columns.push(column);
+        }
+        // A request with only shared keys yields one row.
+        let row_count = if request.rows.is_empty() {
+            1
+        } else {
+            row_count
+        };
+        if row_count * row_length > VALUES_PER_LOOKUP {
+            let message = format!(
+                "a matrix has at most {VALUES_PER_LOOKUP} numbers, and {row_count} rows × {row_length} numbers are \
+                 more; request fewer rows or features"
+            );
+            return Err(ApiError::for_field(
+                ErrorReason::TooManyRows,
+                "rows",
+                message,
+            ));
+        }
+        Ok(Some(Self {
+            number_type,
+            row_count,
+            row_length,
+            columns,
+        }))
+    }
+
+    /// The size of the matrix in bytes.
+    pub fn byte_count(&self) -> usize {
+        let width = match self.number_type {
+            NumberType::Float32 => size_of::<f32>(),
+            NumberType::Float64 => size_of::<f64>(),
+        };
+        self.row_count * self.row_length * width
+    }
+}
+
+fn not_numeric_error(selection: &FeatureSelection) -> ApiError {
+    let columns = selection.columns.iter();
+    let non_numeric = columns.filter(|column| MatrixColumn::new(selection, column, 0).is_none());
+    let names: Vec<String> = non_numeric
+        .clone()
+        .take(MAX_NAMED_FEATURES)
+        .map(|column| format!("{} ({})", column.label, column.ty))
+        .collect();
+    let message = format!(
+        "a matrix has only numbers, and these features are not numeric: {}; leave them out, or request a response \
+         with columns, which can have all types",
+        names.join(", ")
+    );
+    let first = non_numeric.map(|column| column.label.to_string()).next();
+    ApiError::for_field(ErrorReason::WrongType, first.unwrap_or_default(), message)
 }

@@ -1,48 +1,15 @@
 //! The credentials that a node presents to Kafka brokers and schema registries. They are only in the
 //! node's own file or environment; other settings refer to them by name.
 
-use super::{NodeConfig, region::KafkaSecurity};
+use super::{CredentialsSection, NodeConfig, Password, region::KafkaSecurity};
 use raft::registry::region::KafkaConfig;
-use serde::{Deserialize, Serialize};
 use std::{
-    fmt, fs,
+    fs,
     path::{Path, PathBuf},
 };
 use transport::region_log::kafka::{
     BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism,
 };
-
-/// A section `[credentials.NAME]`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields, default)]
-pub struct CredentialsSection {
-    /// The user name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub username: Option<String>,
-    /// A file that contains only the password. A line break at its end is ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub password_file: Option<PathBuf>,
-    /// The password itself. It can only be set in the environment, and is never printed.
-    #[serde(skip_serializing)]
-    #[cfg_attr(test, schemars(with = "Option<String>"))]
-    pub password: Option<Password>,
-    /// The certificate authorities that sign the servers' certificates, as PEM. Default: the
-    /// machine's own list.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ca_file: Option<PathBuf>,
-}
-
-/// A password. It is never printed.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct Password(pub String);
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a password")
-    }
-}
 
 /// The node cannot connect to brokers because a setting is missing or unknown. `owner` is what needs
 /// the brokers, such as `region eu` or `[kafka.shop]`.

@@ -1,7 +1,7 @@
 //! Loads settings from the defaults, a file and the environment, and records the source of each
 //! key. The file overrides the defaults, and the environment overrides the file.
 
-use super::NodeConfig;
+use super::{NodeConfig, node::is_same_key};
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
@@ -150,12 +150,6 @@ fn refuse_passwords(table: &Table) -> Result<(), String> {
         )),
         None => Ok(()),
     }
-}
-
-/// Whether two keys are the same except for `-` and `_`. An environment variable has `_` where a
-/// key in a file may have `-`.
-pub(super) fn is_same_key(one: &str, other: &str) -> bool {
-    one.replace('-', "_") == other.replace('-', "_")
 }
 
 fn one_line(error: &toml::de::Error) -> String {

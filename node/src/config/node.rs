@@ -1,15 +1,14 @@
 //! The settings file of a node, and the defaults.
 
 use super::{
-    credentials::CredentialsSection,
-    loader,
-    source::{SchemaRegistrySection, SourceBrokersSection},
+    region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
 use proto::{limits, name::Name};
 use raft::registry::region::Durability;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, time::Duration};
+use transport::region_log::kafka::SaslMechanism;
 
 /// All settings of one node's file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -67,9 +66,15 @@ impl NodeConfig {
     #[must_use]
     pub fn find_credentials(&self, name: &str) -> Option<&CredentialsSection> {
         let mut sections = self.credentials.iter();
-        let matching_section = sections.find(|(section, _)| loader::is_same_key(section, name));
+        let matching_section = sections.find(|(section, _)| is_same_key(section, name));
         matching_section.map(|(_, section)| section)
     }
+}
+
+/// Whether two keys are the same except for `-` and `_`. An environment variable has `_` where a
+/// key in a file may have `-`.
+pub(super) fn is_same_key(one: &str, other: &str) -> bool {
+    one.replace('-', "_") == other.replace('-', "_")
 }
 
 /// Which slow requests a node logs.
@@ -359,4 +364,68 @@ impl Default for RemoteReadCacheSection {
             disk: ByteSize(1 << 30),
         }
     }
+}
+
+/// A section `[credentials.NAME]`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct CredentialsSection {
+    /// The user name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
+    /// A file that contains only the password. A line break at its end is ignored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<PathBuf>,
+    /// The password itself. It can only be set in the environment, and is never printed.
+    #[serde(skip_serializing)]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub password: Option<Password>,
+    /// The certificate authorities that sign the servers' certificates, as PEM. Default: the
+    /// machine's own list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+}
+
+/// A password. It is never printed.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(transparent)]
+pub struct Password(pub String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a password")
+    }
+}
+
+/// A section `[kafka.NAME]`: brokers of topics that feed views.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SourceBrokersSection {
+    /// The brokers to connect to first, as `HOST:PORT`.
+    pub brokers: Vec<String>,
+    /// The security protocol of connections to the brokers.
+    #[serde(default)]
+    pub security: KafkaSecurity,
+    /// With a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub mechanism: Option<SaslMechanism>,
+    /// The NAME of a section `[credentials.NAME]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<String>,
+}
+
+/// A section `[schema_registry.NAME]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SchemaRegistrySection {
+    /// The `http://` or `https://` address of an API like that of Confluent's registry. Apicurio has
+    /// it under `/apis/ccompat/v7`.
+    pub url: String,
+    /// The NAME of a section `[credentials.NAME]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<String>,
 }

@@ -1,11 +1,8 @@
 //! The Kafka brokers and schema registries of sources, which the definitions name.
 
 use super::{
-    BrokerConfigError, NodeConfig,
-    credentials::broker_config,
-    loader,
-    region::{KafkaSection, KafkaSecurity},
-    units::ConfigDuration,
+    BrokerConfigError, NodeConfig, SourceBrokersSection, credentials::broker_config,
+    node::is_same_key, region::KafkaSection, units::ConfigDuration,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use raft::registry::region::KafkaConfig;
@@ -13,44 +10,11 @@ use reqwest::{
     Certificate, Client,
     header::{AUTHORIZATION, HeaderMap, HeaderValue},
 };
-use serde::{Deserialize, Serialize};
 use std::{fs, time::Duration};
-use transport::region_log::kafka::{BrokerConfig, SaslMechanism};
+use transport::region_log::kafka::BrokerConfig;
 
 /// How long a schema registry may take to answer.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A section `[kafka.NAME]`: brokers of topics that feed views.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct SourceBrokersSection {
-    /// The brokers to connect to first, as `HOST:PORT`.
-    pub brokers: Vec<String>,
-    /// The security protocol of connections to the brokers.
-    #[serde(default)]
-    pub security: KafkaSecurity,
-    /// With a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schemars(with = "Option<String>"))]
-    pub mechanism: Option<SaslMechanism>,
-    /// The NAME of a section `[credentials.NAME]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<String>,
-}
-
-/// A section `[schema_registry.NAME]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct SchemaRegistrySection {
-    /// The `http://` or `https://` address of an API like that of Confluent's registry. Apicurio has
-    /// it under `/apis/ccompat/v7`.
-    pub url: String,
-    /// The NAME of a section `[credentials.NAME]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<String>,
-}
 
 impl SourceBrokersSection {
     /// Checks the rules that types do not express. The error says what to change.
@@ -95,7 +59,7 @@ impl NodeConfig {
             };
         };
         let mut sections = self.kafka.iter();
-        let section = sections.find(|(section, _)| loader::is_same_key(section, name));
+        let section = sections.find(|(section, _)| is_same_key(section, name));
         let (_, section) = section.ok_or_else(|| {
             format!("this node has no section [kafka.{name}]; add it to the settings of the region's nodes")
         })?;
@@ -108,7 +72,7 @@ impl NodeConfig {
     /// Finds a schema registry by its name. Returns its URL and a client with its credentials.
     pub fn schema_registry(&self, name: &str) -> Result<(String, Client), String> {
         let mut sections = self.schema_registry.iter();
-        let section = sections.find(|(section, _)| loader::is_same_key(section, name));
+        let section = sections.find(|(section, _)| is_same_key(section, name));
         let (_, section) = section.ok_or_else(|| {
             format!(
                 "this node has no section [schema_registry.{name}]; add it to the settings of the region's nodes"

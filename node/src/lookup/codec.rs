@@ -22,10 +22,7 @@
 //! shards were read, in the order of the request. Key hashes are not sent, because the callee
 //! computes them from the keys.
 
-use super::{
-    local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
-    rpc::{LayoutCache, UnknownFeatureError},
-};
+use super::local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus};
 use crate::peer::message_header::{
     begin_message, decode_trace, encode_trace, finish_message, read_message_of_versions,
 };
@@ -37,6 +34,7 @@ use gateway::{
         staging::{RowLayout, StagedRows},
     },
 };
+use parking_lot::RwLock;
 use proto::{
     codec::{ByteReader, DecodeError},
     id::{
@@ -49,7 +47,7 @@ use proto::{
     token::ConsistencyToken,
 };
 use replication::token::TokenCoverage;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 const ROWS: u8 = 0;
 const TOO_LARGE: u8 = 1;
@@ -482,6 +480,59 @@ fn read_token(
     }
     ConsistencyToken::decode_from_node(bytes, cluster)
         .map_err(|_| reader.malformed("its consistency token is invalid"))
+}
+
+/// The maximum number of cached layouts. Further layouts are built for each request.
+const MAX_LAYOUTS: usize = 1_024;
+
+/// A view's columns as a request names them; the features are in ascending order.
+pub type LayoutKey = (ViewId, SchemaVersion, Vec<FeatureId>);
+
+/// Caches the row layouts that other gateways request, for one revision of the definitions. Most
+/// requests use the same few layouts. To build one, a schema is copied and its columns are planned.
+#[derive(Debug)]
+pub struct LayoutCache<S> {
+    pub(super) schemas: Arc<S>,
+    layouts: RwLock<BTreeMap<LayoutKey, Arc<RowLayout>>>,
+}
+
+/// The named schema does not have the requested feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnknownFeatureError;
+
+impl<S: SchemaProvider> LayoutCache<S> {
+    /// An empty cache for these definitions.
+    #[must_use]
+    pub fn new(schemas: Arc<S>) -> Self {
+        Self {
+            schemas,
+            layouts: RwLock::default(),
+        }
+    }
+
+    /// Returns the layout for a key, or `None` if this node does not know the schema.
+    pub fn get(&self, key: LayoutKey) -> Result<Option<Arc<RowLayout>>, UnknownFeatureError> {
+        if let Some(layout) = self.layouts.read().get(&key) {
+            return Ok(Some(Arc::clone(layout)));
+        }
+        let (view, version, features) = &key;
+        let Some(schema) = self.schemas.schema(*view, *version) else {
+            return Ok(None);
+        };
+        if features
+            .iter()
+            .any(|feature| schema.column(*feature).is_none())
+        {
+            return Err(UnknownFeatureError);
+        }
+        let columns = features.iter().copied();
+        let layout = Arc::new(RowLayout::new(Arc::new(schema.clone()), columns));
+        let mut layouts = self.layouts.write();
+        if layouts.len() < MAX_LAYOUTS {
+            layouts.insert(key, Arc::clone(&layout));
+        }
+        Ok(Some(layout))
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     peer::{
         message_header::{begin_message, finish_message, read_message},
-        methods::PeerCallHandler,
+        methods::{PeerCall, PeerCallHandler},
     },
     region_link::other_regions::CrossRegionCallKind,
 };
@@ -34,13 +34,14 @@ use gateway::{deadline::Deadline, lookup::fetch::FetchRequest};
 use proto::{
     codec::DecodeError,
     id::{ClusterId, NodeId, RegionId},
+    limits::MESSAGE_BYTES,
     reason::RequestError,
     token::ConsistencyToken,
 };
 use replication::failover::LookupTarget;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
-use transport::peer::PeerHandlerError;
+use transport::peer::{PeerHandlerError, TrafficClass};
 
 /// The maximum number of concurrent lookups for other regions. It keeps a region whose replicas
 /// failed from overloading this one.
@@ -220,8 +221,28 @@ pub struct RegionPair {
 }
 
 impl FetchClient {
+    /// Fetches rows from another region through `node`, which must answer within `time_limit`.
+    pub async fn fetch_from_region(
+        &self,
+        node: NodeId,
+        regions: RegionPair,
+        request: &NodeFetchRequest,
+        time_limit: Duration,
+        timeout: Duration,
+    ) -> Result<Vec<NodeFetchResponse>, FetchError> {
+        let payload = Self::encode_cross_region_request(request, time_limit, self.cluster);
+        if payload.len() > MESSAGE_BYTES {
+            return Err(too_large_error());
+        }
+        let call = PeerCall::FetchFromOtherRegion as u8;
+        let response = self
+            .mesh
+            .call(node, TrafficClass::Request, call, payload, timeout);
+        CrossRegionResponse::decode(&response.await?, request, regions, self.cluster)
+    }
+
     /// Encodes a request to another region.
-    pub(super) fn encode_cross_region_request(
+    fn encode_cross_region_request(
         node_fetch_request: &NodeFetchRequest,
         remaining: Duration,
         cluster: ClusterId,

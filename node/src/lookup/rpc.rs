@@ -3,26 +3,24 @@
 
 use super::{
     codec::{
-        DecodedResponse, FetchVersion, decode_request, decode_response, encode_request,
-        encode_response,
+        DecodedResponse, FetchVersion, LayoutCache, decode_request, decode_response,
+        encode_request, encode_response,
     },
-    cross_region::{CrossRegionResponse, RegionPair},
     local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse},
 };
 use crate::peer::methods::{PeerCall, PeerCallHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::{call_log::SlowLog, lookup::staging::RowLayout};
-use parking_lot::{Mutex, RwLock};
+use gateway::call_log::SlowLog;
+use parking_lot::Mutex;
 use proto::{
     codec::DecodeError,
-    id::{ClusterId, FeatureId, NodeId, SchemaVersion, ViewId},
+    id::{ClusterId, NodeId},
     limits::MESSAGE_BYTES,
     reason::{ErrorReason, RequestError},
-    schema::SchemaProvider,
 };
 use raft::registry::Catalog;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use transport::{
     components::Clock,
     peer::{Mesh, PeerCallError, PeerHandlerError, TrafficClass},
@@ -45,8 +43,8 @@ pub enum FetchError {
 /// Sends fetches to other nodes. Clones share the connections.
 #[derive(Clone)]
 pub struct FetchClient {
-    cluster: ClusterId,
-    mesh: Arc<Mesh>,
+    pub(super) cluster: ClusterId,
+    pub(super) mesh: Arc<Mesh>,
 }
 
 impl FetchClient {
@@ -79,26 +77,6 @@ impl FetchClient {
                 response
             }
         }
-    }
-
-    /// Fetches rows from another region through `node`, which must answer within `time_limit`.
-    pub async fn fetch_from_region(
-        &self,
-        node: NodeId,
-        regions: RegionPair,
-        request: &NodeFetchRequest,
-        time_limit: Duration,
-        timeout: Duration,
-    ) -> Result<Vec<NodeFetchResponse>, FetchError> {
-        let payload = Self::encode_cross_region_request(request, time_limit, self.cluster);
-        if payload.len() > MESSAGE_BYTES {
-            return Err(too_large_error());
-        }
-        let call = PeerCall::FetchFromOtherRegion as u8;
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Request, call, payload, timeout);
-        CrossRegionResponse::decode(&response.await?, request, regions, self.cluster)
     }
 
     async fn call(
@@ -189,59 +167,6 @@ impl PeerCallHandler for FetchHandler {
             Duration::from_micros(elapsed_micros),
         );
         Ok(bytes)
-    }
-}
-
-/// The maximum number of cached layouts. Further layouts are built for each request.
-const MAX_LAYOUTS: usize = 1_024;
-
-/// A view's columns as a request names them; the features are in ascending order.
-pub type LayoutKey = (ViewId, SchemaVersion, Vec<FeatureId>);
-
-/// Caches the row layouts that other gateways request, for one revision of the definitions. Most
-/// requests use the same few layouts. To build one, a schema is copied and its columns are planned.
-#[derive(Debug)]
-pub struct LayoutCache<S> {
-    schemas: Arc<S>,
-    layouts: RwLock<BTreeMap<LayoutKey, Arc<RowLayout>>>,
-}
-
-/// The named schema does not have the requested feature.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnknownFeatureError;
-
-impl<S: SchemaProvider> LayoutCache<S> {
-    /// An empty cache for these definitions.
-    #[must_use]
-    pub fn new(schemas: Arc<S>) -> Self {
-        Self {
-            schemas,
-            layouts: RwLock::default(),
-        }
-    }
-
-    /// Returns the layout for a key, or `None` if this node does not know the schema.
-    pub fn get(&self, key: LayoutKey) -> Result<Option<Arc<RowLayout>>, UnknownFeatureError> {
-        if let Some(layout) = self.layouts.read().get(&key) {
-            return Ok(Some(Arc::clone(layout)));
-        }
-        let (view, version, features) = &key;
-        let Some(schema) = self.schemas.schema(*view, *version) else {
-            return Ok(None);
-        };
-        if features
-            .iter()
-            .any(|feature| schema.column(*feature).is_none())
-        {
-            return Err(UnknownFeatureError);
-        }
-        let columns = features.iter().copied();
-        let layout = Arc::new(RowLayout::new(Arc::new(schema.clone()), columns));
-        let mut layouts = self.layouts.write();
-        if layouts.len() < MAX_LAYOUTS {
-            layouts.insert(key, Arc::clone(&layout));
-        }
-        Ok(Some(layout))
     }
 }
 

@@ -4,10 +4,7 @@
 use super::cluster_init::removed_region_message;
 use crate::{
     config::NodeConfig,
-    metadata::{
-        group::{GroupInfo, MetadataGroup},
-        region_directory::RegionDirectory,
-    },
+    metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo},
     peer::methods::{PeerCall, PeerCallHandler},
 };
 use async_trait::async_trait;

@@ -4,11 +4,16 @@
 //! nodes, and voters without a leader, poll a peer for it. So adding or removing nodes changes no
 //! Raft membership, and no lookup waits for consensus.
 
-use super::state_feed::{MetadataStateRequest, MetadataStateResponse};
+use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse};
 use crate::{
     background_tasks::BackgroundTasks,
-    peer::{methods::PeerCall, raft_groups::MeshRaftNetwork},
+    peer::{
+        methods::{PeerCall, PeerCallHandler},
+        raft_groups::MeshRaftNetwork,
+    },
 };
+use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::{NodeId, Revision};
@@ -17,6 +22,8 @@ use raft::{
         AppliedCommand, PeerAddress, ProposeError, RaftGroup, RaftGroupClient, RaftGroupConfig,
         RaftGroupId, RaftGroupStatus,
     },
+    placement::Placement,
+    registry::Registry,
     state_machine::StateMachine,
 };
 use std::{
@@ -26,11 +33,11 @@ use std::{
 };
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use transport::{
     components::wait_for_next_period,
-    peer::{Mesh, TrafficClass},
+    peer::{Mesh, PeerHandlerError, TrafficClass},
 };
 
 /// How long a peer may wait for a newer state before it answers that there is none.
@@ -44,6 +51,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a task waits for a change of the group's status before it checks everything again.
 const STATUS_WAIT: Duration = Duration::from_secs(600);
+
+/// The longest time that a request may wait for a newer state.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// A metadata group as this node sees it. Clones share their state.
 pub struct MetadataGroup<S: StateMachine>(Arc<MetadataGroupState<S>>);
@@ -60,17 +70,6 @@ struct MetadataGroupState<S: StateMachine> {
     nodes_with_state: Mutex<BTreeMap<NodeId, PeerAddress>>,
     mesh: Arc<Mesh>,
     client: RaftGroupClient,
-}
-
-/// The state of a group as a peer reports it.
-#[derive(Debug, Clone, Default)]
-pub struct GroupInfo {
-    /// The voters.
-    pub voters: BTreeMap<NodeId, PeerAddress>,
-    /// The leader, if there is one.
-    pub leader: Option<NodeId>,
-    /// The leader's term.
-    pub term: u64,
 }
 
 /// A request for a newer state.
@@ -497,4 +496,48 @@ impl<S: StateMachine> MetadataGroup<S> {
         let (group_info, _) = self.query_peer(leader, query).await?;
         (group_info.leader.is_none() && group_info.term == status.term).then_some(status.term)
     }
+}
+
+/// Answers requests for newer states.
+pub struct MetadataStateHandler {
+    /// The global group with the registry.
+    pub global: MetadataGroup<Registry>,
+    /// The regional group with the placement.
+    pub regional: MetadataGroup<Placement>,
+}
+
+#[async_trait]
+impl PeerCallHandler for MetadataStateHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let request: MetadataStateRequest = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        let response = if request.group == self.global.id() {
+            respond(&self.global, &request).await
+        } else if request.group == self.regional.id() {
+            respond(&self.regional, &request).await
+        } else {
+            let group = request.group;
+            return Err(PeerHandlerError(format!(
+                "this node is no member of group {group}"
+            )));
+        };
+        let json =
+            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
+        Ok(json.into())
+    }
+}
+
+async fn respond<S: StateMachine>(
+    group: &MetadataGroup<S>,
+    request: &MetadataStateRequest,
+) -> MetadataStateResponse {
+    let mut states = group.watch();
+    let is_newer = |state: &Arc<S>| state.revision() > request.known;
+    let wait = request.held_for.min(MAX_WAIT);
+    let newer = match timeout(wait, states.wait_for(is_newer)).await {
+        Ok(Ok(state)) => Some(Arc::clone(&state)),
+        // There is no newer state, or the node is stopping.
+        Ok(Err(_)) | Err(_) => None,
+    };
+    MetadataStateResponse::new(group.info(), newer.as_deref())
 }

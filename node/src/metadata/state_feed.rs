@@ -1,27 +1,29 @@
-//! Sends the newest committed state of a metadata group to nodes that do not vote in it.
+//! The messages that carry the newest committed state of a metadata group to nodes that do not vote
+//! in it.
 //!
 //! A request names the revision that the caller has. If there is no newer one, the response waits
 //! for a while. So changes arrive at once, and an idle group causes little traffic.
 
-use super::group::{GroupInfo, MetadataGroup};
-use crate::peer::methods::PeerCallHandler;
-use async_trait::async_trait;
 use bytes::Bytes;
 use proto::id::{NodeId, Revision};
 use raft::{
     group::{PeerAddress, RaftGroupId},
-    placement::Placement,
-    registry::Registry,
     state_machine::{StateEntryMap, StateMachine},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::timeout;
-use transport::peer::PeerHandlerError;
 
-/// The longest time that a request may wait for a newer state.
-const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The state of a group as a peer reports it.
+#[derive(Debug, Clone, Default)]
+pub struct GroupInfo {
+    /// The voters.
+    pub voters: BTreeMap<NodeId, PeerAddress>,
+    /// The leader, if there is one.
+    pub leader: Option<NodeId>,
+    /// The leader's term.
+    pub term: u64,
+}
 
 /// Requests a state that is newer than a known revision.
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,7 +65,7 @@ impl MetadataStateRequest {
 }
 
 impl MetadataStateResponse {
-    fn new<S: StateMachine>(group_info: GroupInfo, state: Option<&S>) -> Self {
+    pub(super) fn new<S: StateMachine>(group_info: GroupInfo, state: Option<&S>) -> Self {
         let raw = |json: Vec<u8>| {
             let text = String::from_utf8(json).expect("a state entry is JSON");
             RawValue::from_string(text).expect("a state entry is JSON")
@@ -101,54 +103,10 @@ impl MetadataStateResponse {
     }
 }
 
-/// Answers requests for newer states.
-pub struct MetadataStateHandler {
-    /// The global group with the registry.
-    pub global: MetadataGroup<Registry>,
-    /// The regional group with the placement.
-    pub regional: MetadataGroup<Placement>,
-}
-
-#[async_trait]
-impl PeerCallHandler for MetadataStateHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request: MetadataStateRequest = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
-        let response = if request.group == self.global.id() {
-            respond(&self.global, &request).await
-        } else if request.group == self.regional.id() {
-            respond(&self.regional, &request).await
-        } else {
-            let group = request.group;
-            return Err(PeerHandlerError(format!(
-                "this node is no member of group {group}"
-            )));
-        };
-        let json =
-            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(json.into())
-    }
-}
-
-async fn respond<S: StateMachine>(
-    group: &MetadataGroup<S>,
-    request: &MetadataStateRequest,
-) -> MetadataStateResponse {
-    let mut states = group.watch();
-    let is_newer = |state: &std::sync::Arc<S>| state.revision() > request.known;
-    let wait = request.held_for.min(MAX_WAIT);
-    let newer = match timeout(wait, states.wait_for(is_newer)).await {
-        Ok(Ok(state)) => Some(std::sync::Arc::clone(&state)),
-        // There is no newer state, or the node is stopping.
-        Ok(Err(_)) | Err(_) => None,
-    };
-    MetadataStateResponse::new(group.info(), newer.as_deref())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft::placement::{PlacementCommand, state::PlacementPolicy};
+    use raft::placement::{Placement, PlacementCommand, state::PlacementPolicy};
 
     #[test]
     fn response_with_state_and_voters_survives_a_round_trip() {

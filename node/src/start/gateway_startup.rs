@@ -15,9 +15,9 @@ use crate::{
     scans::{BackupReader, ShardScanner},
     write::{
         confirmations::ConfirmationWaiter,
-        forwarding::{ForwardedWriteHandler, WriteForwarder},
+        forwarding::ForwardedWriteHandler,
         router::{CrossRegionWrites, WriteRouter},
-        rpc::WriteClient,
+        rpc::{WriteClient, WriteForwarder},
     },
 };
 use gateway::{

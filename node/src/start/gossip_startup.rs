@@ -21,7 +21,8 @@ use store::Store;
 use tokio::sync::mpsc;
 use transport::{
     components::{Clock, Socket},
-    security::GossipAuthentication,
+    security::{GossipAuthentication, NodeIdentity},
+    storage::NodeStorage,
 };
 
 /// Starts gossip as the node `me`.
@@ -31,10 +32,11 @@ pub(super) async fn start(
     cluster: ClusterId,
     runtime: &ShardRuntime,
     socket: Box<dyn Socket>,
-    authentication: GossipAuthentication,
+    storage: &dyn NodeStorage,
     background: &mut BackgroundTasks,
 ) -> Result<Liveness, StartError> {
     let (settings, components) = (environment.settings, environment.components);
+    let authentication = load_authentication(storage)?;
     let listen = settings.listen.gossip;
     let (store, table) = (Arc::clone(&runtime.store), runtime.table.clone());
     let clock = Arc::clone(&components.clock);
@@ -80,6 +82,17 @@ pub(super) async fn start(
         runtime.shard_events.clone(),
     ));
     Ok(liveness)
+}
+
+/// Returns how gossip is authenticated, according to the node's credentials.
+fn load_authentication(storage: &dyn NodeStorage) -> Result<GossipAuthentication, StartError> {
+    let Some(identity) = NodeIdentity::load(storage)? else {
+        return Ok(GossipAuthentication::Disabled);
+    };
+    let missing_key = || {
+        StartError::Setting("secrets/identity.json in the data directory has no gossip key; restore the file, or let the node join again with a new join token".into())
+    };
+    GossipAuthentication::from_hex_key(&identity.credentials.gossip).ok_or_else(missing_key)
 }
 
 /// Reports the other nodes that are nearly out of disk space to the shards, each time that changes.

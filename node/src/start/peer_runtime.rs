@@ -22,15 +22,15 @@ use crate::{
     },
     metadata::{
         MetadataGroups,
+        group::MetadataStateHandler,
         region_directory::{DirectoryHandler, RegionDirectory},
         registry_client::RegistryClient,
-        state_feed::MetadataStateHandler,
     },
     peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     shard::{self, ShardDriverEvent},
     snapshot_transfer::SnapshotProgressMap,
     start_error::StartError,
-    write::{router::LocalShardWriter, rpc::WriteHandler},
+    write::{part_attempt::LocalShardWriter, rpc::WriteHandler},
 };
 use proto::id::{ClusterId, ProcessRunId};
 use raft::placement::RegisteredNode;

@@ -1,8 +1,7 @@
 //! Recovers the node's shards from its store and starts them.
 
 use super::{
-    NodeEnvironment, node_files::NodeFiles, peer_runtime::PeerRuntime,
-    region_transport::RegionTransport,
+    NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime, region_transport::RegionTransport,
 };
 use crate::{
     admin::{
@@ -37,7 +36,7 @@ use crate::{
     },
     snapshot_transfer::{self, SnapshotProgressMap},
     start_error::StartError,
-    write::{confirmations::ConfirmationHandler, router::LocalShardWriter},
+    write::{confirmations::ConfirmationHandler, part_attempt::LocalShardWriter},
 };
 use gateway::Readiness;
 use proto::id::{RegionId, StoreId};

@@ -4,19 +4,15 @@
 //! passes. If this region does not hold a part's views, or has no primary for its shard, the part
 //! goes to another region.
 
-mod part_attempt;
-mod region_response;
-
-pub(crate) use part_attempt::{
-    LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
-};
-pub(crate) use region_response::RegionWriteResponse;
-
 use super::{
     attempts::{RemainingTime, RetryDecision, WriteAttempts},
     confirmations::ConfirmationWaiter,
-    forwarding::WriteForwarder,
-    rpc::WriteClient,
+    part_attempt::{
+        self, LocalShardWriter, PartAttempt, deadline_response, no_primary_response,
+        refused_response,
+    },
+    region_response::{self, RegionWriteResponse},
+    rpc::{WriteClient, WriteForwarder},
 };
 use crate::{
     metadata::region_view::{RegionView, WriteTarget},
@@ -26,7 +22,6 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::write::writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
 use parking_lot::Mutex;
-use part_attempt::deadline_response;
 use proto::{
     hlc::Hlc,
     id::{ClusterId, RegionId, ResidencyId, ShardId},

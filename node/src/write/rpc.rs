@@ -1,5 +1,5 @@
-//! Sends parts of writes to primaries on other nodes, and accepts parts from gateways on other
-//! nodes.
+//! Sends parts of writes to primaries on other nodes and to other regions, and accepts parts from
+//! gateways on other nodes.
 //!
 //! If a call fails, the outcome depends on how far the part came. If it was never sent, it is
 //! refused. If it may have arrived, its outcome is unknown. A receiver may therefore fail a call
@@ -10,24 +10,29 @@ mod check;
 pub(crate) use check::shard_of;
 
 use super::{
-    codec::{PartWriteMessage, decode_part, decode_response, encode_part, encode_response},
-    router::{
+    codec::{
+        PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_part,
+        encode_response,
+    },
+    part_attempt::{
         LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
     },
+    region_response::RegionWriteResponse,
 };
 use crate::{
     peer::methods::{PeerCall, PeerCallHandler},
+    region_link::other_regions::{CrossRegionCallKind, OtherRegions},
     shard::PartWriteResponse,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{call_log::SlowLog, deadline::Deadline, write::writer::WriteBatch};
 use proto::{
-    id::{NodeId, ShardId},
+    id::{NodeId, RegionId, ShardId},
     reason::{ErrorReason, RequestError},
 };
 use raft::registry::Catalog;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 use transport::{
     components::{Clock, ClockReading},
@@ -86,6 +91,103 @@ pub(crate) fn response_for_call_error(
         ),
         PeerCallError::AddressUnknown | PeerCallError::NotSent | PeerCallError::Failed(_) => {
             no_primary_response(shard, &format!("node {node}: {error}"))
+        }
+    }
+}
+
+/// Forwards parts to other regions. A node does not know which nodes are primaries in another
+/// region, so it sends a part to any node there.
+#[derive(Clone)]
+pub struct WriteForwarder {
+    /// Sends the calls.
+    pub mesh: Arc<Mesh>,
+    /// Ranks the regions and their nodes.
+    pub other_regions: OtherRegions,
+}
+
+impl WriteForwarder {
+    /// Returns the regions in the order in which to try them, the nearest first.
+    #[must_use]
+    pub fn order_regions(&self, regions: &BTreeSet<RegionId>) -> Vec<RegionId> {
+        self.other_regions.nearest_first(regions)
+    }
+
+    /// Forwards a part to a region and waits for the outcome.
+    pub async fn forward(
+        &self,
+        region: RegionId,
+        part: PartAttempt<'_>,
+        timeout: Duration,
+    ) -> RegionWriteResponse {
+        // The other region must respond before this call times out. Its timeout is therefore
+        // shorter by the round trip and a margin.
+        let round_trip = self.other_regions.round_trip(region).unwrap_or_default();
+        let remote_timeout = (timeout - timeout / 10)
+            .saturating_sub(round_trip)
+            .max(timeout / 2);
+        let payload = match encode_part(
+            part.batch,
+            part.index,
+            part.fence,
+            part.after_hlc,
+            remote_timeout,
+        ) {
+            Ok(payload) => payload,
+            Err(request_error) => {
+                return RegionWriteResponse::from_region(region, refused_response(request_error));
+            }
+        };
+        let mut last_response = no_primary_response(
+            part.shard(),
+            &format!("the gateway knows no node of region {region}"),
+        );
+        for node in self.other_regions.nodes_to_call(region) {
+            let (call, payload) = (PeerCall::ForwardWrite as u8, payload.clone());
+            let response = self
+                .mesh
+                .call(node, TrafficClass::Request, call, payload, timeout);
+            match response.await {
+                Ok(response) => {
+                    self.other_regions
+                        .record_success(region, CrossRegionCallKind::Write);
+                    return decode_region_response(&response, region, node);
+                }
+                // The part was not sent, or the other node could not accept it. Another node may
+                // accept it.
+                Err(
+                    error @ (PeerCallError::AddressUnknown
+                    | PeerCallError::NotSent
+                    | PeerCallError::Failed(_)),
+                ) => {
+                    last_response = response_for_call_error(&error, node, part.shard());
+                }
+                Err(
+                    error @ (PeerCallError::Busy
+                    | PeerCallError::ConnectionLost
+                    | PeerCallError::Deadline),
+                ) => {
+                    return RegionWriteResponse::from_region(
+                        region,
+                        response_for_call_error(&error, node, part.shard()),
+                    );
+                }
+            }
+        }
+        self.other_regions.mark_unreachable(region);
+        RegionWriteResponse::from_region(region, last_response)
+    }
+}
+
+fn decode_region_response(response: &[u8], region: RegionId, node: NodeId) -> RegionWriteResponse {
+    match decode_forwarded(response) {
+        Ok((response, confirmed_regions)) => RegionWriteResponse {
+            response,
+            region,
+            confirmed_regions,
+        },
+        Err(error) => {
+            tracing::warn!(%node, %error, "the response to a forwarded part of a write cannot be decoded; its outcome is unknown");
+            RegionWriteResponse::from_region(region, PartWriteResponse::Unknown)
         }
     }
 }

@@ -75,14 +75,12 @@ impl RngCore for RaftRng {
     }
 
     fn next_u64(&mut self) -> u64 {
-        let Some(state) = SEED.get() else {
+        let Some(mut state) = SEED.get() else {
             return rand::thread_rng().next_u64();
         };
-        let state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let number = proto::random::split_mix(&mut state);
         SEED.set(Some(state));
-        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        number
     }
 
     fn fill_bytes(&mut self, bytes: &mut [u8]) {

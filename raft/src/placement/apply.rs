@@ -3,12 +3,16 @@
 
 use super::{
     command::{PlacementCommand, PlacementError, PlacementOutcome, ShardChange, ShardUpdate},
+    source::{CheckpointUpdate, SourceCommand, SourcePause, SourceReplay, SourceState},
     state::{
         OPERATOR_CHANGES, OperatorChange, Placement, PlacementPolicy, RegisteredNode, ShardConfig,
     },
 };
 use crate::state_machine::IdempotencyKey;
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId};
+use proto::id::{
+    Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
+    SourcePartition,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 type ApplyResult = Result<(), PlacementError>;
@@ -437,4 +441,71 @@ fn check_minimum(in_sync: &BTreeSet<ReplicaId>, policy: PlacementPolicy) -> Appl
         });
     }
     Ok(())
+}
+
+impl Placement {
+    /// Whether a reader still reads a partition under this fencing token.
+    fn is_current_reader(
+        &self,
+        source: SourceId,
+        partition: SourcePartition,
+        incarnation: Incarnation,
+        epoch: Epoch,
+    ) -> bool {
+        let reader = self.reader_of_source(source, partition);
+        reader.is_some_and(|(_, config)| config.incarnation == incarnation && config.epoch == epoch)
+    }
+
+    /// Stores checkpoints, except those of readers that were replaced. Such a reader learns that from
+    /// the placement itself.
+    fn save_checkpoints(&mut self, updates: Vec<CheckpointUpdate>) {
+        for update in updates {
+            let CheckpointUpdate {
+                source,
+                partition,
+                fence: (incarnation, epoch),
+                checkpoint,
+            } = update;
+            if self.is_current_reader(source, partition, incarnation, epoch) {
+                let state = Arc::make_mut(self.sources.entry(source).or_default());
+                state.checkpoints.insert(partition, checkpoint);
+            }
+        }
+    }
+
+    fn change_source(&mut self, source: SourceId, command: SourceCommand) {
+        let mut state = self
+            .sources
+            .get(&source)
+            .map_or_else(SourceState::default, |state| SourceState::clone(state));
+        match command {
+            SourceCommand::Pause => state.pause = Some(SourcePause::Requested),
+            SourceCommand::Stop {
+                partition,
+                fence: (incarnation, epoch),
+                reason,
+            } => {
+                if !self.is_current_reader(source, partition, incarnation, epoch) {
+                    return;
+                }
+                state.pause = Some(SourcePause::Refused { reason });
+            }
+            SourceCommand::Resume { accepted_refusals } => {
+                state.pause = None;
+                state.accepted_refusals = accepted_refusals;
+            }
+            SourceCommand::Replay { from_millis } => {
+                let last = state.replay.map_or(0, |replay| replay.number);
+                state.replay = Some(SourceReplay {
+                    number: last.wrapping_add(1),
+                    from_millis,
+                });
+            }
+            SourceCommand::Forget => {
+                self.sources.remove(&source);
+                return;
+            }
+        }
+        self.sources.insert(source, Arc::new(state));
+    }
 }

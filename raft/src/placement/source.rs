@@ -4,13 +4,9 @@
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
 //! Decision 0120 explains why that suffices.
 
-use super::state::{Placement, ShardConfig};
-use proto::id::{Epoch, Incarnation, ShardId, SourceId, SourcePartition};
+use proto::id::{Epoch, Incarnation, SourceId, SourcePartition};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
-
-/// Spreads the partitions of several sources over the shards.
-const SHARDS_BETWEEN_SOURCES: u32 = 37;
+use std::collections::BTreeMap;
 
 /// What a region knows about a source.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -110,93 +106,4 @@ pub enum SourceCommand {
     Replay { from_millis: u64 },
     /// Forgets the source, because the registry has removed it.
     Forget,
-}
-
-impl Placement {
-    /// The shard whose primary reads a partition. `None` before the group is initialized.
-    #[must_use]
-    pub fn shard_of_source(&self, source: SourceId, partition: SourcePartition) -> Option<ShardId> {
-        let shards = u32::from(self.policy?.shards.max(1));
-        let number = source.0.wrapping_mul(SHARDS_BETWEEN_SOURCES);
-        let shard = number.wrapping_add(partition.0) % shards;
-        Some(ShardId(
-            u16::try_from(shard).expect("a remainder is below the number of shards"),
-        ))
-    }
-
-    /// The configuration of the shard whose primary reads a partition.
-    #[must_use]
-    pub fn reader_of_source(
-        &self,
-        source: SourceId,
-        partition: SourcePartition,
-    ) -> Option<(ShardId, &Arc<ShardConfig>)> {
-        let shard = self.shard_of_source(source, partition)?;
-        Some((shard, self.shards.get(&shard)?))
-    }
-
-    /// Whether a reader still reads a partition under this fencing token.
-    fn is_current_reader(
-        &self,
-        source: SourceId,
-        partition: SourcePartition,
-        incarnation: Incarnation,
-        epoch: Epoch,
-    ) -> bool {
-        let reader = self.reader_of_source(source, partition);
-        reader.is_some_and(|(_, config)| config.incarnation == incarnation && config.epoch == epoch)
-    }
-
-    /// Stores checkpoints, except those of readers that were replaced. Such a reader learns that from
-    /// the placement itself.
-    pub(super) fn save_checkpoints(&mut self, updates: Vec<CheckpointUpdate>) {
-        for update in updates {
-            let CheckpointUpdate {
-                source,
-                partition,
-                fence: (incarnation, epoch),
-                checkpoint,
-            } = update;
-            if self.is_current_reader(source, partition, incarnation, epoch) {
-                let state = Arc::make_mut(self.sources.entry(source).or_default());
-                state.checkpoints.insert(partition, checkpoint);
-            }
-        }
-    }
-
-    pub(super) fn change_source(&mut self, source: SourceId, command: SourceCommand) {
-        let mut state = self
-            .sources
-            .get(&source)
-            .map_or_else(SourceState::default, |state| SourceState::clone(state));
-        match command {
-            SourceCommand::Pause => state.pause = Some(SourcePause::Requested),
-            SourceCommand::Stop {
-                partition,
-                fence: (incarnation, epoch),
-                reason,
-            } => {
-                if !self.is_current_reader(source, partition, incarnation, epoch) {
-                    return;
-                }
-                state.pause = Some(SourcePause::Refused { reason });
-            }
-            SourceCommand::Resume { accepted_refusals } => {
-                state.pause = None;
-                state.accepted_refusals = accepted_refusals;
-            }
-            SourceCommand::Replay { from_millis } => {
-                let last = state.replay.map_or(0, |replay| replay.number);
-                state.replay = Some(SourceReplay {
-                    number: last.wrapping_add(1),
-                    from_millis,
-                });
-            }
-            SourceCommand::Forget => {
-                self.sources.remove(&source);
-                return;
-            }
-        }
-        self.sources.insert(source, Arc::new(state));
-    }
 }

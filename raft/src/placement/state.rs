@@ -4,13 +4,16 @@ use super::source::SourceState;
 use crate::state_machine::IdempotencyKey;
 use proto::id::{
     Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ReplicaId, Revision, ShardId, SourceId,
-    StoreId,
+    SourcePartition, StoreId,
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// Spreads the partitions of several sources over the shards.
+const SHARDS_BETWEEN_SOURCES: u32 = 37;
 
 /// The nodes and shards of one region.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -184,5 +187,27 @@ impl Placement {
             .iter()
             .filter(move |(_, config)| can_hand_over(config));
         transferable.map(|(shard, _)| *shard)
+    }
+
+    /// The shard whose primary reads a partition. `None` before the group is initialized.
+    #[must_use]
+    pub fn shard_of_source(&self, source: SourceId, partition: SourcePartition) -> Option<ShardId> {
+        let shards = u32::from(self.policy?.shards.max(1));
+        let number = source.0.wrapping_mul(SHARDS_BETWEEN_SOURCES);
+        let shard = number.wrapping_add(partition.0) % shards;
+        Some(ShardId(
+            u16::try_from(shard).expect("a remainder is below the number of shards"),
+        ))
+    }
+
+    /// The configuration of the shard whose primary reads a partition.
+    #[must_use]
+    pub fn reader_of_source(
+        &self,
+        source: SourceId,
+        partition: SourcePartition,
+    ) -> Option<(ShardId, &Arc<ShardConfig>)> {
+        let shard = self.shard_of_source(source, partition)?;
+        Some((shard, self.shards.get(&shard)?))
     }
 }

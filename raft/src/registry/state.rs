@@ -39,6 +39,18 @@ use std::{
 /// The residency of views with `regions: all`.
 pub const ALL_REGIONS: ResidencyId = ResidencyId(0);
 
+/// An expiry watermark is raised only when it is behind by this fraction (1/16) of the retention
+/// time, since each change of the registry costs work on every node.
+const STEPS_PER_RETENTION: u32 = 16;
+/// The smallest step by which a watermark rises.
+const MIN_STEP: Duration = Duration::from_secs(1);
+/// A watermark rises at once by at most this fraction (1/8) of the retention time. If a majority of
+/// clocks is wrong for a moment, most rows remain.
+const MAX_STEPS_PER_RETENTION: u32 = 8;
+/// The largest step is at least this long. The leader raises watermarks every 10 s, so those of
+/// views with a short retention time would otherwise fall behind.
+const MIN_LARGEST_STEP: Duration = Duration::from_secs(60);
+
 /// The state of the global group.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Registry {
@@ -193,7 +205,7 @@ pub struct ViewOptions {
     pub owner: String,
     pub description: String,
     pub tags: Vec<String>,
-    /// An alert fires when served values are older than this.
+    /// The age that served values should not exceed. It is only recorded.
     pub freshness: DurationLimit,
     /// The source that feeds the view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -328,6 +340,24 @@ impl View {
     pub fn row_schemas(&self) -> impl Iterator<Item = RowSchema> + '_ {
         (1..=self.schema.0).map(|version| self.row_schema(SchemaVersion(version)))
     }
+
+    /// How long the view keeps rows after their event time: its TTL plus `purge_after`. None if it
+    /// keeps them for ever.
+    pub(super) fn retention(&self) -> Option<Duration> {
+        let ttl = self.settings.ttl.span()?.duration();
+        Some(ttl.saturating_add(self.settings.purge_after.duration()))
+    }
+
+    /// The largest watermark to which the present one may rise now.
+    pub(super) fn largest_next_watermark(&self, retention: Duration, now: EventTime) -> EventTime {
+        let expired = now.minus(retention);
+        if self.expiry_watermark == EventTime::default() {
+            // The first watermark has nothing to rise from.
+            return expired;
+        }
+        let step = (retention / MAX_STEPS_PER_RETENTION).max(MIN_LARGEST_STEP);
+        expired.min(self.expiry_watermark.plus(step))
+    }
 }
 
 /// The id of the feature at an index.
@@ -430,4 +460,21 @@ impl Registry {
         }
         region_ids
     }
+
+    /// The views whose expiry watermarks must be raised, with the new watermarks.
+    #[must_use]
+    pub fn due_expiry_watermarks(&self, at_millis: u64) -> Vec<(ViewId, EventTime)> {
+        let now = EventTime::saturating(at_millis.saturating_mul(1_000));
+        let views = self.views.values();
+        views
+            .filter_map(|view| Some((view.id, due_watermark(view, now)?)))
+            .collect()
+    }
+}
+
+fn due_watermark(view: &View, now: EventTime) -> Option<EventTime> {
+    let retention = view.retention()?;
+    let step = (retention / STEPS_PER_RETENTION).max(MIN_STEP);
+    let is_due = now.minus(retention) >= view.expiry_watermark.plus(step);
+    is_due.then(|| view.largest_next_watermark(retention, now))
 }

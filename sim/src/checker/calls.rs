@@ -95,7 +95,8 @@ impl<'a> CallIndex<'a> {
                         calls.add_write_response(
                             write.request,
                             event.call,
-                            (at_micros, &event.answer),
+                            at_micros,
+                            &event.answer,
                         );
                     }
                 }
@@ -170,7 +171,8 @@ impl<'a> CallIndex<'a> {
         &mut self,
         request: RequestId,
         call: CallId,
-        response: (u64, &'a WriteCallOutcome),
+        answered_at_micros: u64,
+        outcome: &'a WriteCallOutcome,
     ) {
         let attempts = self
             .requests
@@ -181,7 +183,7 @@ impl<'a> CallIndex<'a> {
             .flatten()
             .filter(|attempt| attempt.call == call)
         {
-            attempt.response = Some(response);
+            attempt.response = Some((answered_at_micros, outcome));
         }
     }
 

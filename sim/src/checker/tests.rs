@@ -145,7 +145,8 @@ impl HistoryBuilder {
 
     fn look_up(
         &mut self,
-        (sent, answered): (u64, u64),
+        sent: u64,
+        answered: u64,
         token: Option<HexBytes>,
         features: &[u16],
         values: LookupValues,
@@ -347,7 +348,7 @@ fn late_event_is_ignored_and_of_equal_event_times_the_later_write_wins() {
     history.write(10, 5, set(1)).acknowledge(20, 1);
     history.write(30, 4, set(2)).acknowledge(40, 2);
     history.write(50, 5, set(3)).acknowledge(60, 3);
-    history.look_up((30, 35), Some(token(2)), &[0], values(vec![present(1)]));
+    history.look_up(30, 35, Some(token(2)), &[0], values(vec![present(1)]));
     history
         .read_final_state(100, "a", vec![present(3)])
         .expect_violations(&[]);
@@ -385,10 +386,10 @@ fn value_that_no_client_wrote_is_detected() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).record_unknown_outcome(20);
     history
-        .look_up((30, 40), None, &[0], values(vec![present(5)]))
+        .look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[]);
     history
-        .look_up((30, 40), None, &[0], values(vec![present(6)]))
+        .look_up(30, 40, None, &[0], values(vec![present(6)]))
         .expect_violations(&[&[NoInventedData]]);
 }
 
@@ -399,7 +400,7 @@ fn refused_rejected_and_later_writes_do_not_explain_a_value() {
         .write(10, 1, set(5))
         .record_outcome(20, WriteCallOutcome::Refused(ErrorReason::Quota));
     refused
-        .look_up((30, 40), None, &[0], values(vec![present(5)]))
+        .look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[&[NoInventedData]]);
     let mut rejected = history_builder();
     let acknowledgement = WriteAcknowledgement {
@@ -413,7 +414,7 @@ fn refused_rejected_and_later_writes_do_not_explain_a_value() {
         .write(10, 1, set(5))
         .record_outcome(20, WriteCallOutcome::Acknowledged(acknowledgement));
     rejected
-        .look_up((30, 40), None, &[0], values(vec![present(5)]))
+        .look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[&[NoInventedData]]);
     let mut not_written = history_builder();
     let attempt = |history: &mut HistoryBuilder, at| {
@@ -429,15 +430,15 @@ fn refused_rejected_and_later_writes_do_not_explain_a_value() {
     };
     attempt(&mut not_written, 10);
     not_written
-        .look_up((30, 40), None, &[0], values(vec![present(5)]))
+        .look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[&[NoInventedData]]);
     let mut open = history_builder();
     open.attempt(1, 1, vec![build_row_write(VIEW, 5, set(5))]);
     attempt(&mut open, 10);
-    open.look_up((30, 40), None, &[0], values(vec![present(5)]))
+    open.look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[]);
     let mut later = history_builder();
-    later.look_up((30, 40), None, &[0], values(vec![present(5)]));
+    later.look_up(30, 40, None, &[0], values(vec![present(5)]));
     later.write(50, 1, set(5)).acknowledge(60, 1);
     later.expect_violations(&[&[NoInventedData]]);
 }
@@ -448,7 +449,8 @@ fn value_with_a_wrong_event_time_is_detected() {
     history.write(10, 1, set(5)).acknowledge(20, 1);
     history
         .look_up(
-            (30, 40),
+            30,
+            40,
             None,
             &[0],
             values(vec![present_with_event_time(5, 1)]),
@@ -456,7 +458,8 @@ fn value_with_a_wrong_event_time_is_detected() {
         .expect_violations(&[]);
     history
         .look_up(
-            (30, 40),
+            30,
+            40,
             None,
             &[0],
             values(vec![present_with_event_time(5, 2)]),
@@ -474,20 +477,10 @@ fn partially_applied_write_is_detected() {
         .write(30, 2, set_both(2, 2))
         .record_unknown_outcome(40);
     history
-        .look_up(
-            (50, 60),
-            None,
-            &[0, 1],
-            values(vec![present(2), present(2)]),
-        )
+        .look_up(50, 60, None, &[0, 1], values(vec![present(2), present(2)]))
         .expect_violations(&[]);
     history
-        .look_up(
-            (50, 60),
-            None,
-            &[0, 1],
-            values(vec![present(2), present(1)]),
-        )
+        .look_up(50, 60, None, &[0, 1], values(vec![present(2), present(1)]))
         .expect_violations(&[&[NoInventedData]]);
 }
 
@@ -503,7 +496,7 @@ fn missing_write_before_a_returned_write_is_detected() {
         .acknowledge(20, 1);
     history.write(30, 2, set(2)).acknowledge(40, 2);
     history
-        .look_up((50, 60), None, &[0, 1], values(vec![present(2), MISSING]))
+        .look_up(50, 60, None, &[0, 1], values(vec![present(2), MISSING]))
         .expect_violations(&[&[NoLostWrites, OneStatusPerValue]]);
     history.header.regions = 2;
     history.expect_violations(&[]);
@@ -514,20 +507,20 @@ fn read_with_token_contains_the_clients_own_writes() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
     history
-        .look_up((30, 40), None, &[0], values(vec![MISSING]))
+        .look_up(30, 40, None, &[0], values(vec![MISSING]))
         .expect_violations(&[]);
     history
-        .look_up((30, 40), Some(token(1)), &[0], values(vec![present(5)]))
+        .look_up(30, 40, Some(token(1)), &[0], values(vec![present(5)]))
         .expect_violations(&[]);
     let stale = LookupValues {
         stale: true,
         ..values(vec![MISSING])
     };
     history
-        .look_up((30, 40), Some(token(1)), &[0], stale)
+        .look_up(30, 40, Some(token(1)), &[0], stale)
         .expect_violations(&[]);
     history
-        .look_up((30, 40), Some(token(1)), &[0], values(vec![MISSING]))
+        .look_up(30, 40, Some(token(1)), &[0], values(vec![MISSING]))
         .expect_violations(&[&[ReadYourWrites, OneStatusPerValue]]);
 }
 
@@ -536,10 +529,10 @@ fn token_guarantees_only_the_writes_that_it_covers() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 2);
     history
-        .look_up((30, 40), Some(token(1)), &[0], values(vec![MISSING]))
+        .look_up(30, 40, Some(token(1)), &[0], values(vec![MISSING]))
         .expect_violations(&[]);
     history
-        .look_up((30, 40), Some(token(3)), &[0], values(vec![MISSING]))
+        .look_up(30, 40, Some(token(3)), &[0], values(vec![MISSING]))
         .expect_violations(&[&[ReadYourWrites, OneStatusPerValue]]);
 }
 
@@ -548,18 +541,18 @@ fn reads_with_a_token_are_monotonic() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).record_unknown_outcome(20);
     history.write(30, 2, set(6)).record_unknown_outcome(40);
-    history.look_up((50, 60), None, &[0], values_with_token(vec![present(6)], 7));
+    history.look_up(50, 60, None, &[0], values_with_token(vec![present(6)], 7));
     history
-        .look_up((70, 80), None, &[0], values(vec![present(5)]))
+        .look_up(70, 80, None, &[0], values(vec![present(5)]))
         .expect_violations(&[]);
     history
-        .look_up((70, 80), Some(token(7)), &[0], values(vec![present(6)]))
+        .look_up(70, 80, Some(token(7)), &[0], values(vec![present(6)]))
         .expect_violations(&[]);
     history
-        .look_up((70, 80), Some(token(6)), &[0], values(vec![present(5)]))
+        .look_up(70, 80, Some(token(6)), &[0], values(vec![present(5)]))
         .expect_violations(&[]);
     history
-        .look_up((70, 80), Some(token(7)), &[0], values(vec![present(5)]))
+        .look_up(70, 80, Some(token(7)), &[0], values(vec![present(5)]))
         .expect_violations(&[&[MonotonicReads]]);
 }
 
@@ -569,17 +562,18 @@ fn ambiguous_read_requires_only_the_earlier_write_from_later_reads() {
     history.write(10, 1, set(5)).record_unknown_outcome(20);
     history.write(30, 2, set(6)).record_unknown_outcome(40);
     history.write(50, 3, set(6)).record_unknown_outcome(60);
-    history.look_up((70, 80), None, &[0], values_with_token(vec![present(6)], 7));
+    history.look_up(70, 80, None, &[0], values_with_token(vec![present(6)], 7));
     history
         .look_up(
-            (90, 95),
+            90,
+            95,
             Some(token(7)),
             &[0],
             values(vec![present_with_event_time(6, 2)]),
         )
         .expect_violations(&[]);
     history
-        .look_up((90, 95), Some(token(7)), &[0], values(vec![present(5)]))
+        .look_up(90, 95, Some(token(7)), &[0], values(vec![present(5)]))
         .expect_violations(&[&[MonotonicReads]]);
 }
 
@@ -592,13 +586,13 @@ fn deleted_row_that_reappears_is_detected() {
         .acknowledge(40, 2);
     history.write(50, 2, set(6)).acknowledge(60, 3);
     history
-        .look_up((70, 80), Some(token(3)), &[0], values(vec![present(6)]))
+        .look_up(70, 80, Some(token(3)), &[0], values(vec![present(6)]))
         .expect_violations(&[]);
     history
-        .look_up((70, 80), Some(token(2)), &[0], values(vec![MISSING]))
+        .look_up(70, 80, Some(token(2)), &[0], values(vec![MISSING]))
         .expect_violations(&[]);
     history
-        .look_up((70, 80), Some(token(2)), &[0], values(vec![present(5)]))
+        .look_up(70, 80, Some(token(2)), &[0], values(vec![present(5)]))
         .expect_violations(&[&[ReadYourWrites, NoResurrectedData]]);
 }
 
@@ -622,7 +616,7 @@ fn value_past_its_ttl_is_not_present() {
     let lookup_at = |cell: ReadCell, sent: u64| {
         let mut history = history_builder();
         history.write(10, 100, set(5)).acknowledge(20, 1);
-        history.look_up((sent, sent + 5), None, &[0], values(vec![cell]));
+        history.look_up(sent, sent + 5, None, &[0], values(vec![cell]));
         history
     };
     let outside_max_age = || without_value(ReadCellStatus::OutsideMaxAge);
@@ -637,7 +631,8 @@ fn value_past_its_ttl_is_not_present() {
 fn cell_without_writes_cannot_be_past_its_ttl() {
     let mut history = history_builder();
     history.look_up(
-        (9_000_000, 9_000_010),
+        9_000_000,
+        9_000_010,
         None,
         &[0],
         values(vec![without_value(ReadCellStatus::OutsideMaxAge)]),
@@ -669,7 +664,8 @@ fn claimed_staleness_is_checked() {
             micros,
         }];
         history.look_up(
-            (50, 60),
+            50,
+            60,
             None,
             &[0],
             LookupValues {
@@ -689,7 +685,7 @@ fn response_has_one_status_per_value() {
     let response_of = |cells: Vec<ReadCell>| {
         let mut history = history_builder();
         history.write(10, 1, set(5)).acknowledge(20, 1);
-        history.look_up((30, 40), None, &[0, 1], values(cells));
+        history.look_up(30, 40, None, &[0, 1], values(cells));
         history
     };
     let default = ReadCell {
@@ -726,7 +722,7 @@ fn response_has_one_status_per_value() {
     response_of(vec![short, default]).expect_violations(&[&[OneStatusPerValue]]);
     let mut history = history_builder();
     history
-        .look_up((30, 40), None, &[0], LookupValues::default())
+        .look_up(30, 40, None, &[0], LookupValues::default())
         .expect_violations(&[&[OneStatusPerValue]]);
 }
 
@@ -1004,7 +1000,8 @@ fn invalid_history_is_rejected() {
     ));
     let mut token = history_builder();
     token.look_up(
-        (1, 2),
+        1,
+        2,
         Some(HexBytes::from_slice(b"no token")),
         &[0],
         values(vec![MISSING]),
@@ -1023,7 +1020,7 @@ fn report_counts_checks() {
     assert_eq!(history_builder().report().counts, CheckedCounts::default());
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
-    history.look_up((30, 40), Some(token(1)), &[0], values(vec![present(5)]));
+    history.look_up(30, 40, Some(token(1)), &[0], values(vec![present(5)]));
     let counts = history.report().counts;
     assert_eq!(
         (
@@ -1047,7 +1044,8 @@ fn written_history_reads_back_unchanged() {
         .write(10, 2, RecordedRowChange::Delete)
         .record_unknown_outcome(20);
     builder.look_up(
-        (30, 40),
+        30,
+        40,
         Some(token(1)),
         &[0],
         values_with_token(vec![present_with_event_time(5, 1)], 1),

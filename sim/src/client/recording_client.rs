@@ -1,5 +1,5 @@
 //! A client that executes operations, retries a write until its outcome is known, and records all
-//! calls.
+//! calls, and the gRPC channel that it uses.
 
 use super::{
     lookup::build_lookup,
@@ -14,16 +14,43 @@ use crate::{
     random::Random,
     workload::WorkloadSchema,
 };
+use hyper_util::rt::TokioIo;
 use proto::{id::ClusterId, request::RequestId, token::ConsistencyToken};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
-use tonic::{Request, Response, transport::Channel};
+use tonic::{
+    Request, Response,
+    transport::{Channel, Endpoint, Error, Uri},
+};
+use tower::service_fn;
+use transport::network::Network;
 use wire::v1::feature_service_client::FeatureServiceClient;
 
 /// How long a call waits for its response by default.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of attempts for a write.
 const MAX_WRITE_ATTEMPTS: u32 = 4;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often an open connection is probed. A simulated network never resends messages that a
+/// partition lost, so only a new connection makes progress.
+const KEEP_ALIVE: Duration = Duration::from_millis(300);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Creates a channel to `host:port`. The first call opens the connection. The channel reconnects
+/// whenever the connection breaks.
+pub fn create_channel(network: Arc<dyn Network>, address: &str) -> Result<Channel, Error> {
+    let address = address.to_owned();
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true);
+    let connector = service_fn(move |_: Uri| {
+        let (network, address) = (Arc::clone(&network), address.clone());
+        async move { network.connect(&address).await.map(TokioIo::new) }
+    });
+    Ok(endpoint.connect_with_connector_lazy(connector))
+}
 
 /// The clock of the history: time since it began.
 pub type HistoryClock = Arc<dyn Fn() -> HistoryTime + Send + Sync>;

@@ -7,6 +7,7 @@
 
 use super::{Disk, DiskCapacity, DiskFile, memory::FileTree};
 use parking_lot::Mutex;
+use proto::random::split_mix;
 use std::{
     collections::BTreeMap,
     io,
@@ -115,10 +116,10 @@ impl FaultDisk {
         let random = &mut state.random_state;
         // Half of all crashes lose each change with the same probability; the others lose nearly
         // all or nearly none.
-        let survivors_of_16 = [8, 8, 1, 15, 0, 16][(next_random(random) % 6) as usize];
+        let survivors_of_16 = [8, 8, 1, 15, 0, 16][(split_mix(random) % 6) as usize];
         state
             .tree
-            .apply_power_loss(|| next_random(random) % 16 < survivors_of_16);
+            .apply_power_loss(|| split_mix(random) % 16 < survivors_of_16);
         state.restart_process();
     }
 
@@ -240,7 +241,7 @@ impl State {
     ) -> io::Result<()> {
         match self.begin_change()? {
             Some(DiskFault::PowerLoss) => {
-                if next_random(&mut self.random_state).is_multiple_of(2) {
+                if split_mix(&mut self.random_state).is_multiple_of(2) {
                     let _ = apply(self);
                 }
                 Err(power_loss_error())
@@ -349,15 +350,6 @@ fn power_loss_error() -> io::Error {
 
 fn io_error() -> io::Error {
     io::Error::other("simulated input/output error")
-}
-
-/// The splitmix64 generator: small, and the same on every platform.
-pub(super) fn next_random(random: &mut u64) -> u64 {
-    *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *random;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }
 
 mod file;

@@ -270,7 +270,7 @@ mod tests {
         let mut model: Vec<u8> = Vec::new();
         let mut random = 1;
         for step in 0..2_000 {
-            random = crate::disk::fault::next_random(&mut random);
+            random = proto::random::split_mix(&mut random);
             let offset = (random >> 8) as usize % 300;
             let bytes = vec![(random % 3) as u8; (random >> 20) as usize % 50];
             if step % 7 == 0 {

@@ -22,9 +22,9 @@ struct Random(u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb) >> 16
+        let number = proto::random::split_mix(&mut self.0);
+        // Undoes the generator's last xorshift. With it, each seed would give another scenario.
+        (number ^ (number >> 31) ^ (number >> 62)) >> 16
     }
 
     fn below(&mut self, limit: u64) -> u64 {

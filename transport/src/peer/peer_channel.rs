@@ -1,12 +1,12 @@
 //! A channel to one other node for one class of traffic. It reconnects when its connection breaks.
 
 use super::{
+    context::{MeshContext, PeerCallError},
     frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame,
         write_queued_frames,
     },
-    mesh::{MeshContext, PeerCallError},
 };
 use crate::security::{PeerProof, PeerSecurity};
 use bytes::Bytes;

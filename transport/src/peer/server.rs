@@ -1,12 +1,12 @@
 //! Serves the connections that other nodes opened to this one.
 
 use super::{
+    context::{LocalNode, NonMember, PeerHandler},
     frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
         write_queued_frames,
     },
-    mesh::{LocalNode, NonMember, PeerHandler},
 };
 use crate::{
     network::{Connection, Listener, accept_next},

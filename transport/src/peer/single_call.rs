@@ -2,12 +2,12 @@
 //! the node at that address.
 
 use super::{
+    context::{LocalNode, PeerCallError},
     frame::{Frame, FrameKind, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, PING_INTERVAL, read_frame, split_connection,
         write_frame,
     },
-    mesh::{LocalNode, PeerCallError},
     peer_channel::{check_hello_response, exchange_hellos},
 };
 use crate::network::Network;

@@ -2,7 +2,7 @@
 
 use super::{
     Mesh, NonMember, PeerHandler, PeerHandlerError, TrafficClass, call_address,
-    mesh::{ClusterMembership, LocalNode, PeerCallError},
+    context::{ClusterMembership, LocalNode, PeerCallError},
     serve,
 };
 use crate::{

@@ -1,7 +1,7 @@
 //! Creates and stores a cluster's certificate authority and its first token when the cluster is
 //! initialized.
 
-use super::{CertificateAuthority, FIRST_TOKEN, random_bits};
+use super::{CertificateAuthority, FIRST_TOKEN, node_identity::AUTHORITY, random_bits};
 use crate::storage::NodeStorage;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
@@ -11,9 +11,6 @@ use raft::registry::access::{
 
 /// The authority's private key. Only nodes that may sign have it.
 pub(super) const AUTHORITY_KEY: &str = "authority.key";
-/// The authority's certificate, for administrators who give it to clients. The registry has it as
-/// well.
-pub const AUTHORITY: &str = "authority.pem";
 
 /// Creates the authority of `cluster` and the first token, or loads those that an earlier attempt
 /// left in `storage`. The token remains there as text until an administrator removes it.

@@ -5,7 +5,7 @@
 //! and every voter of the registry fetches a copy. Its certificate is public and is in the
 //! registry.
 
-use super::node_identity::{CertificateRequest, encode_hex, public_key_bytes};
+use super::node_identity::{CertificateRequest, NodeCredentials, encode_hex, public_key_bytes};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::ClusterId;
 use rcgen::{
@@ -104,9 +104,28 @@ impl CertificateAuthority {
         })
     }
 
+    /// Issues the credentials of a node.
+    pub fn issue_credentials(
+        &self,
+        cluster: ClusterId,
+        request: &CertificateRequest,
+        at_millis: u64,
+    ) -> Result<NodeCredentials, CredentialsError> {
+        let signed = self.sign(cluster, request, at_millis)?;
+        Ok(NodeCredentials {
+            cluster,
+            authority: self.certificate()?,
+            certificate: signed.certificate,
+            names: request.names.clone(),
+            not_after_millis: signed.not_after_millis,
+            signed_at_millis: at_millis,
+            gossip: encode_hex(&self.gossip_key()),
+        })
+    }
+
     /// Whether this authority issued `credentials`.
     #[must_use]
-    pub fn has_signed(&self, credentials: &super::NodeCredentials) -> bool {
+    pub fn has_signed(&self, credentials: &NodeCredentials) -> bool {
         credentials.gossip == encode_hex(&self.gossip_key())
     }
 

@@ -1,7 +1,6 @@
 //! The identity of a node in a secure cluster: its key pair and the credentials that the authority
 //! issued.
 
-use super::{authority_storage::AUTHORITY, certificate_authority::CertificateAuthority};
 use crate::storage::NodeStorage;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
@@ -12,6 +11,10 @@ use serde::{Deserialize, Serialize};
 const KEY: &str = "node.key";
 /// The secret with the node's credentials.
 const IDENTITY: &str = "identity.json";
+
+/// The authority's certificate, for administrators who give it to clients. The registry has it as
+/// well.
+pub const AUTHORITY: &str = "authority.pem";
 
 /// The credentials that the authority issues to a node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,27 +147,6 @@ pub struct CertificateRequest {
     pub public_key: String,
     /// The host names and addresses under which clients reach the node.
     pub names: Vec<String>,
-}
-
-impl CertificateAuthority {
-    /// Issues the credentials of a node.
-    pub fn issue_credentials(
-        &self,
-        cluster: ClusterId,
-        request: &CertificateRequest,
-        at_millis: u64,
-    ) -> Result<NodeCredentials, CredentialsError> {
-        let signed = self.sign(cluster, request, at_millis)?;
-        Ok(NodeCredentials {
-            cluster,
-            authority: self.certificate()?,
-            certificate: signed.certificate,
-            names: request.names.clone(),
-            not_after_millis: signed.not_after_millis,
-            signed_at_millis: at_millis,
-            gossip: encode_hex(&self.gossip_key()),
-        })
-    }
 }
 
 pub(super) fn encode_hex(bytes: &[u8]) -> String {

@@ -1,6 +1,7 @@
 //! Tests the start and the end of connections, and which calls run on the task of a connection.
 
 use super::*;
+use crate::grpc::lookup::{self, InlineOffer, MAX_INLINE_LOOKUPS};
 use axum::http::StatusCode;
 use h2::client::{self, SendRequest};
 use net::connection_limits::OPEN_TIMEOUT;
@@ -8,11 +9,12 @@ use std::{
     future::poll_fn,
     io,
     sync::mpsc::{Sender, channel},
+    task::{Context, Poll, Waker},
 };
 use tokio::{
     io::{AsyncReadExt as _, DuplexStream, duplex},
     sync::{Notify, mpsc, oneshot},
-    task::JoinHandle,
+    task::{JoinHandle, yield_now},
 };
 use tokio_stream::iter;
 use tower::service_fn;

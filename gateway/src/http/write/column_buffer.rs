@@ -1,6 +1,6 @@
 //! The buffer for the values of one feature, and its conversion to a protobuf column.
 
-use crate::{error::ApiError, lookup::assemble::type_number};
+use crate::{error::ApiError, lookup::type_number};
 use bytes::Bytes;
 use proto::{
     types::{ElementType, FeatureType, ScalarType},

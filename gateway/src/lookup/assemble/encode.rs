@@ -2,29 +2,20 @@
 //! message: the lengths of all columns are known before their values are copied.
 
 use super::{
-    LookupOptions,
-    matrix::MatrixLayout,
-    statuses::{ResponseArrays, ValueCounts},
+    LookupOptions, ResolvedView,
+    statuses::{ArrayIndexes, ResponseArrays, ValueCounts},
 };
 use crate::{
     error::ApiError,
     lookup::{
         FRAME_HEADER_BYTES,
-        plan::response_too_large_error,
-        select::{FeatureSelection, SelectedColumn, SelectedView},
+        plan::{MatrixLayout, response_too_large_error},
+        select::{FeatureSelection, SelectedColumn, SelectedView, ValueEncoding, value_field},
         staging::{StagedColumn, StagedRows},
     },
 };
-use prost::{
-    Message as _,
-    encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32},
-};
-use proto::{
-    limits::MESSAGE_BYTES,
-    types::{ElementType, FeatureType, ScalarType},
-    value,
-};
-use wire::packed;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32};
+use proto::{limits::MESSAGE_BYTES, types::ScalarType, value};
 
 /// Fields of `LookupResponse` and `Column`.
 const COLUMNS_FIELD: u32 = 1;
@@ -42,25 +33,6 @@ const OTHER_FIELDS_BYTES: usize = 1 << 10;
 /// stay in the L1 cache for the next columns.
 const TILE_ROWS: usize = 64;
 
-/// The rows of one view with their final values.
-pub struct ResolvedView<'a> {
-    /// Whether one row applies to all rows of the response.
-    pub is_shared: bool,
-    pub row_count: usize,
-    /// The rows of each node, with their indexes in the response.
-    pub rows_by_node: Vec<(&'a [u32], &'a StagedRows)>,
-    /// The arrays of each column of the layout; empty if no column has any.
-    pub array_indexes: Vec<ArrayIndexes>,
-}
-
-/// The indexes of a column's statuses and event times in the response, from 1. 0 means that the
-/// column has none.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ArrayIndexes {
-    pub statuses: u32,
-    pub times: u32,
-}
-
 /// The columns of a response, and the arrays that they refer to.
 #[derive(Debug)]
 pub struct EncodedColumns {
@@ -71,7 +43,7 @@ pub struct EncodedColumns {
 }
 
 /// Encodes the columns of `selection` from the rows of its views.
-pub fn encode_columns(
+pub(super) fn encode_columns(
     selection: &FeatureSelection,
     views: &[ResolvedView<'_>],
     mut arrays: ResponseArrays,
@@ -105,7 +77,7 @@ pub fn encode_columns(
 
 /// Encodes the values as a matrix, and the columns of `selection` without values. The matrix is the
 /// first field, so that a client finds it without decoding the others.
-pub fn encode_matrix(
+pub(super) fn encode_matrix(
     selection: &FeatureSelection,
     views: &[ResolvedView<'_>],
     layout: &MatrixLayout,
@@ -453,105 +425,5 @@ fn copy_wide_tile(
     for (bytes, row) in tile.chunks_exact(row_bytes).zip(rows) {
         let start = *row as usize * width;
         values[start..start + width].copy_from_slice(&bytes[offset..offset + width]);
-    }
-}
-
-/// The constant part of a column's protobuf message, and the form of its values. It does not depend
-/// on the rows, so it is determined once for each selection.
-#[derive(Debug)]
-pub struct ColumnEncoding {
-    /// The encoded fields before `statuses`, the name first.
-    head: Vec<u8>,
-    /// The size of the encoded name in `head`.
-    name_bytes: usize,
-    pub values: ValueEncoding,
-}
-
-/// How staged values become protobuf fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ValueEncoding {
-    /// The field with this number has the bytes of all values.
-    Copied(u32),
-    /// The same, but the staged values have a wider type.
-    Narrowed(u32),
-    /// Each value is a field with this number.
-    Separate(u32),
-    /// Each item of a list is a value, as in the other forms; another field has the end of each list.
-    Lists(ScalarType),
-}
-
-impl ColumnEncoding {
-    /// Determines the encoding of a column with type `ty`, whose staged values have `staged_type`.
-    pub fn new(name: &str, ty: FeatureType, staged_type: FeatureType) -> Self {
-        let named = packed::Column {
-            feature: name.to_owned(),
-            ..Default::default()
-        };
-        let mut head = named.encode_to_vec();
-        let name_bytes = head.len();
-        let typed = packed::Column {
-            r#type: type_number(ty),
-            list: matches!(ty, FeatureType::List(_)),
-            dimension: match ty {
-                FeatureType::Vector(_, dimension) => dimension,
-                FeatureType::Scalar(_) | FeatureType::List(_) => 0,
-            },
-            ..Default::default()
-        };
-        head.extend(typed.encode_to_vec());
-        let values = match ty {
-            FeatureType::List(scalar) => ValueEncoding::Lists(scalar),
-            FeatureType::Scalar(scalar) if scalar.width().is_none() => {
-                ValueEncoding::Separate(value_field(scalar))
-            }
-            FeatureType::Scalar(scalar) if ty == staged_type => {
-                ValueEncoding::Copied(value_field(scalar))
-            }
-            FeatureType::Scalar(scalar) => ValueEncoding::Narrowed(value_field(scalar)),
-            FeatureType::Vector(ElementType::Float32, _) => {
-                ValueEncoding::Copied(value_field(ScalarType::Float32))
-            }
-            FeatureType::Vector(ElementType::Float16 | ElementType::Int8, _) => {
-                ValueEncoding::Copied(RAW_FIELD)
-            }
-        };
-        Self {
-            head,
-            name_bytes,
-            values,
-        }
-    }
-
-    /// Returns the encoded fields before `statuses`, with or without the column's name.
-    fn head(&self, include_name: bool) -> &[u8] {
-        if include_name {
-            &self.head
-        } else {
-            &self.head[self.name_bytes..]
-        }
-    }
-}
-
-/// The field `raw` of a column.
-const RAW_FIELD: u32 = 12;
-
-/// Returns the number of the field that contains values of this type.
-const fn value_field(scalar: ScalarType) -> u32 {
-    match scalar {
-        ScalarType::Float64 => 7,
-        ScalarType::Float32 => 8,
-        ScalarType::Int64 | ScalarType::Timestamp => 9,
-        ScalarType::Int32 => 10,
-        ScalarType::Bool => 11,
-        ScalarType::String => 13,
-        ScalarType::Bytes => 14,
-    }
-}
-
-/// Returns the protobuf number of a type, or of the element type of a vector or list.
-pub fn type_number(ty: FeatureType) -> i32 {
-    match ty {
-        FeatureType::Scalar(scalar) | FeatureType::List(scalar) => scalar as i32,
-        FeatureType::Vector(element, _) => element as i32,
     }
 }

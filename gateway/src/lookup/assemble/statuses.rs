@@ -63,6 +63,14 @@ pub const fn has_value(byte: u8) -> bool {
     byte == ValueStatus::Present as u8 || byte & DEFAULTED != 0
 }
 
+/// The indexes of a column's statuses and event times in the response, from 1. 0 means that the
+/// column has none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ArrayIndexes {
+    pub statuses: u32,
+    pub times: u32,
+}
+
 /// The arrays of statuses and event times that the columns of a response refer to, by their index
 /// from 1.
 #[derive(Debug, Default)]

@@ -64,7 +64,8 @@ impl LocalShardTest {
     fn apply(
         &mut self,
         kind: EntryKind,
-        (incarnation, sequence): (u32, u64),
+        incarnation: u32,
+        sequence: u64,
         ended_incarnations: &[EndedIncarnation],
     ) {
         let position = self.writer.log_end(SHARD).position.next();
@@ -131,8 +132,8 @@ fn token_is_covered_up_to_the_applied_sequence() {
         TokenCoverage::NotYet,
         "no entry is applied yet"
     );
-    test.apply(EntryKind::Start, (1, 1), &[]);
-    test.apply(EntryKind::Remote, (1, 2), &[]);
+    test.apply(EntryKind::Start, 1, 1, &[]);
+    test.apply(EntryKind::Remote, 1, 2, &[]);
     assert_eq!(test.coverage(1, 2), TokenCoverage::Covered);
     assert_eq!(test.coverage(1, 3), TokenCoverage::NotYet);
     let other_origin = token(AP, 1, 1);
@@ -145,9 +146,9 @@ fn token_is_covered_up_to_the_applied_sequence() {
 #[test]
 fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
     let mut test = LocalShardTest::new();
-    test.apply(EntryKind::Start, (1, 1), &[]);
-    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, (1, sequence), &[]));
-    test.apply(EntryKind::Start, (2, 1), &[ended_incarnation(1, 7)]);
+    test.apply(EntryKind::Start, 1, 1, &[]);
+    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 1, sequence, &[]));
+    test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
     assert_eq!(
         test.coverage(1, 7),
         TokenCoverage::Covered,
@@ -160,7 +161,7 @@ fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
     );
     assert_eq!(test.coverage(2, 1), TokenCoverage::Covered);
     // Sequences of the later incarnation do not count for the earlier one.
-    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, (2, sequence), &[]));
+    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 2, sequence, &[]));
     assert_eq!(test.coverage(1, 8), TokenCoverage::Lost);
     assert_eq!(
         test.coverage(3, 1),
@@ -170,7 +171,8 @@ fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
 
     test.apply(
         EntryKind::Start,
-        (4, 1),
+        4,
+        1,
         &[ended_incarnation(1, 7), ended_incarnation(2, 5)],
     );
     let expected = [
@@ -190,7 +192,7 @@ fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
 #[test]
 fn lost_entries_of_one_stream_outweigh_missing_entries_of_another() {
     let mut test = LocalShardTest::new();
-    test.apply(EntryKind::Start, (2, 1), &[ended_incarnation(1, 7)]);
+    test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
     let mut consistency_token = token(US, 1, 8);
     consistency_token.merge(&token(AP, 1, 1));
     assert_eq!(

@@ -2,7 +2,11 @@
 
 use super::*;
 use crate::{
-    dispatcher::PeerDispatcher, lookup::local_shards::ShardReadStatus,
+    dispatcher::PeerDispatcher,
+    lookup::{
+        codec::{LayoutKey, UnknownFeatureError},
+        local_shards::ShardReadStatus,
+    },
     peer::raft_groups::LocalRaftGroups,
 };
 use gateway::{
@@ -10,7 +14,7 @@ use gateway::{
     lookup::fetch::{FetchRequest, NodeRows},
 };
 use proto::{
-    id::{ProcessRunId, ProjectId, RegionId, Revision, ShardId},
+    id::{FeatureId, ProcessRunId, ProjectId, RegionId, Revision, SchemaVersion, ShardId, ViewId},
     schema::{Column, RowSchema, SchemaMap},
     token::ConsistencyToken,
 };

@@ -2,19 +2,29 @@
 //! writes: the closed timestamps of its own streams, how far it has applied other regions' streams,
 //! and the clock readings that it received.
 
-use super::{ShardDriver, StreamProblem, counters::RecordOutcome, outgoing_stream::HEARTBEAT_TAG};
+use super::{
+    RegionLinks, ShardDriver, StreamProblem, counters::RecordOutcome,
+    incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
+};
 use crate::shard::{LinkReport, OutboxReport};
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId, ShardId, StreamId},
+    id::{RegionId, ResidencyId, ShardId, StreamId, StreamKey},
     link::DurabilityReport,
 };
-use replication::{MonotonicMicros, link::OutgoingClosedTimestamp};
+use replication::{
+    MonotonicMicros,
+    link::{LinkState, OutgoingClosedTimestamp},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 use transport::region_log::{LogPartition, RecordSendError};
+
+/// A stream that does not progress for this long has a problem. Heartbeats arrive four times a
+/// second, and reading continues by itself after a short interruption.
+const PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
 
 /// The content of a heartbeat.
 #[derive(Default)]
@@ -197,5 +207,35 @@ impl ShardDriver {
         };
         let to_pair = |origin| (origin, complete_as_of(origin));
         regions.into_iter().map(to_pair).collect()
+    }
+}
+
+impl RegionLinks {
+    /// Returns why an incoming stream makes no progress, if it makes none.
+    fn find_problem(
+        &self,
+        key: StreamKey,
+        stream: &IncomingStream,
+        now: MonotonicMicros,
+    ) -> Option<StreamProblem> {
+        let is_overdue = |since| now.since(since) >= PROGRESS_TIMEOUT;
+        let progress = &stream.progress;
+        match stream.link.state() {
+            LinkState::Blocked(reason) => {
+                let is_overdue = progress.blocked_since.is_some_and(is_overdue);
+                return is_overdue.then_some(StreamProblem::Blocked(reason));
+            }
+            // The link waits for a copy of the rows, and reads nothing meanwhile.
+            LinkState::Snapshot => return None,
+            LinkState::Live | LinkState::Replay | LinkState::Gap => {}
+        }
+        if let Some((since, reason)) = &progress.refused
+            && is_overdue(*since)
+        {
+            return Some(StreamProblem::Refused(Arc::clone(reason)));
+        }
+        let log = self.remote_logs.get(&key)?;
+        let is_disconnected = is_overdue(progress.received_at) && !log.is_paused(stream.partition);
+        is_disconnected.then(|| StreamProblem::Disconnected(log.last_error.clone()))
     }
 }

@@ -1,17 +1,11 @@
 //! Why a replication stream makes no progress. `atoll lag`, `atoll status`, the log and the metrics
 //! report it.
 
-use super::{RegionLinks, incoming_stream::IncomingStream};
-use proto::id::StreamKey;
 use replication::{
     MonotonicMicros,
     link::{BlockReason, LinkState},
 };
 use std::sync::Arc;
-
-/// A stream that does not progress for this long has a problem. Heartbeats arrive four times a
-/// second, and reading continues by itself after a short interruption.
-const PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
 
 /// The reason why a replication stream makes no progress.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,35 +79,5 @@ impl StreamProgress {
     pub(super) fn record_refusal(&mut self, now: MonotonicMicros, reason: String) {
         let since = self.refused.as_ref().map_or(now, |(since, _)| *since);
         self.refused = Some((since, reason.into()));
-    }
-}
-
-impl RegionLinks {
-    /// Returns why an incoming stream makes no progress, if it makes none.
-    pub(super) fn find_problem(
-        &self,
-        key: StreamKey,
-        stream: &IncomingStream,
-        now: MonotonicMicros,
-    ) -> Option<StreamProblem> {
-        let is_overdue = |since| now.since(since) >= PROGRESS_TIMEOUT;
-        let progress = &stream.progress;
-        match stream.link.state() {
-            LinkState::Blocked(reason) => {
-                let is_overdue = progress.blocked_since.is_some_and(is_overdue);
-                return is_overdue.then_some(StreamProblem::Blocked(reason));
-            }
-            // The link waits for a copy of the rows, and reads nothing meanwhile.
-            LinkState::Snapshot => return None,
-            LinkState::Live | LinkState::Replay | LinkState::Gap => {}
-        }
-        if let Some((since, reason)) = &progress.refused
-            && is_overdue(*since)
-        {
-            return Some(StreamProblem::Refused(Arc::clone(reason)));
-        }
-        let log = self.remote_logs.get(&key)?;
-        let is_disconnected = is_overdue(progress.received_at) && !log.is_paused(stream.partition);
-        is_disconnected.then(|| StreamProblem::Disconnected(log.last_error.clone()))
     }
 }

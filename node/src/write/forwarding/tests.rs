@@ -5,13 +5,14 @@ use super::*;
 use crate::{
     dispatcher::PeerDispatcher,
     metadata::region_view::RegionView,
-    peer::raft_groups::LocalRaftGroups,
+    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
+    region_link::other_regions::OtherRegions,
     shard::{Confirmations, PartWriteRequest, ShardDriverEvent},
     write::{
         confirmations::ConfirmationWaiter,
         router::CrossRegionWrites,
         rpc::{
-            WriteClient,
+            WriteClient, WriteForwarder,
             tests::{
                 CLUSTER, DEFINITIONS, FakeNode, LONG, SHORT, batch_with, catalog_with_regions,
                 describe_outcomes, local_node, placement, shard_writer, written,
@@ -20,13 +21,16 @@ use crate::{
     },
 };
 use gateway::write::writer::{ShardWriter as _, WriteBatch, WriteBatchOutcome};
-use proto::{id::ShardId, token::ConsistencyToken};
-use std::collections::BTreeMap;
+use proto::{
+    id::{RegionId, ShardId},
+    token::ConsistencyToken,
+};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::mpsc;
 use transport::{
     clock::SystemClock,
     network::{Network, TcpNetwork},
-    peer::serve,
+    peer::{Mesh, serve},
 };
 
 const EU: RegionId = RegionId(1);

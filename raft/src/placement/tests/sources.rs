@@ -15,8 +15,9 @@ use proto::id::{Epoch, Incarnation, ProcessRunId, ShardId, SourceId, SourceParti
 
 const SOURCE: SourceId = SourceId(2);
 const PARTITION: SourcePartition = SourcePartition(3);
-const FIRST: (Incarnation, Epoch) = (Incarnation(1), Epoch(1));
-const SECOND: (Incarnation, Epoch) = (Incarnation(1), Epoch(2));
+const INCARNATION: Incarnation = Incarnation(1);
+const FIRST: Epoch = Epoch(1);
+const SECOND: Epoch = Epoch(2);
 
 /// A region with one shard, whose primary reads the partition in its second epoch.
 fn placement_with_reader() -> Placement {
@@ -31,7 +32,7 @@ fn placement_with_reader() -> Placement {
             },
         ),
         (
-            Some(FIRST),
+            Some((INCARNATION, FIRST)),
             ShardChange::Renew {
                 process_run: ProcessRunId(201),
             },
@@ -50,11 +51,11 @@ fn placement_with_reader() -> Placement {
     placement
 }
 
-fn save(placement: &mut Placement, fence: (Incarnation, Epoch), next_offset: u64) {
+fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
     let update = CheckpointUpdate {
         source: SOURCE,
         partition: PARTITION,
-        fence,
+        fence: (INCARNATION, epoch),
         checkpoint: SourceCheckpoint {
             topic: TopicIdentity::default(),
             next_offset,
@@ -74,10 +75,10 @@ fn change(placement: &mut Placement, command: SourceCommand) {
     );
 }
 
-fn stop(fence: (Incarnation, Epoch)) -> SourceCommand {
+fn stop(epoch: Epoch) -> SourceCommand {
     SourceCommand::Stop {
         partition: PARTITION,
-        fence,
+        fence: (INCARNATION, epoch),
         reason: "wrong schema".into(),
     }
 }

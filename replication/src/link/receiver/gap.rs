@@ -1,33 +1,14 @@
 //! How a region link handles missing entries.
 
-use super::{LinkEffect, ReadStart, ReceiverState, RegionLink, state::LossEvidence};
+use super::{
+    LinkEffect, ReadStart, ReceiverState, RegionLink,
+    state::{LossEvidence, OpenGap},
+};
 use crate::{
-    context::{MonotonicMicros, StepTime},
+    context::StepTime,
     limits::{GAP_READ_INTERVAL, GAP_TIMEOUT, REGION_COPY_RETRY},
 };
 use proto::token::StreamPosition;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct OpenGap {
-    since: MonotonicMicros,
-    read_at: MonotonicMicros,
-    /// The first read found nothing, and another one was requested.
-    is_read_again: bool,
-    /// The position of an entry or closed timestamp that arrived although earlier entries are
-    /// missing. Only the next entry closes such a gap. None if the gap is merely suspected. Then a
-    /// closed timestamp can close it as well.
-    proof: Option<StreamPosition>,
-}
-
-impl OpenGap {
-    pub(super) const fn evidence(&self) -> LossEvidence {
-        if self.proof.is_some() {
-            LossEvidence::Proof
-        } else {
-            LossEvidence::Suspicion
-        }
-    }
-}
 
 impl RegionLink {
     /// Handles evidence that entries before `position` are missing.

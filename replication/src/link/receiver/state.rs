@@ -1,7 +1,7 @@
 //! The states of a region link, as the protocol uses them and as operators see them, and the applied
 //! watermark of its stream.
 
-use super::{ReadStart, gap::OpenGap};
+use super::ReadStart;
 use crate::{context::MonotonicMicros, limits::GAP_READ_MARGIN};
 use proto::{
     hlc::Hlc,
@@ -47,6 +47,28 @@ pub(super) enum ReceiverState {
         requested_at: MonotonicMicros,
         evidence: LossEvidence,
     },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct OpenGap {
+    pub(super) since: MonotonicMicros,
+    pub(super) read_at: MonotonicMicros,
+    /// The first read found nothing, and another one was requested.
+    pub(super) is_read_again: bool,
+    /// The position of an entry or closed timestamp that arrived although earlier entries are
+    /// missing. Only the next entry closes such a gap. None if the gap is merely suspected. Then a
+    /// closed timestamp can close it as well.
+    pub(super) proof: Option<StreamPosition>,
+}
+
+impl OpenGap {
+    pub(super) const fn evidence(&self) -> LossEvidence {
+        if self.proof.is_some() {
+            LossEvidence::Proof
+        } else {
+            LossEvidence::Suspicion
+        }
+    }
 }
 
 /// How certain it is that entries are missing.

@@ -1,6 +1,6 @@
 //! Reads and writes of a file on the disk that injects faults.
 
-use super::{FaultFile, State, next_random, power_loss_error};
+use super::{FaultFile, State, power_loss_error};
 use crate::disk::{DiskFault, DiskFile, memory::SECTOR};
 use std::io;
 
@@ -51,7 +51,7 @@ impl DiskFile for FaultFile {
             let added_bytes =
                 (start + bytes.len()).saturating_sub(state.tree.inodes[&self.inode].current.len());
             state.check_space(added_bytes as u64)?;
-            let random = next_random(&mut state.random_state);
+            let random = proto::random::split_mix(&mut state.random_state);
             let content = state
                 .tree
                 .inodes
