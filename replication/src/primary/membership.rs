@@ -77,15 +77,15 @@ impl Primary {
         for peer in self.peers.values_mut() {
             let cannot_join = peer.is_failed(now) || peer.role != MemberRole::Joining;
             let target = peer.update_join_target(committed, now);
-            let is_close = !cannot_join && has_log_through(peer, target.max(epoch_entry_position));
+            let is_near = !cannot_join && has_log_through(peer, target.max(epoch_entry_position));
             if cannot_join {
                 peer.join_target = None;
             }
             match peer.join_progress {
-                JoinProgress::Required { .. } if !is_close => {
+                JoinProgress::Required { .. } if !is_near => {
                     peer.join_progress = JoinProgress::None;
                 }
-                JoinProgress::None if is_close && !is_another_joining => {
+                JoinProgress::None if is_near && !is_another_joining => {
                     // When this target expires, the next one is the commit point that waits for it.
                     peer.join_target = Some((target, now));
                     peer.join_progress = JoinProgress::Required {
