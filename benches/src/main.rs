@@ -16,14 +16,9 @@ mod store_engine;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use lookup::report::{self, ReportScope};
-use mimalloc::MiMalloc;
 use results::ResultRow;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use test_harness::broker::TransportArgument;
-
-/// The same allocator as in the `atoll` command, so that results are comparable.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum BenchmarkName {

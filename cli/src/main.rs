@@ -5,13 +5,9 @@ use cli::commands::{
     exit_status,
     help::parse_command_line,
 };
-use mimalloc::MiMalloc;
 use std::{io::IsTerminal as _, process::ExitCode};
 use tracing_subscriber::{EnvFilter, fmt::writer::MakeWriterExt as _};
 use transport::components::{RecentLog, runtime_builder};
-
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     let cli = parse_command_line();

@@ -98,6 +98,24 @@ pub fn format_table<const N: usize>(
     lines.join("\n")
 }
 
+/// Formats a staleness in microseconds. `format_seconds` decides how many digits it has.
+#[must_use]
+pub fn format_staleness(micros: Option<u64>, format_seconds: fn(u64) -> String) -> String {
+    micros.map_or_else(|| "unknown".to_owned(), format_seconds)
+}
+
+/// Formats the staleness with respect to each origin region, as `eu 0.008s, us unknown`.
+#[must_use]
+pub fn format_staleness_by_origin<'a>(
+    origins: impl Iterator<Item = (&'a str, Option<u64>)>,
+    format_seconds: fn(u64) -> String,
+) -> String {
+    let texts: Vec<String> = origins
+        .map(|(origin, micros)| format!("{origin} {}", format_staleness(micros, format_seconds)))
+        .collect();
+    texts.join(", ")
+}
+
 /// Shows how many parts are done, and how many rows they have: a bar on a terminal, otherwise a
 /// line for each tenth of the work.
 pub struct PartProgress {

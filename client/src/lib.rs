@@ -18,7 +18,7 @@ pub mod rows;
 pub mod test_gateway;
 pub mod tls;
 
-pub use proto::conversion::{InvalidValueError, value_json, value_text};
+pub use proto::conversion::{InvalidValueError, table_text, value_json, value_text};
 
 pub mod export;
 pub mod load;

@@ -34,9 +34,8 @@ use crate::{
     access::{Caller, Endpoint},
     error::ApiError,
 };
-pub use axum::serve::Listener;
+pub use axum::{Router, serve::Listener};
 use axum::{
-    Router,
     extract::State,
     http::header,
     response::{IntoResponse, Response},

@@ -25,13 +25,15 @@ mod warnings;
 
 use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
-    backup::restore::RestoreWriter,
-    clock::offsets::ClockOffsets,
     controllers::region_operations::RegionOperationDriver,
     endpoints::{audit_log, catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
+    membership::gossip::liveness::Liveness,
+};
+use data_plane::{
+    backup::restore::RestoreWriter,
+    clock::offsets::ClockOffsets,
     ingest::SourceOperator,
     maintenance::consistency_check::ConsistencyChecker,
-    membership::gossip::liveness::Liveness,
     metadata::{
         group::MetadataGroup, region_directory::RegionDirectory, region_view::RegionView,
         registry_client::RegistryClient,

@@ -4,6 +4,5 @@
 pub mod access_guard;
 pub mod audit_log;
 pub mod catalog_feed;
-pub mod listeners;
 pub mod readiness;
 pub mod tls;

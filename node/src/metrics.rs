@@ -3,7 +3,8 @@
 mod region;
 mod replication;
 
-use crate::{admin::AdminHandler, shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
+use crate::admin::AdminHandler;
+use data_plane::{shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},

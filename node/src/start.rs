@@ -13,20 +13,22 @@ pub mod single;
 
 use crate::{
     admin::{AdminHandler, debug_bundle::DebugBundle, tokens::TokenHandler},
-    background_tasks::BackgroundTasks,
-    clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
     config::{ClusterConfig, NodeConfig},
     controllers::region_activation,
-    endpoints::{access_guard, catalog_feed::CatalogFeed, listeners},
-    maintenance::expiry,
+    endpoints::{access_guard, catalog_feed::CatalogFeed},
     membership::{cluster_init, gossip::liveness::Liveness, node_registration},
-    metadata::{
-        MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
-    },
     start::running_node::RunningNode,
     start_error::{StartError, io},
 };
 use bound_listeners::{BoundListeners, ClientListeners};
+use data_plane::{
+    background_tasks::BackgroundTasks,
+    clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
+    maintenance::expiry,
+    metadata::{
+        MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
+    },
+};
 use gateway::{
     Readiness,
     access::AccessGuard,
@@ -382,27 +384,22 @@ impl PreJoinServers {
         let stop = watch::Sender::new(false);
         let stopping = || {
             let mut stop = stop.subscribe();
-            async move { drop(stop.wait_for(|stop| *stop).await) }
+            Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) })
         };
-        let http = listeners::HttpListener(Box::new(listeners.http.clone()));
+        let max_connections = listeners.limits.connections;
         let router = gateway::http::not_ready_router(readiness.subscribe());
-        let http = gateway::http::serve(router, http, listeners.limits.connections, stopping());
-        let grpc = listeners::connections(Box::new(listeners.grpc.clone()));
+        let http = listeners
+            .http
+            .serve_http(router, max_connections, stopping());
         let services = gateway::grpc::not_ready_services(&readiness.subscribe());
         let clock = Arc::clone(&components.clock);
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
-        let grpc = gateway::grpc::serve(
-            services,
-            AccessGuard::new(clock),
-            admission,
-            grpc,
-            listeners.limits.connections,
-            stopping(),
-        );
-        let servers = [
-            tokio::spawn(async move { drop(http.await) }),
-            tokio::spawn(grpc),
-        ];
+        let guard = AccessGuard::new(clock);
+        let grpc =
+            listeners
+                .grpc
+                .serve_grpc(services, guard, admission, max_connections, stopping());
+        let servers = [http, grpc].map(tokio::spawn);
         Self {
             readiness,
             stop,

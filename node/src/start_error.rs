@@ -1,6 +1,6 @@
 //! The error of a node's start, which the modules that `start` connects also return.
 
-use crate::metadata::MetadataError;
+use data_plane::metadata::MetadataError;
 use transport::{data_dir::DataDirError, security::CredentialsError};
 
 /// Why a node did not start.

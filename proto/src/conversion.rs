@@ -5,6 +5,7 @@
 //! if that would make it infinite. A time is rounded down to microseconds.
 
 pub mod source_number;
+pub mod table_text;
 pub mod value_json;
 pub mod value_text;
 

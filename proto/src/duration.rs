@@ -1,5 +1,5 @@
-//! The grammar of durations in commands, settings and HTTP requests: `250ms`, `1.5s`,
-//! `1m30s`, `7d`. Each of them adds its own limits and its own error message.
+//! The grammar of durations in commands, settings, definition files and HTTP requests: `250ms`,
+//! `1.5s`, `1m30s`, `7d`. Each of them adds its own limits and its own error message.
 
 use jiff::SignedDuration;
 use std::time::Duration;

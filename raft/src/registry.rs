@@ -1,6 +1,6 @@
 //! The registry: the state machine of the global Raft group.
 //!
-//! A definition file is parsed (`yaml`), validated (`validate`), compared with the state (`plan`),
+//! A definition file is parsed (`yaml`), validated (`validate`), compared with the state (`planner`),
 //! and applied by one command that has the same effect on every replica (`command`, `apply`).
 //! Gateways and nodes read the registry as a `catalog`. There is no IO, clock or async code here:
 //! each command contains its author and time.
@@ -10,26 +10,29 @@ pub mod literal;
 pub mod reference;
 
 pub mod definition;
-pub mod schema;
+mod schema;
 pub mod validate;
 pub mod yaml;
 
 pub mod access;
 pub mod history;
+pub mod object;
+pub mod plan;
 pub mod quota;
 pub mod region;
+pub mod restore;
 pub mod source;
 pub mod state;
 
 mod columns;
 
 mod apply;
+mod backup;
 pub mod command;
 mod define;
 mod export;
-pub mod plan;
+mod planner;
 mod region_lifecycle;
-pub mod restore;
 mod state_entries;
 
 pub mod catalog;

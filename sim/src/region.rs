@@ -12,12 +12,14 @@ mod clients;
 mod closed_timestamp_log;
 pub mod coverage;
 mod disks;
+mod fault_generator;
 mod fault_triggers;
 mod faults;
 mod operator;
 mod scenario_driver;
 mod scripted_scenarios;
 mod sequential_faults;
+mod status;
 
 pub use crate::outcome::RunError;
 pub use coverage::RareStateCounts;
@@ -38,9 +40,10 @@ use crate::{
     workload::WorkloadSchema,
 };
 use ::node::config::Durability;
+pub use fault_generator::{ScenarioName, UnknownScenarioError};
 use fault_triggers::FaultTriggers;
 use faults::NODES;
-pub use faults::{RegionFaults, ScenarioName, UnknownScenarioError};
+pub use faults::RegionFaults;
 use proto::limits::REQUEST_ID_WINDOW;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;
@@ -137,7 +140,9 @@ impl RegionScenario {
     #[must_use]
     pub fn faults(&self) -> RegionFaults {
         match self.durability {
-            Durability::Fsync => faults::generate(self.seed, &self.times(), self.fault_scenario),
+            Durability::Fsync => {
+                fault_generator::generate(self.seed, &self.times(), self.fault_scenario)
+            }
             Durability::Replicated => sequential_faults::generate(self.seed, &self.times()),
         }
     }

@@ -178,7 +178,7 @@ impl MultiRegionCluster {
     }
 
     /// Starts a killed node again with a failpoint that ends its process. See
-    /// `node/src/failpoint.rs`.
+    /// `data-plane/src/failpoint.rs`.
     pub fn restart_with_failpoint(&mut self, region: usize, node: usize, failpoint: Option<&str>) {
         let first_region_ports = self.regions[0].ports.clone();
         let RegionProcesses { name, nodes, ports } = &mut self.regions[region];

@@ -39,6 +39,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("test-harness", &[]),
     (
+        "data-plane",
+        &[
+            "test-harness",
+            "proto",
+            "wire",
+            "net",
+            "ingest",
+            "store",
+            "raft",
+            "replication",
+            "gateway",
+            "transport",
+        ],
+    ),
+    (
         "node",
         &[
             "test-harness",
@@ -51,6 +66,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "replication",
             "gateway",
             "transport",
+            "data-plane",
         ],
     ),
     (
@@ -67,6 +83,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "gateway",
             "transport",
             "client",
+            "data-plane",
             "node",
         ],
     ),
@@ -83,6 +100,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "gateway",
             "transport",
             "client",
+            "data-plane",
             "node",
         ],
     ),

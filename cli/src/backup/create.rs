@@ -9,15 +9,15 @@ use client::{
     gateway_client::{ClientError, GatewayClient},
     load::rate_limiter::RowRateLimiter,
 };
-use futures::{StreamExt as _, stream};
-use net::object_location::{ObjectLocation, ObjectStoreError};
-use node::backup::{
+use data_plane::backup::{
     manifest::{
         BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
         MANIFEST,
     },
     objects::{self, RowObjectBuilder},
 };
+use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::codec::DecodeError;
 use std::{
     collections::BTreeSet,

@@ -1,12 +1,12 @@
 //! Opens an existing backup, reads its definitions and verifies all its objects.
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
-use net::object_location::{ObjectLocation, ObjectStoreError};
-use node::backup::{
+use data_plane::backup::{
     manifest::{BackupManifest, BackupPart, MANIFEST, ManifestError},
     objects::{self, BackupObjectError},
 };
+use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
 use raft::registry::Registry;
 
 /// How many parts are verified at once.

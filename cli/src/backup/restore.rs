@@ -8,14 +8,12 @@ use client::{
     gateway_client::{ClientError, GatewayClient},
     request_id,
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node::{
-    backup::{
-        manifest::BackupPart,
-        objects::{self, BackupObjectError},
-    },
-    config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection},
+use data_plane::backup::{
+    manifest::BackupPart,
+    objects::{self, BackupObjectError},
 };
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use node::config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection};
 use proto::{codec::DecodeError, record::RecordView};
 use raft::registry::Registry;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Tests that damaged backups are detected, and that the error names the damaged object.
 
 use super::open::{Backup, OpenBackupError};
-use net::object_location::ObjectLocation;
-use node::backup::{
+use data_plane::backup::{
     manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError},
     objects::{self, RowObjectBuilder},
 };
+use net::object_location::ObjectLocation;
 use proto::{
     hlc::Hlc,
     id::{Position, RegionId, SchemaVersion, ViewId},

@@ -10,8 +10,8 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use client::value_text::format_micros;
+use data_plane::backup::manifest::BackupManifest;
 use net::object_location::ObjectLocation;
-use node::backup::manifest::BackupManifest;
 use serde_json::{Value as Json, json};
 use std::time::Instant;
 

@@ -11,7 +11,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
     definition::{self, ClientJoinKey},
-    duration, value_text,
+    duration, table_text, value_text,
 };
 use std::{
     collections::BTreeSet,
@@ -116,9 +116,9 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
     let deadline = arguments.deadline.unwrap_or(COMMAND_DEADLINE);
     let response = context.gateways.lookup(request, deadline).await?;
     let format_value = if io::stdout().is_terminal() {
-        value_text::format_short
+        table_text::format_short
     } else {
-        value_text::format
+        table_text::format
     };
     let event_times = arguments.event_times;
     context.output.print_result(

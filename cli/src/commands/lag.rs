@@ -2,7 +2,7 @@
 //! state of the replication streams between them.
 
 use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
-use crate::output::format_table;
+use crate::output::{format_staleness, format_staleness_by_origin, format_table};
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::lag_json::{LagJson, describe_blocked_streams};
@@ -60,9 +60,8 @@ fn format_lag(lag: &LagResponse) -> String {
     parts.join("\n\n")
 }
 
-fn format_staleness(micros: Option<u64>) -> String {
-    let format_seconds = |micros: u64| format!("{:.3}s", micros as f64 / 1e6);
-    micros.map_or_else(|| "unknown".to_owned(), format_seconds)
+fn format_seconds(micros: u64) -> String {
+    format!("{:.3}s", micros as f64 / 1e6)
 }
 
 fn origin_row(origin: &OriginLag, region: &str) -> [String; 3] {
@@ -76,7 +75,7 @@ fn origin_row(origin: &OriginLag, region: &str) -> [String; 3] {
     };
     [
         origin.origin.clone(),
-        format_staleness(origin.staleness_us),
+        format_staleness(origin.staleness_us, format_seconds),
         links,
     ]
 }
@@ -96,21 +95,12 @@ fn outbox_row(outbox: &OutboxLag, region: &str) -> [String; 4] {
 }
 
 fn node_row(node: &NodeLag) -> [String; 2] {
-    let staleness_by_origin: Vec<String> = node
-        .staleness
-        .iter()
-        .map(|staleness| {
-            format!(
-                "{} {}",
-                staleness.origin,
-                format_staleness(staleness.staleness_us)
-            )
-        })
-        .collect();
-    let staleness = match (node.reachable, staleness_by_origin.is_empty()) {
+    let origins = node.staleness.iter();
+    let origins = origins.map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
+    let staleness = match (node.reachable, node.staleness.is_empty()) {
         (false, _) => "does not answer".to_owned(),
         (true, true) => "has no readable shard".to_owned(),
-        (true, false) => staleness_by_origin.join(", "),
+        (true, false) => format_staleness_by_origin(origins, format_seconds),
     };
     [node.node.clone(), staleness]
 }

@@ -6,7 +6,7 @@ use super::{
     embedded_cluster::{RegionClient, STATUS_DEADLINE},
 };
 use crate::output::{format_table, lookup_output};
-use client::{duration, key_column::KeyColumnBuilder, value_text};
+use client::{duration, key_column::KeyColumnBuilder, table_text};
 use proto::{types::ScalarType, value::TypedValue};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -84,7 +84,7 @@ impl ScreenExample {
                     &shared,
                     &rows,
                     false,
-                    value_text::format_short
+                    table_text::format_short
                 )
             ),
             Err(error) => format!("One lookup in {region}, just now, failed:\n {error}"),

@@ -7,7 +7,7 @@
 use super::{InspectedItem, InspectionReport, rows};
 use bytes::Bytes;
 use client::value_text::format_micros;
-use node::backup::{
+use data_plane::backup::{
     manifest::{BackupManifest, BackupObject, BackupPart, MANIFEST},
     objects::{parse_checked_record, parse_shard, strip_header},
 };

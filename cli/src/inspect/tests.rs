@@ -5,11 +5,11 @@ use super::{
     topic,
 };
 use bytes::Bytes;
-use net::object_location::ObjectLocation;
-use node::backup::{
+use data_plane::backup::{
     manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST},
     objects::{self, RowObjectBuilder},
 };
+use net::object_location::ObjectLocation;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
     hlc::Hlc,

@@ -138,19 +138,8 @@ pub fn format_values(
 
 fn format_metadata(response: &LookupResponse) -> String {
     let stale = if response.stale { ", stale" } else { "" };
-    let staleness_by_origin: Vec<String> = response
-        .staleness
-        .iter()
-        .map(|staleness| {
-            format!(
-                "{} {}",
-                staleness.origin,
-                staleness
-                    .micros
-                    .map_or_else(|| "unknown".to_owned(), format_seconds)
-            )
-        })
-        .collect();
+    let origins = response.staleness.iter();
+    let origins = origins.map(|staleness| (staleness.origin.as_str(), staleness.micros));
     let format_regions = |label: &str, regions: &[String]| match regions {
         [] => String::new(),
         regions => format!(", {label} {}", regions.join(", ")),
@@ -160,7 +149,7 @@ fn format_metadata(response: &LookupResponse) -> String {
         response.region,
         format_regions("fetched from", &response.fetched_from),
         response.revision,
-        staleness_by_origin.join(", "),
+        super::format_staleness_by_origin(origins, format_seconds),
         format_regions("staleness excludes", &response.excluded_regions),
         value_text::encode_bytes(&response.token)
     )
@@ -258,6 +247,7 @@ fn format_seconds(micros: u64) -> String {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use client::table_text;
     use wire::v1::{OriginStaleness, Times, Type};
 
     fn lookup_response() -> LookupResponse {
@@ -337,7 +327,7 @@ mod tests {
             &shared,
             &rows,
             false,
-            value_text::format,
+            table_text::format,
         );
         let words = |line: usize| {
             text.lines()

@@ -7,7 +7,7 @@
 //! column.
 
 use super::event_time;
-use crate::{InvalidValueError, value_json, value_text};
+use crate::{InvalidValueError, table_text, value_json, value_text};
 use arrow_array::{
     AnyDictionaryArray, Array, ArrayRef,
     cast::AsArray,
@@ -114,7 +114,7 @@ pub fn read(
     match ty {
         FeatureType::Scalar(scalar) => read_scalar(array, row, scalar),
         FeatureType::List(_) | FeatureType::Vector(..) if is_text(array.data_type()) => {
-            text_at(array, row).map_or(Ok(TypedValue::Null), |text| value_text::parse(ty, text))
+            text_at(array, row).map_or(Ok(TypedValue::Null), |text| table_text::parse(ty, text))
         }
         FeatureType::List(scalar) => {
             let items = list_items(array, row).ok_or_else(|| type_error(array, ty))?;
@@ -532,7 +532,7 @@ mod tests {
     fn check_number(array: ArrayRef, digits: &str) {
         for ty in ["int32", "int64", "float32", "float64"] {
             let ty = ty.parse().unwrap();
-            let from_digits = value_text::parse(ty, digits);
+            let from_digits = table_text::parse(ty, digits);
             match read(&array, 0, ty) {
                 Ok(value) => assert_eq!(Ok(value), from_digits, "{array:?}"),
                 Err(InvalidValueError(message)) => assert!(

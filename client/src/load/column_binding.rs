@@ -10,7 +10,7 @@ use super::event_time::EventTimeColumn;
 use crate::{
     InvalidValueError,
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
-    value_text,
+    table_text, value_text,
 };
 use proto::{
     name::EVENT_TIME,
@@ -442,7 +442,7 @@ pub(super) fn parse_text(ty: FeatureType, text: &str) -> Result<TypedValue, Inva
         FeatureType::Scalar(ScalarType::Timestamp) => {
             value_text::parse_time(text).map(TypedValue::Timestamp)
         }
-        ty => value_text::parse(ty, text),
+        ty => table_text::parse(ty, text),
     }
 }
 

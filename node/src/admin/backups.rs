@@ -1,8 +1,8 @@
 //! Handles the admin calls for backups and restores.
 
 use super::AdminHandler;
-use crate::{metadata::registry_client::idempotency_key, scans::BackupPartReader};
 use bytes::Bytes;
+use data_plane::{metadata::registry_client::idempotency_key, scans::BackupPartReader};
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},

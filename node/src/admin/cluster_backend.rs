@@ -1,7 +1,7 @@
 //! Answers the gateway's queries about the cluster, which it serves over gRPC and HTTP.
 
 use super::{AdminHandler, failure_tolerance, nodes_with_store, shard_counts::ShardCounts, shards};
-use crate::lookup::RemoteRowCache;
+use data_plane::lookup::RemoteRowCache;
 use gateway::{
     cluster::{ClusterBackend, ErasureRetention},
     error::ApiError,

@@ -3,7 +3,9 @@
 //! replication streams.
 
 use super::lag::{NodeLagReport, writing_regions};
-use crate::{
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     peer::{
         encoding::{decode, encode},
         methods::{PeerCall, PeerCallHandler},
@@ -11,8 +13,6 @@ use crate::{
     region_link::stream_status::StreamStatusCache,
     shard::ShardStatusTable,
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use proto::id::{NodeId, RegionId};
 use raft::registry::Catalog;

@@ -6,7 +6,7 @@ use super::{
     AdminHandler,
     node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
 };
-use crate::metadata::registry_client::idempotency_key;
+use data_plane::metadata::registry_client::idempotency_key;
 use gateway::{error::ApiError, grpc::to_status};
 use proto::{
     id::Revision,

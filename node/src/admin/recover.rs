@@ -6,7 +6,7 @@ use super::{
     AdminHandler, node_name,
     replica_positions::{ReplicaPosition, ReplicaPositions},
 };
-use crate::metadata::registry_client::idempotency_key;
+use data_plane::metadata::registry_client::idempotency_key;
 use gateway::grpc::to_status;
 use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId};
 use raft::{

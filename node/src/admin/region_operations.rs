@@ -6,8 +6,8 @@ use super::{AdminHandler, dry_run_suffix};
 use crate::{
     config::{RegionConfigFile, RegionSection},
     membership::cluster_init::region_settings,
-    metadata::registry_client::idempotency_key,
 };
+use data_plane::metadata::registry_client::idempotency_key;
 use gateway::{
     access::{AuditNote, Caller},
     error::ApiError,

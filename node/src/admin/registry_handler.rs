@@ -4,12 +4,12 @@
 mod objects;
 mod responses;
 
-use crate::{
-    endpoints::catalog_feed::CatalogFeed,
+use crate::endpoints::catalog_feed::CatalogFeed;
+use async_trait::async_trait;
+use data_plane::{
     ingest::{SourceConnector, check_mappings},
     metadata::registry_client::{RegistryClient, idempotency_key},
 };
-use async_trait::async_trait;
 use futures::stream::{self, BoxStream, StreamExt};
 use gateway::{
     access::{AuditNote, Caller, Permission},

@@ -62,13 +62,11 @@ fn describe_move(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        admin::{
-            replica_positions::ReplicaPosition,
-            test_fixtures::{replica, shard_on},
-        },
-        snapshot_transfer::SnapshotProgress,
+    use crate::admin::{
+        replica_positions::ReplicaPosition,
+        test_fixtures::{replica, shard_on},
     };
+    use data_plane::snapshot_transfer::SnapshotProgress;
     use proto::id::{Epoch, Position};
     use std::sync::Arc;
 

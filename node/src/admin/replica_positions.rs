@@ -1,7 +1,9 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use crate::{
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     peer::{
         encoding::{decode, encode},
         methods::{PeerCall, PeerCallHandler},
@@ -9,8 +11,6 @@ use crate::{
     shard::ShardDriverEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use proto::id::{Epoch, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};

@@ -4,15 +4,15 @@
 mod report;
 
 use super::AdminHandler;
-use crate::{
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
     peer::{
         encoding::{decode, encode},
         methods::{PeerCall, PeerCallHandler},
     },
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},

@@ -4,7 +4,7 @@ use super::{
     node_name,
     replica_positions::{PositionReport, ReplicaPosition},
 };
-use crate::metadata::region_view;
+use data_plane::metadata::region_view;
 use proto::id::{NodeId, ReplicaId, ShardId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::BTreeMap;

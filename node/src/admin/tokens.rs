@@ -1,10 +1,8 @@
 //! Creates, revokes and lists access and join tokens. A caller needs administration rights on
 //! everything that a token grants.
 
-use crate::{
-    endpoints::access_guard::GuardRevision,
-    metadata::registry_client::{RegistryClient, idempotency_key},
-};
+use crate::endpoints::access_guard::GuardRevision;
+use data_plane::metadata::registry_client::{RegistryClient, idempotency_key};
 use gateway::{
     access::{AuditNote, Caller, Permission},
     error::ApiError,

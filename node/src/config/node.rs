@@ -4,6 +4,7 @@ use super::{
     region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
+use data_plane::shard::SyncPolicy;
 use proto::{limits, name::Name};
 use raft::registry::region::Durability;
 use serde::{Deserialize, Serialize};
@@ -328,6 +329,20 @@ pub struct StoreSection {
     /// give up sooner may shorten it.
     #[serde(skip)]
     pub deduplication_window: ConfigDuration,
+}
+
+impl StoreSection {
+    /// When written batches are synced.
+    #[must_use]
+    pub fn sync_policy(&self) -> SyncPolicy {
+        match self.durability {
+            Durability::Fsync => SyncPolicy::EachBatch,
+            Durability::Replicated => SyncPolicy::Periodic {
+                max_delay_micros: u64::try_from(self.sync_within.0.as_micros()).unwrap_or(u64::MAX),
+                max_unsynced_bytes: self.sync_bytes.0,
+            },
+        }
+    }
 }
 
 impl Default for StoreSection {

@@ -1,10 +1,11 @@
 //! The Kafka brokers and schema registries of sources, which the definitions name.
 
 use super::{
-    BrokerConfigError, NodeConfig, SourceBrokersSection, credentials::broker_config,
-    node::is_same_key, region::KafkaSection, units::ConfigDuration,
+    NodeConfig, SourceBrokersSection, credentials::broker_config, node::is_same_key,
+    region::KafkaSection, units::ConfigDuration,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use data_plane::kafka_settings::KafkaSettings;
 use raft::registry::region::KafkaConfig;
 use reqwest::{
     Certificate, Client,
@@ -36,22 +37,20 @@ impl SourceBrokersSection {
     }
 }
 
-impl NodeConfig {
-    /// Finds the brokers of a source: those with a name in this node's settings, or those of the
-    /// region.
-    pub fn source_brokers(
+impl KafkaSettings for NodeConfig {
+    fn region_brokers(&self, region: &str, kafka: &KafkaConfig) -> Result<BrokerConfig, String> {
+        broker_config(&format!("region {region}"), kafka, self).map_err(|error| error.to_string())
+    }
+
+    fn source_brokers(
         &self,
         name: Option<&str>,
         region_kafka: Option<&KafkaConfig>,
     ) -> Result<BrokerConfig, String> {
         let region = &self.node.region;
-        let resolve = |owner: &str, kafka: &KafkaConfig| {
-            let config = broker_config(owner, kafka, self);
-            config.map_err(|error: BrokerConfigError| error.to_string())
-        };
         let Some(name) = name else {
             return match region_kafka {
-                Some(kafka) => resolve(&format!("region {region}"), kafka),
+                Some(kafka) => self.region_brokers(region.as_str(), kafka),
                 None => Err(format!(
                     "the source names no brokers, and region {region} has no Kafka of its own; add brokers: NAME to the \
                      source, and a section [kafka.NAME] to the settings of the region's nodes"
@@ -63,14 +62,11 @@ impl NodeConfig {
         let (_, section) = section.ok_or_else(|| {
             format!("this node has no section [kafka.{name}]; add it to the settings of the region's nodes")
         })?;
-        resolve(
-            &format!("[kafka.{name}]"),
-            &section.as_region_kafka().to_registry(),
-        )
+        let kafka = section.as_region_kafka().to_registry();
+        broker_config(&format!("[kafka.{name}]"), &kafka, self).map_err(|error| error.to_string())
     }
 
-    /// Finds a schema registry by its name. Returns its URL and a client with its credentials.
-    pub fn schema_registry(&self, name: &str) -> Result<(String, Client), String> {
+    fn schema_registry(&self, name: &str) -> Result<(String, Client), String> {
         let mut sections = self.schema_registry.iter();
         let section = sections.find(|(section, _)| is_same_key(section, name));
         let (_, section) = section.ok_or_else(|| {

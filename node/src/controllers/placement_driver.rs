@@ -2,15 +2,15 @@
 //! sends proposals of primaries to the placement group and status reports to its voters, and runs
 //! the controller, which acts on the leader only.
 
-use crate::{
+use crate::shard_list::format_shards;
+use bytes::Bytes;
+use data_plane::{
     background_tasks::BackgroundTasks,
     metadata::{self, group::MetadataGroup, region_view},
     peer::methods,
     region_link::stream_status::StreamStatusCache,
     shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
-    shard_list::format_shards,
 };
-use bytes::Bytes;
 use proto::id::{NodeId, ProcessRunId, ReplicaId, ShardId};
 use raft::{
     group::PeerAddress,

@@ -2,7 +2,7 @@
 //! the leader of its placement group sets it to active in the registry. A region that is added
 //! later has to meet more conditions, see `region_operations`.
 
-use crate::metadata::group::MetadataGroup;
+use data_plane::metadata::group::MetadataGroup;
 use proto::id::RegionId;
 use raft::{
     placement::Placement,

@@ -6,15 +6,15 @@
 //! [`raft::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
-use crate::{
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     background_tasks::BackgroundTasks,
     dispatcher::PeerDispatcher,
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     peer::methods::{PeerCall, PeerCallHandler},
     shard::{RegionLinkEvent, ShardDriverEvent},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use proto::id::{NodeId, RegionId};
 use raft::{

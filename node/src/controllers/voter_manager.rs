@@ -8,10 +8,8 @@
 mod other_regions;
 
 use super::placement_driver::{change_voters, maintain_voters, set_voters};
-use crate::{
-    membership::gossip::liveness::Liveness,
-    metadata::{group::MetadataGroup, region_directory::RegionDirectory},
-};
+use crate::membership::gossip::liveness::Liveness;
+use data_plane::metadata::{group::MetadataGroup, region_directory::RegionDirectory};
 use futures::future::join_all;
 use proto::id::NodeId;
 use raft::{

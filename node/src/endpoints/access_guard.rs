@@ -1,9 +1,7 @@
 //! Keeps the gateway's access guard up to date with the access tokens in the registry.
 
-use crate::{
-    background_tasks::BackgroundTasks, endpoints::audit_log,
-    metadata::registry_client::RegistryClient,
-};
+use crate::endpoints::audit_log;
+use data_plane::{background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient};
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use proto::id::Revision;
 use std::{sync::Arc, time::Duration};

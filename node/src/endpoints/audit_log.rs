@@ -1,7 +1,7 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
 //! most eight files of 8 MiB. The newest file has no number.
 
-use crate::background_tasks::BackgroundTasks;
+use data_plane::background_tasks::BackgroundTasks;
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
 use raft::group::BlockingExecutor;
 use std::{

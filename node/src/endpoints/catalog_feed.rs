@@ -1,7 +1,7 @@
 //! Passes the newest definitions to the gateway. The node's shards receive them first, so that no
 //! write reaches a primary in this process with a schema that the primary does not know.
 
-use crate::{
+use data_plane::{
     background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
     shard::ShardDriverEvent,
 };

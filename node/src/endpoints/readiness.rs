@@ -1,6 +1,6 @@
 //! Decides whether this process is ready for traffic, and if not, what it waits for.
 
-use crate::{
+use data_plane::{
     background_tasks::BackgroundTasks,
     clock::monitored_clock::MonitoredClock,
     metadata::region_view::RegionView,
@@ -168,7 +168,8 @@ pub fn count_unreadable_shards(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admin::test_fixtures::region, shard::ReplicaStatus};
+    use crate::admin::test_fixtures::region;
+    use data_plane::shard::ReplicaStatus;
     use replication::ReplicaRole;
 
     #[test]

@@ -6,10 +6,10 @@
 //! answers that it is waiting to join.
 
 use crate::{
-    background_tasks::BackgroundTasks,
     config::{NodeConfig, TlsSection},
     start_error::StartError,
 };
+use data_plane::background_tasks::BackgroundTasks;
 use std::{
     fs, io,
     path::Path,

@@ -8,15 +8,13 @@
 //! An address only says where to look for a node. In a secure cluster, whoever answers there has to
 //! present the certificate of that node, and only a member can tell its address.
 
-use crate::{
-    config::NodeConfig,
-    peer::{
-        methods::{PeerCall, PeerCallHandler},
-        raft_groups::LocalRaftGroups,
-    },
-};
+use crate::config::NodeConfig;
 use async_trait::async_trait;
 use bytes::Bytes;
+use data_plane::peer::{
+    methods::{PeerCall, PeerCallHandler},
+    raft_groups::LocalRaftGroups,
+};
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use proto::id::NodeId;

@@ -1,15 +1,13 @@
 //! Initializes a cluster at an empty node: the call of `atoll init`, its handler, and the checks of
 //! the settings.
 
-use crate::{
-    config::{
-        ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
-        RegionSection, TlsSection,
-    },
-    peer::methods::{PeerCall, PeerCallHandler},
+use crate::config::{
+    ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
+    RegionSection, TlsSection,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use data_plane::peer::methods::{PeerCall, PeerCallHandler};
 use proto::{
     id::{ClusterId, NodeId, ProcessRunId},
     shard::{ShardHashAlgorithm, Sharding},

@@ -2,13 +2,13 @@
 //! longer reaches any voter of its groups.
 
 use super::cluster_init::removed_region_message;
-use crate::{
-    config::NodeConfig,
+use crate::config::NodeConfig;
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo},
     peer::methods::{PeerCall, PeerCallHandler},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use proto::id::{ClusterId, NodeId};
 use raft::{group::PeerAddress, placement::Placement, registry::Registry};
 use serde::{Deserialize, Serialize};

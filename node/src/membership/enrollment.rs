@@ -10,12 +10,12 @@ mod renewal;
 
 pub use client::{certificate_request, load_credentials, request_credentials};
 
-use crate::{
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_plane::{
     metadata::{group::MetadataGroup, region_directory::RegionDirectory},
     peer::methods::{PeerCall, PeerCallHandler},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use parking_lot::RwLock;
 use proto::id::{ClusterId, NodeId};
 use raft::{

@@ -7,12 +7,12 @@
 pub mod liveness;
 pub mod node_info;
 
-use crate::{background_tasks::BackgroundTasks, metadata::region_view::RegionView};
 use async_trait::async_trait;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
     spawn_chitchat, transport::Transport,
 };
+use data_plane::{background_tasks::BackgroundTasks, metadata::region_view::RegionView};
 use liveness::{Liveness, NodeLiveness};
 use node_info::{NodeInfo, NodeUsage};
 use parking_lot::Mutex;

@@ -2,10 +2,8 @@
 //! the mesh.
 
 use super::cluster_join::find_groups_through_seeds;
-use crate::{
-    config::{NodeConfig, NodeRole},
-    metadata::group::MetadataGroup,
-};
+use crate::config::{NodeConfig, NodeRole};
+use data_plane::metadata::group::MetadataGroup;
 use proto::id::StoreId;
 use raft::{
     placement::{

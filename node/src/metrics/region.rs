@@ -1,7 +1,8 @@
 //! Metrics of the region, as this node sees it: metadata groups, clock offsets, other regions and
 //! shard roles.
 
-use crate::{admin::AdminHandler, region_link::other_regions::CrossRegionCallKind};
+use crate::admin::AdminHandler;
+use data_plane::region_link::other_regions::CrossRegionCallKind;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},

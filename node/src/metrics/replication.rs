@@ -1,10 +1,8 @@
 //! Metrics of the replication between regions: the staleness of this node's shards with respect to
 //! each region, and the streams of the shards whose primary is here.
 
-use crate::{
-    admin::{AdminHandler, NodeLagReport, ReportedLinkState},
-    shard::{RecordOutcome, ReplicationCounts},
-};
+use crate::admin::{AdminHandler, NodeLagReport, ReportedLinkState};
+use data_plane::shard::{RecordOutcome, ReplicationCounts};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},

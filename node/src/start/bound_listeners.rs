@@ -3,11 +3,12 @@
 //! It also decides how many connections the listeners accept.
 
 use crate::{
-    background_tasks::BackgroundTasks,
     config::NodeConfig,
-    endpoints::{listeners::SharedListener, tls::GatewayTls},
+    endpoints::tls::GatewayTls,
     start_error::{StartError, io},
 };
+use data_plane::background_tasks::BackgroundTasks;
+use data_plane::listeners::SharedListener;
 use net::connection_limits::MAX_CONNECTIONS;
 use std::{net::SocketAddr, sync::Arc};
 use transport::{

@@ -3,14 +3,16 @@
 use super::{NodeEnvironment, bound_listeners::ClientListeners, shard_runtime::ShardRuntime};
 use crate::{
     admin::{AdminHandler, registry_handler::RegistryHandler},
+    config::{FeastCompat, NodeConfig, NodeRole},
+    metrics,
+};
+use data_plane::lookup::RemoteRowCacheCapacity;
+use data_plane::{
     background_tasks::BackgroundTasks,
     backup::restore::{RestoreHandler, RestoreWriter},
-    config::{FeastCompat, NodeConfig, NodeRole},
-    endpoints::listeners,
     ingest::{IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, SourceOperator},
     lookup::{CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, ReplicaFetcher},
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
-    metrics,
     peer::methods::PeerCall,
     scans::{BackupReader, ShardScanner},
     write::{
@@ -127,7 +129,10 @@ impl<'a> GatewayStartup<'a> {
         let erase_within = runtime.store.settings().erase_within;
         let open_cache = || {
             RemoteRowCache::new(
-                self.settings.remote_read_cache,
+                RemoteRowCacheCapacity {
+                    memory_bytes: self.settings.remote_read_cache.memory.0,
+                    disk_bytes: self.settings.remote_read_cache.disk.0,
+                },
                 folder,
                 erase_within,
                 Arc::clone(&self.components.clock),
@@ -295,30 +300,8 @@ impl<'a> GatewayStartup<'a> {
         let router = gateway::http::router(gateway);
         let (guard, admission) = (self.guard.clone(), Arc::clone(gateway.admission()));
         let (stop_grpc, stop_http) = (background.wait_for_stop(), background.wait_for_stop());
-        background.serve(async move {
-            let connections = listeners::connections(Box::new(grpc));
-            gateway::grpc::serve(
-                services,
-                guard,
-                admission,
-                connections,
-                max_connections,
-                stop_grpc,
-            )
-            .await;
-        });
-        background.serve(async move {
-            if let Err(error) = gateway::http::serve(
-                router,
-                listeners::HttpListener(Box::new(http)),
-                max_connections,
-                stop_http,
-            )
-            .await
-            {
-                tracing::error!(%error, "the HTTP server failed; clients can no longer connect to it");
-            }
-        });
+        background.serve(grpc.serve_grpc(services, guard, admission, max_connections, stop_grpc));
+        background.serve(http.serve_http(router, max_connections, stop_http));
         addresses
     }
 }

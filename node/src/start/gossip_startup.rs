@@ -2,10 +2,12 @@
 
 use super::{NodeEnvironment, shard_runtime::ShardRuntime};
 use crate::{
-    background_tasks::BackgroundTasks,
     membership::gossip::{self, liveness::Liveness, node_info::NodeUsage},
-    shard::{ShardDriverEvent, ShardStatusTable},
     start_error::{StartError, io},
+};
+use data_plane::{
+    background_tasks::BackgroundTasks,
+    shard::{ShardDriverEvent, ShardStatusTable},
 };
 use proto::id::{ClusterId, NodeId};
 use raft::placement::RegisteredNode;

@@ -6,14 +6,16 @@
 mod cluster_membership;
 
 use crate::{
-    background_tasks::BackgroundTasks,
     config::{ClusterConfig, NodeConfig, NodeRole},
     membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
-    metadata::{MetadataError, MetadataGroups, group::MetadataGroup, placement_policy},
-    peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
     start_error::io,
 };
 use cluster_membership::GroupStartup;
+use data_plane::{
+    background_tasks::BackgroundTasks,
+    metadata::{MetadataError, MetadataGroups, group::MetadataGroup, placement_policy},
+    peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
+};
 use gateway::Readiness;
 use proto::id::{NodeId, RegionId};
 use raft::{

@@ -4,11 +4,8 @@
 use super::NodeEnvironment;
 use crate::{
     admin::replica_positions::PositionCollector,
-    background_tasks::BackgroundTasks,
-    clock::offsets::{ClockHandler, ClockOffsets},
     config::NodeConfig,
     controllers::voter_manager::VoterManager,
-    dispatcher::PeerDispatcher,
     membership::{
         address_exchange::AddressExchange,
         cluster_init::{InitHandler, InitRequest},
@@ -20,6 +17,12 @@ use crate::{
         gossip::liveness::Liveness,
         node_registration,
     },
+    start_error::StartError,
+};
+use data_plane::{
+    background_tasks::BackgroundTasks,
+    clock::offsets::{ClockHandler, ClockOffsets},
+    dispatcher::PeerDispatcher,
     metadata::{
         MetadataGroups,
         group::MetadataStateHandler,
@@ -29,7 +32,6 @@ use crate::{
     peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     shard::{self, ShardDriverEvent},
     snapshot_transfer::SnapshotProgressMap,
-    start_error::StartError,
     write::{part_attempt::LocalShardWriter, rpc::WriteHandler},
 };
 use proto::id::{ClusterId, ProcessRunId};

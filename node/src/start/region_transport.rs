@@ -2,7 +2,8 @@
 //! cluster's founding record says.
 
 use super::{NodeEnvironment, shard_runtime::ShardRuntime};
-use crate::{
+use crate::start_error::{StartError, io};
+use data_plane::{
     background_tasks::BackgroundTasks,
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     region_link::{
@@ -13,7 +14,6 @@ use crate::{
     shard::{
         Confirmations, OwnStreamTable, RegionCopyCommand, RegionLinkDependencies, ShardDriverEvent,
     },
-    start_error::{StartError, io},
 };
 use proto::id::RegionId;
 use raft::registry::region::LinkTransport;
@@ -144,7 +144,7 @@ impl RegionTransport {
             executor,
             self.kafka,
         );
-        background.spawn(fetcher.run(self.copy_command_queue));
+        fetcher.start(self.copy_command_queue, background);
         let cluster = runtime.mesh.local_node().cluster.cluster();
         let cluster = cluster.expect("a node with metadata belongs to a cluster");
         let Some(endpoint) = self.endpoint else {
@@ -162,7 +162,7 @@ impl RegionTransport {
                 clock,
                 erase_within: runtime.store.settings().erase_within,
             };
-            background.spawn(uploader.run());
+            uploader.start(background);
             return;
         };
         let server = DirectLogServer {
@@ -172,6 +172,6 @@ impl RegionTransport {
             region: runtime.region.clone(),
             blocking: executor,
         };
-        background.spawn(server.serve(endpoint));
+        server.start(endpoint, background);
     }
 }

@@ -1,21 +1,18 @@
-//! A running node, the loop that maintains its store, and how it stops.
+//! A running node, and how it stops.
 
-use crate::{
+use data_plane::{
     background_tasks::{BackgroundTasks, STOP_TIMEOUT},
-    maintenance::store_maintenance::StoreMaintenance,
     metadata::MetadataGroups,
-    shard::{ShardDriverEvent, ShardStatusTable},
+    shard::ShardDriverEvent,
 };
 use futures::future::join;
 use gateway::Readiness;
 use proto::id::NodeId;
-use raft::group::BlockingExecutor;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-use store::Store;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use transport::storage::NodeStorage;
 
@@ -28,12 +25,6 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stop waits until other nodes lead the metadata groups. Their voters accept another
 /// leader after the lease of the present one.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before the store is checked again for maintenance work if there was none.
-const MAINTENANCE_PAUSE: Duration = Duration::from_millis(200);
-/// The same if nothing was written since the last check.
-const IDLE_MAINTENANCE_PAUSE: Duration = Duration::from_secs(1);
-/// The niceness of the thread that maintains the store.
-const MAINTENANCE_NICENESS: i32 = 10;
 
 /// A running node.
 pub struct RunningNode {
@@ -165,88 +156,5 @@ impl RunningNode {
         self.groups.regional.stop().await;
         self.groups.global.stop().await;
         drop(self.storage);
-    }
-}
-
-impl BackgroundTasks {
-    /// Runs the store's maintenance, one step at a time.
-    pub fn spawn_store_maintenance(
-        &mut self,
-        store: Arc<Store>,
-        table: ShardStatusTable,
-        executor: BlockingExecutor,
-    ) {
-        let mut maintenance = MaintenanceLoop::new(store, table);
-        match executor {
-            BlockingExecutor::Inline => self.spawn(async move {
-                loop {
-                    let pause = maintenance.step();
-                    tokio::task::yield_now().await;
-                    sleep(pause).await;
-                }
-            }),
-            BlockingExecutor::Threads => {
-                let (running, stopped) = std::sync::mpsc::channel::<()>();
-                let run = move || {
-                    lower_thread_priority();
-                    let is_running = |pause| {
-                        stopped.recv_timeout(pause)
-                            == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-                    };
-                    while is_running(maintenance.step()) {}
-                };
-                let thread = std::thread::Builder::new().name("maintenance".into());
-                thread
-                    .spawn(run)
-                    .expect("the operating system can start a thread");
-                let stopping = self.wait_for_stop();
-                self.spawn(async move {
-                    stopping.await;
-                    drop(running);
-                });
-            }
-        }
-    }
-}
-
-/// Lets lookups and writes come first when the machine is busy.
-fn lower_thread_priority() {
-    // On Linux this changes the calling thread only.
-    if let Err(error) = rustix::process::setpriority_process(None, MAINTENANCE_NICENESS) {
-        tracing::debug!(%error, "the priority of the maintenance thread could not be lowered");
-    }
-}
-
-/// The steps of the store's maintenance, and the pauses between them.
-struct MaintenanceLoop {
-    store: Arc<Store>,
-    table: ShardStatusTable,
-    maintenance: StoreMaintenance,
-    /// The bytes that were appended to the log until the last step.
-    checked_bytes: u64,
-}
-
-impl MaintenanceLoop {
-    fn new(store: Arc<Store>, table: ShardStatusTable) -> Self {
-        Self {
-            store,
-            table,
-            maintenance: StoreMaintenance::default(),
-            checked_bytes: 0,
-        }
-    }
-
-    /// Runs one step, and returns the pause before the next one.
-    fn step(&mut self) -> Duration {
-        let appended_bytes = self.table.appended_bytes();
-        let (maintenance, had_work) = self.maintenance.step(&self.store, appended_bytes);
-        self.maintenance = maintenance;
-        let is_idle = appended_bytes == self.checked_bytes;
-        self.checked_bytes = appended_bytes;
-        match (had_work, is_idle) {
-            (true, _) => Duration::ZERO,
-            (false, false) => MAINTENANCE_PAUSE,
-            (false, true) => IDLE_MAINTENANCE_PAUSE,
-        }
     }
 }

@@ -8,16 +8,20 @@ use crate::{
         lag_collector::LagCollector, replica_positions::PositionCollector,
         row_explainer::RowExplainer,
     },
-    background_tasks::BackgroundTasks,
-    clock::offsets::ClockOffsets,
     controllers::{
         placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
         region_operations::RegionOperationDriver,
     },
-    dispatcher::PeerDispatcher,
     endpoints::readiness::{self, ReadinessSources},
+    start_error::StartError,
+};
+use data_plane::{
+    background_tasks::BackgroundTasks,
+    clock::offsets::ClockOffsets,
+    dispatcher::PeerDispatcher,
     ingest::{SourceConnector, SourceOperator, SourceProgressTable},
     lookup::{FetchHandler, LocalShardReader},
+    maintenance::store_maintenance,
     maintenance::{
         consistency_check::ConsistencyChecker,
         corruption_repair::{CorruptionRepairer, RepairHandler},
@@ -32,10 +36,9 @@ use crate::{
     shard::{
         self, Confirmations, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
         ShardDriverDependencies, ShardDriverEvent, ShardProposal, ShardStatusTable,
-        SnapshotRequest, SyncPolicy, WritePreparer,
+        SnapshotRequest, WritePreparer,
     },
     snapshot_transfer::{self, SnapshotProgressMap},
-    start_error::StartError,
     write::{confirmations::ConfirmationHandler, part_attempt::LocalShardWriter},
 };
 use gateway::Readiness;
@@ -132,7 +135,7 @@ pub(super) async fn start_shards(
         now: components.clock.now(),
         status_table: table.clone(),
         links,
-        sync_policy: SyncPolicy::from_config(&settings.store),
+        sync_policy: settings.store.sync_policy(),
         injected_bug: components.injected_bug,
     });
     let end = run_driver(
@@ -142,7 +145,12 @@ pub(super) async fn start_shards(
         components,
         background,
     );
-    background.spawn_store_maintenance(Arc::clone(&store), table.clone(), components.blocking);
+    store_maintenance::start(
+        Arc::clone(&store),
+        table.clone(),
+        components.blocking,
+        background,
+    );
     let placement_driver = new_placement_driver(
         components,
         groups,
@@ -300,7 +308,9 @@ impl ShardRuntime {
         );
         self.peers
             .register(PeerCall::Digest, Arc::new(checker.clone()));
-        background.spawn(checker.clone().run_scrubber(Arc::clone(global)));
+        checker
+            .clone()
+            .start_scrubber(Arc::clone(global), background);
         let explainer = RowExplainer(checker.clone());
         self.peers
             .register(PeerCall::Row, Arc::new(explainer.clone()));
@@ -493,7 +503,7 @@ fn start_corruption_repair(
     let in_sync_peers = Arc::new(move |shard| region.others_in_sync(shard));
     let repairer =
         CorruptionRepairer::new(Arc::clone(store), Arc::clone(mesh), in_sync_peers, executor);
-    background.spawn(repairer.run());
+    repairer.start(background);
 }
 
 /// Creates the driver of the region's placement. It passes the placement to the shards, and the

@@ -1,8 +1,10 @@
 //! Tests of the conversions. Each JSON example is read both as text and after it is parsed.
 
 use super::{
-    InvalidValueError, value_json,
-    value_text::{self, format_micros, format_short, format_timestamp, parse_time},
+    InvalidValueError,
+    table_text::{self, format_short},
+    value_json,
+    value_text::{self, format_micros, format_timestamp, parse_time},
 };
 use crate::{
     types::{FeatureType, ScalarType},
@@ -14,14 +16,14 @@ use serde_json::{Value as Json, json};
 
 fn check_text(ty: &str, text: &str, expected: TypedValue) {
     assert_eq!(
-        value_text::parse(ty.parse().unwrap(), text),
+        table_text::parse(ty.parse().unwrap(), text),
         Ok(expected),
         "{text}"
     );
 }
 
 fn check_text_refused(ty: &str, text: &str, part: &str) {
-    let message = value_text::parse(ty.parse().unwrap(), text).unwrap_err().0;
+    let message = table_text::parse(ty.parse().unwrap(), text).unwrap_err().0;
     assert!(message.contains(part), "{message}");
 }
 

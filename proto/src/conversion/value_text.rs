@@ -1,21 +1,16 @@
-//! Converts values from and to text: keys on the command line, fields of CSV files, cells of tables
-//! and strings in JSON.
+//! Converts scalars from and to text: keys on the command line, fields of tables and strings in
+//! JSON.
 //!
 //! Numbers are parsed directly as their declared type, and never as a wider type first.
 
-use super::{InvalidValueError, value_json};
-use crate::{
-    time::EPOCH,
-    types::{FeatureType, ScalarType},
-    value::TypedValue,
-};
+use super::InvalidValueError;
+use crate::{time::EPOCH, types::ScalarType, value::TypedValue};
 use base64::{
     Engine as _,
     alphabet::STANDARD,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use jiff::{SignedDuration, civil::DateTime};
-use serde_json::Value as Json;
 use std::str::FromStr;
 
 /// Encodes with padding, and decodes with or without it.
@@ -23,20 +18,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-
-/// Parses `text` as a value of type `ty`. Lists and vectors are JSON arrays.
-pub fn parse(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueError> {
-    match ty {
-        FeatureType::Scalar(scalar) => parse_scalar(scalar, text),
-        FeatureType::List(_) | FeatureType::Vector(..) => match value_json::parse(ty, text)? {
-            TypedValue::Null => Err(InvalidValueError::new(
-                text,
-                format_args!("is not a value of type {ty}"),
-            )),
-            value => Ok(value),
-        },
-    }
-}
 
 /// Parses `text` as one scalar.
 pub fn parse_scalar(scalar: ScalarType, text: &str) -> Result<TypedValue, InvalidValueError> {
@@ -181,29 +162,4 @@ pub fn format_micros(micros: i64) -> String {
 
 fn to_date_time(micros: i64) -> Option<DateTime> {
     EPOCH.checked_add(SignedDuration::from_micros(micros)).ok()
-}
-
-/// Formats a value for a table.
-#[must_use]
-pub fn format(value: &TypedValue) -> String {
-    match value {
-        TypedValue::Null => "null".to_owned(),
-        TypedValue::String(text) => text.clone(),
-        TypedValue::Timestamp(micros) => format_micros(*micros),
-        TypedValue::Bytes(bytes) => encode_bytes(bytes),
-        value => value_json::render(value).to_string(),
-    }
-}
-
-/// Formats a value for a terminal. Of a long list or vector, only the first values and the length are
-/// shown.
-#[must_use]
-pub fn format_short(value: &TypedValue) -> String {
-    const MAX_VALUES: usize = 4;
-    match value_json::render(value) {
-        Json::Array(values) if values.len() > MAX_VALUES => {
-            format!("[{}, {}, … {}]", values[0], values[1], values.len())
-        }
-        _ => format(value),
-    }
 }

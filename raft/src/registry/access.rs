@@ -7,7 +7,6 @@ mod secret;
 
 pub use secret::{InvalidTokenError, TokenSecret};
 
-use super::state::Registry;
 use proto::{
     id::{NodeId, TokenId},
     limits::{GRANTS_PER_TOKEN, TOKEN_NAME_BYTES, TOKENS},
@@ -233,8 +232,8 @@ impl AccessToken {
     }
 }
 
-impl Registry {
-    pub(super) fn enable_access_control(&mut self, security: ClusterSecurity) -> Vec<String> {
+impl AccessControl {
+    pub(super) fn enable(&mut self, security: ClusterSecurity) -> Vec<String> {
         let ClusterSecurity {
             authority,
             administrator,
@@ -243,9 +242,9 @@ impl Registry {
             "first token {}: {}",
             administrator.id, administrator.purpose
         );
-        self.access.authority = Some(authority);
+        self.authority = Some(authority);
         let id = administrator.id;
-        self.access.tokens.insert(id, Arc::new(administrator));
+        self.tokens.insert(id, Arc::new(administrator));
         vec![summary]
     }
 
@@ -254,13 +253,13 @@ impl Registry {
         token: AccessToken,
         at_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
-        if self.access.authority.is_none() {
+        if self.authority.is_none() {
             let message = "this cluster is open and uses no tokens; to use them, create a cluster with cluster.secure = true";
             return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
         }
         token.check()?;
         self.remove_expired_tokens(at_millis);
-        if self.access.tokens.contains_key(&token.id) {
+        if self.tokens.contains_key(&token.id) {
             let message = format!("token {} already exists", token.id);
             return Err(RequestError::for_field(
                 ErrorReason::InvalidRequest,
@@ -268,7 +267,7 @@ impl Registry {
                 message,
             ));
         }
-        if self.access.tokens.len() >= TOKENS {
+        if self.tokens.len() >= TOKENS {
             let message = format!("a cluster has at most {TOKENS} tokens; revoke some");
             return Err(RequestError::new(ErrorReason::Quota, message));
         }
@@ -276,7 +275,7 @@ impl Registry {
             "create token {} ({}): {}",
             token.id, token.name, token.purpose
         );
-        self.access.tokens.insert(token.id, Arc::new(token));
+        self.tokens.insert(token.id, Arc::new(token));
         Ok(vec![summary])
     }
 
@@ -285,10 +284,10 @@ impl Registry {
             let others = tokens.values().filter(|token| token.id != id);
             !others.into_iter().any(|token| token.is_administrator())
         };
-        let Some(token) = self.access.tokens.get(&id) else {
+        let Some(token) = self.tokens.get(&id) else {
             return Err(unknown_token_error(id));
         };
-        if token.is_administrator() && is_last_administrator(&self.access.tokens) {
+        if token.is_administrator() && is_last_administrator(&self.tokens) {
             let message = "this is the last token that administers the cluster; create another one before it is revoked";
             return Err(RequestError::for_field(
                 ErrorReason::IncompatibleChange,
@@ -297,7 +296,7 @@ impl Registry {
             ));
         }
         let summary = format!("revoke token {id} ({}): {}", token.name, token.purpose);
-        self.access.tokens.remove(&id);
+        self.tokens.remove(&id);
         Ok(vec![summary])
     }
 
@@ -313,14 +312,9 @@ impl Registry {
             |message: String| RequestError::for_field(ErrorReason::Forbidden, "token", message);
         let has_other_key =
             |joined: &JoinedNode| joined.node == node.node && joined.public_key != node.public_key;
-        let mut joined = self
-            .access
-            .tokens
-            .values()
-            .filter_map(|token| token.joined_node());
+        let mut joined = self.tokens.values().filter_map(|token| token.joined_node());
         let is_known_with_other_key = joined.any(has_other_key);
         let token = self
-            .access
             .tokens
             .get_mut(&id)
             .ok_or_else(|| unknown_token_error(id))?;
@@ -358,8 +352,7 @@ impl Registry {
 
     fn remove_expired_tokens(&mut self, at_millis: u64) {
         let oldest_listed_millis = at_millis.saturating_sub(EXPIRED_TOKEN_RETENTION_MILLIS);
-        self.access
-            .tokens
+        self.tokens
             .retain(|_, token| !token.is_expired(oldest_listed_millis));
     }
 }

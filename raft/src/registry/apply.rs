@@ -3,15 +3,16 @@
 
 use super::{
     command::{RegistryCommand, RegistryOutcome, RegistryRequest},
-    history::HistoryEntry,
     plan::{OmittedObjects, RegistryPlan},
+    quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
-    state::{Registry, View},
+    state::{HistoryEntry, Registry, View},
 };
 use proto::{
     conversion::value_text::format_micros,
     id::{NodeId, RegionId, Revision, ViewId},
     limits::REGIONS,
+    name::Name,
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -151,7 +152,7 @@ impl Registry {
                 .map(|mut descriptions| {
                     descriptions.extend(
                         security
-                            .map(|security| self.enable_access_control(security))
+                            .map(|security| self.access.enable(security))
                             .unwrap_or_default(),
                     );
                     descriptions
@@ -181,8 +182,8 @@ impl Registry {
             RegistryRequest::RaiseExpiryWatermarks { watermarks } => {
                 Ok(self.raise_expiry_watermarks(&watermarks, at_millis))
             }
-            RegistryRequest::CreateToken { token } => self.create_token(token, at_millis),
-            RegistryRequest::RevokeToken { id } => self.revoke_token(id),
+            RegistryRequest::CreateToken { token } => self.access.create_token(token, at_millis),
+            RegistryRequest::RevokeToken { id } => self.access.revoke_token(id),
             RegistryRequest::SetQuota { project, quota } => self.set_quota(&project, quota),
             RegistryRequest::AnnounceRestore { source } => self.announce_restore(source),
             RegistryRequest::Restore { source, registry } => self.begin_restore(source, *registry),
@@ -190,7 +191,9 @@ impl Registry {
                 backup_id,
                 loaded_parts,
             } => self.record_restore_progress(&backup_id, loaded_parts),
-            RegistryRequest::UseJoinToken { id, node } => self.use_join_token(id, node, at_millis),
+            RegistryRequest::UseJoinToken { id, node } => {
+                self.access.use_join_token(id, node, at_millis)
+            }
         };
         descriptions
             .map(|words| (words, None))
@@ -342,6 +345,32 @@ impl Registry {
         Ok(vec![format!(
             "group {number} of region {} created by node {created_by}",
             region.settings.name
+        )])
+    }
+
+    fn set_quota(&mut self, project: &Name, quota: Quota) -> Result<Vec<String>, RequestError> {
+        quota.check()?;
+        let known = self.projects.iter().find(|(_, name)| *name == project);
+        let Some((id, _)) = known else {
+            let message =
+                format!("there is no project {project}; `atoll registry list` shows all projects");
+            return Err(RequestError::for_field(
+                ErrorReason::UnknownProject,
+                "project",
+                message,
+            ));
+        };
+        let (id, before) = (*id, self.quota(*id));
+        if before == quota {
+            return Ok(Vec::new());
+        }
+        if quota.is_unlimited() {
+            self.quotas.remove(&id);
+        } else {
+            self.quotas.insert(id, Arc::new(quota));
+        }
+        Ok(vec![format!(
+            "quota of project {project}: {quota}, before {before}"
         )])
     }
 

@@ -6,8 +6,9 @@
 use super::{
     apply::ChangeSummary,
     command::BreakingChanges,
-    plan::{DefinitionAction, OmittedObjects, RegistryPlan},
-    state::{ObjectRevisions, Registry},
+    object::ObjectRevisions,
+    plan::{DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
+    state::Registry,
 };
 use proto::{
     id::Revision,
@@ -164,7 +165,7 @@ fn changed_objects<'a, K: Ord + Copy, V>(
 /// proceed.
 fn breaking_change_errors(plan: &RegistryPlan) -> Vec<RequestError> {
     let broken = plan.changes.iter().filter(|change| change.breaks_readers);
-    let refusal = |change: &super::plan::RegistryChange| {
+    let refusal = |change: &RegistryChange| {
         let readers = if !change.read_by.is_empty() {
             format!("services that read it: {}", change.read_by.join(", "))
         } else if change.object.starts_with("service ") {

@@ -1,6 +1,6 @@
 //! Definition files: what a person declares about a project.
 //!
-//! This module has only the model. `yaml` parses it, `validate` checks one file, and `plan`
+//! This module has only the model. `yaml` parses it, `validate` checks one file, and `planner`
 //! compares it with the registry. A field that a file omits is `None` and keeps its present
 //! setting.
 
@@ -12,14 +12,16 @@ use super::{
     source::{SourceDefinition, ViewSourceDefinition},
 };
 use proto::{
+    limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY},
     name::Name,
     schema::Combine,
     shard::EntityDistribution,
     types::{FeatureType, ScalarType},
     version::OrderBy,
 };
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
 
 /// One definition file, or one YAML document of a file: objects of one project.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -50,7 +52,7 @@ pub struct EntityDefinition {
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
     /// The join keys.
-    #[schemars(schema_with = "schema::keys")]
+    #[schemars(schema_with = "keys_schema")]
     pub keys: Vec<KeyDefinition>,
     /// The join keys that choose the shard; all of them by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -137,7 +139,7 @@ pub struct ViewDefinition {
     #[serde(default, rename = "from", skip_serializing_if = "Option::is_none")]
     pub source: Option<ViewSourceDefinition>,
     /// The features of the view.
-    #[schemars(schema_with = "schema::features")]
+    #[schemars(schema_with = "features_schema")]
     pub features: Vec<FeatureDefinition>,
 }
 
@@ -273,9 +275,27 @@ impl JsonSchema for ViewResidency {
         "Regions".into()
     }
 
-    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         schema::regions(generator)
     }
+}
+
+/// Returns the JSON Schema of definition files as it is published.
+#[must_use]
+pub fn json_schema() -> Value {
+    let mut schema = schemars::schema_for!(DefinitionFile).to_value();
+    schema["title"] = json!("Atoll definition file");
+    schema
+}
+
+fn keys_schema(generator: &mut SchemaGenerator) -> Schema {
+    let key = generator.subschema_for::<KeyDefinition>();
+    schema::list(&key, 1, KEYS_PER_ENTITY)
+}
+
+fn features_schema(generator: &mut SchemaGenerator) -> Schema {
+    let feature = generator.subschema_for::<FeatureDefinition>();
+    schema::list(&feature, 1, FEATURES_PER_VIEW)
 }
 
 /// Reads a feature's default as a value even if it is null, so that null differs from an absent

@@ -1,6 +1,7 @@
-//! Lengths of time as definition files write them: `30d`, `7d`, `10m`, `500ms`, `none`.
+//! Lengths of time as definition files write them: `30d`, `1h30m`, `500ms`, `none`.
 //!
-//! Files, commands and the stored state all use this text, so that they read the same.
+//! The grammar is that of [`proto::duration`]. Commands and the stored state have one whole number
+//! and one unit, such as `90m`, which every release reads.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,7 @@ pub enum DurationLimit {
 /// The error for a text that is not a length of time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not a length of time; write a whole number and a unit (ms, s, m, h, d), such as 30d{or_none}"
+    "{text:?} is not a length of time; write numbers with units (ms, s, m, h, d) that add up to whole milliseconds and at most 100 years, such as 30d or 1h30m{or_none}"
 )]
 pub struct InvalidDurationError {
     text: String,
@@ -62,11 +63,9 @@ impl HumanDuration {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let (_, unit_millis) = UNITS.into_iter().find(|(name, _)| *name == unit.trim())?;
-        let millis = number.parse::<u64>().ok()?.checked_mul(unit_millis)?;
-        (millis <= LONGEST_MILLIS).then_some(Self(millis))
+        let duration = proto::duration::parse(text)?;
+        let span = Self(u64::try_from(duration.as_millis()).ok()?);
+        (span.duration() == duration && span.0 <= LONGEST_MILLIS).then_some(span)
     }
 }
 
@@ -105,7 +104,7 @@ fn shortened(text: &str) -> String {
 impl FromStr for HumanDuration {
     type Err = InvalidDurationError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::parse(text.trim()).ok_or_else(|| InvalidDurationError {
+        Self::parse(text).ok_or_else(|| InvalidDurationError {
             text: shortened(text),
             or_none: "",
         })
@@ -122,7 +121,7 @@ impl FromStr for DurationLimit {
             text: shortened(text),
             or_none: ", or none",
         };
-        HumanDuration::parse(text.trim())
+        HumanDuration::parse(text)
             .map(Self::Within)
             .ok_or_else(invalid)
     }
@@ -155,8 +154,11 @@ macro_rules! as_text {
     };
 }
 
-as_text!(HumanDuration, "^[0-9]+ ?(ms|s|m|h|d)$");
-as_text!(DurationLimit, "^(none|[0-9]+ ?(ms|s|m|h|d))$");
+as_text!(HumanDuration, "^([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+$");
+as_text!(
+    DurationLimit,
+    "^(none|([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+)$"
+);
 
 #[cfg(test)]
 mod tests {
@@ -170,6 +172,8 @@ mod tests {
             ("90m", "90m"),
             ("1500ms", "1500ms"),
             ("0s", "0s"),
+            (" 007 d ", "7d"),
+            ("36500d", "36500d"),
         ] {
             let span: HumanDuration = text.parse().unwrap();
             assert_eq!(span.to_string(), printed);
@@ -180,13 +184,23 @@ mod tests {
     }
 
     #[test]
+    fn sums_and_fractions_are_stored_with_one_unit() {
+        for (text, stored) in [("1h30m", "90m"), ("1d 12h", "36h"), ("1.5h", "90m")] {
+            let limit: DurationLimit = text.parse().unwrap();
+            assert_eq!(serde_json::to_value(limit).unwrap(), stored);
+        }
+    }
+
+    #[test]
     fn invalid_durations_are_refused() {
         for text in [
             "",
             "30",
             "d",
             "-1d",
-            "1.5h",
+            "1h30",
+            "1.5ms",
+            "1us",
             "30 days",
             "99999999999999999999s",
             "40000d",

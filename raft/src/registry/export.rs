@@ -9,8 +9,9 @@ use super::{
         ViewDefinition, ViewResidency,
     },
     duration::DurationLimit,
+    object::ObjectInfo,
     source::{Source, SourceDefinition, SourceOptions},
-    state::{ALL_REGIONS, Entity, Feature, ObjectInfo, Registry, Service, View, ViewOptions},
+    state::{ALL_REGIONS, Entity, Feature, Registry, Service, View, ViewOptions},
 };
 use proto::{
     id::{ProjectId, Revision},

@@ -6,16 +6,13 @@
 
 use super::{
     command::RegistryOutcome,
-    plan::RegistryPlan,
-    source::Source,
-    state::{Entity, Registry, Service, View},
+    state::{HistoryEntry, PreviousObject, Registry},
 };
 use crate::state_machine::IdempotencyKey;
 use proto::{
-    id::{EntityId, ProjectId, Revision, ServiceId, SourceId, ViewId},
+    id::{ProjectId, Revision},
     reason::{ErrorReason, RequestError},
 };
-use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -26,51 +23,6 @@ pub const HISTORY_REVISIONS: usize = 1_000;
 /// The largest stored size of the history, in bytes. A node that joins receives the complete
 /// registry, and each process keeps it in memory.
 pub const HISTORY_BYTES: u64 = 16 << 20;
-
-/// One recorded change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct HistoryEntry {
-    /// The revision that the change created.
-    pub revision: Revision,
-    /// The caller, as the gateway identified them.
-    pub author: String,
-    /// When the gateway accepted the request, by its clock.
-    pub at_millis: u64,
-    /// The changes as text.
-    pub changes: Vec<String>,
-    /// The plan, for changes of definitions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan: Option<RegistryPlan>,
-    /// The request that made the change, if its client may repeat it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idempotency_key: Option<IdempotencyKey>,
-    /// The changed objects as they were before, for a rollback.
-    pub previous_objects: Vec<PreviousObject>,
-    /// Whether the system raised expiry watermarks. Successive entries of this kind are combined.
-    #[serde(default)]
-    pub raises_watermarks: bool,
-    /// The stored size of this entry, measured when it was recorded; 0 in entries without this
-    /// field.
-    #[serde(default)]
-    pub bytes: u64,
-}
-
-/// An entity, source, view or service as it was before a change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum PreviousObject {
-    /// The entity did not exist.
-    NoEntity(EntityId),
-    /// The source did not exist.
-    NoSource(SourceId),
-    /// The view did not exist.
-    NoView(ViewId),
-    /// The service did not exist.
-    NoService(ServiceId),
-    Entity(Arc<Entity>),
-    Source(Arc<Source>),
-    View(Arc<View>),
-    Service(Arc<Service>),
-}
 
 impl HistoryEntry {
     /// Adds the changes of an earlier entry to other objects than those of this one.

@@ -1,19 +1,6 @@
-//! The difference between definition files and the registry: the changes, the readers that they
-//! break, the refusals, and what to do instead.
-//!
-//! Planning makes the changes in a copy of the registry. Applying the plan replaces the registry by
-//! that copy, so a plan shows exactly what will happen. Nothing here writes to the registry itself.
+//! A plan: the difference between definition files and the registry. It has the changes, the
+//! readers that they break, and the refusals with what to do instead. `planner` makes it.
 
-mod draft;
-mod entity;
-mod feature;
-mod omitted;
-mod service;
-mod source;
-mod view;
-
-use super::{definition::DefinitionFile, state::Registry};
-use draft::PlanDraft;
 use proto::{id::Revision, name::Name, reason::RequestError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -148,36 +135,4 @@ pub fn shorten_list(text: &str) -> String {
     }
     let shown = items[..SHOWN_ITEMS].join(", ");
     format!("{shown} and {} more", items.len() - SHOWN_ITEMS)
-}
-
-impl Registry {
-    /// Plans the application of `files` to the present state.
-    #[must_use]
-    pub fn plan(&self, files: &[DefinitionFile], omitted_objects: OmittedObjects) -> RegistryPlan {
-        self.draft(files, omitted_objects).0
-    }
-
-    /// Returns the plan and the registry after it. That registry is only valid if the plan is
-    /// possible.
-    #[must_use]
-    pub fn draft(
-        &self,
-        files: &[DefinitionFile],
-        omitted_objects: OmittedObjects,
-    ) -> (RegistryPlan, Self) {
-        let mut draft = PlanDraft::new(self, omitted_objects);
-        for file in files {
-            draft.validate_file(file);
-        }
-        if draft.plan.is_possible() {
-            files.iter().for_each(|file| draft.plan_entities(file));
-            files.iter().for_each(|file| draft.plan_sources(file));
-            files.iter().for_each(|file| draft.plan_views(file));
-            files.iter().for_each(|file| draft.plan_services(file));
-            draft.registry.add_column_types();
-            draft.handle_omitted();
-            draft.check_view_sources();
-        }
-        draft.finish()
-    }
 }

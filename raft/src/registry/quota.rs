@@ -1,13 +1,8 @@
 //! The request limits of a project. Each gateway enforces its share of them.
 
-use super::state::Registry;
-use proto::{
-    id::ProjectId,
-    name::Name,
-    reason::{ErrorReason, RequestError},
-};
+use proto::reason::{ErrorReason, RequestError};
 use serde::{Deserialize, Serialize};
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 /// The request limits of a project in each region, per second. An absent field means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,11 +19,11 @@ pub struct Quota {
 }
 
 impl Quota {
-    fn is_unlimited(&self) -> bool {
+    pub(super) fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
 
-    fn check(&self) -> Result<(), RequestError> {
+    pub(super) fn check(&self) -> Result<(), RequestError> {
         let fields = [
             ("lookups_per_second", self.lookups),
             ("rows_per_second", self.rows),
@@ -68,45 +63,5 @@ impl fmt::Display for Quota {
             }
         }
         Ok(())
-    }
-}
-
-impl Registry {
-    pub(super) fn set_quota(
-        &mut self,
-        project: &Name,
-        quota: Quota,
-    ) -> Result<Vec<String>, RequestError> {
-        quota.check()?;
-        let known = self.projects.iter().find(|(_, name)| *name == project);
-        let Some((id, _)) = known else {
-            let message =
-                format!("there is no project {project}; `atoll registry list` shows all projects");
-            return Err(RequestError::for_field(
-                ErrorReason::UnknownProject,
-                "project",
-                message,
-            ));
-        };
-        let (id, before) = (*id, self.quota(*id));
-        if before == quota {
-            return Ok(Vec::new());
-        }
-        if quota.is_unlimited() {
-            self.quotas.remove(&id);
-        } else {
-            self.quotas.insert(id, Arc::new(quota));
-        }
-        Ok(vec![format!(
-            "quota of project {project}: {quota}, before {before}"
-        )])
-    }
-
-    /// The request limits of a project.
-    #[must_use]
-    pub fn quota(&self, project: ProjectId) -> Quota {
-        self.quotas
-            .get(&project)
-            .map_or_else(Quota::default, |quota| **quota)
     }
 }

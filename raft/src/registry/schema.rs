@@ -1,22 +1,17 @@
-//! The JSON Schema of definition files. It covers the rules that a schema can express.
+//! The JSON Schemas of the fields in definition files, with the rules that a schema can express.
 //!
-//! `validate` and `plan` check the others: duplicate names, defaults that do not fit their types,
+//! `validate` and `planner` check the others: duplicate names, defaults that do not fit their types,
 //! references to missing objects. Tests compare the schema with the parser.
 
-use super::definition::DefinitionFile;
-use proto::limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, NAME_BYTES, REGIONS};
+use proto::limits::{FEATURES_PER_LOOKUP, KEYS_PER_ENTITY, NAME_BYTES, REGIONS};
 use schemars::{Schema, SchemaGenerator, json_schema};
-use serde_json::{Value, json};
+use serde_json::json;
 
+pub(super) const MAX_LABEL_BYTES: usize = 256;
+pub(super) const MAX_TAGS: usize = 32;
+/// The limit of Kafka for the name of a topic.
+pub(super) const TOPIC_BYTES: usize = 249;
 const SCALARS: &str = "bool|int32|int64|float32|float64|string|bytes|timestamp";
-
-/// Returns the schema as it is published.
-#[must_use]
-pub fn json_schema() -> Value {
-    let mut schema = schemars::schema_for!(DefinitionFile).to_value();
-    schema["title"] = json!("Atoll definition file");
-    schema
-}
 
 fn name_pattern() -> String {
     format!("[a-z][a-z0-9_]{{0,{}}}", NAME_BYTES - 1)
@@ -27,17 +22,12 @@ pub(super) fn name(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "pattern": pattern, "not": { "const": "event_time" } })
 }
 
-fn list(items: &Schema, min_items: usize, max_items: usize) -> Schema {
+pub(super) fn list(items: &Schema, min_items: usize, max_items: usize) -> Schema {
     json_schema!({ "type": "array", "items": items, "minItems": min_items, "maxItems": max_items })
 }
 
 fn or_null(schema: &Schema) -> Schema {
     json_schema!({ "anyOf": [schema, { "type": "null" }] })
-}
-
-pub(super) fn keys(generator: &mut SchemaGenerator) -> Schema {
-    let key = generator.subschema_for::<super::definition::KeyDefinition>();
-    list(&key, 1, KEYS_PER_ENTITY)
 }
 
 pub(super) fn key_type(_: &mut SchemaGenerator) -> Schema {
@@ -69,11 +59,6 @@ pub(super) fn feature_type(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "pattern": pattern })
 }
 
-pub(super) fn features(generator: &mut SchemaGenerator) -> Schema {
-    let feature = generator.subschema_for::<super::definition::FeatureDefinition>();
-    list(&feature, 1, FEATURES_PER_VIEW)
-}
-
 pub(super) fn version(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "integer", "minimum": 1, "maximum": u16::MAX, "default": 1 })
 }
@@ -99,7 +84,7 @@ pub(super) fn optional_name(generator: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn topic(_: &mut SchemaGenerator) -> Schema {
-    let pattern = format!("^[a-zA-Z0-9._-]{{1,{}}}$", super::validate::TOPIC_BYTES);
+    let pattern = format!("^[a-zA-Z0-9._-]{{1,{TOPIC_BYTES}}}$");
     json_schema!({ "type": "string", "pattern": pattern })
 }
 
@@ -138,8 +123,8 @@ pub(super) fn regions(generator: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn tags(_: &mut SchemaGenerator) -> Schema {
-    let tag = json_schema!({ "type": "string", "minLength": 1, "maxLength": super::validate::MAX_LABEL_BYTES });
-    let mut tags = list(&tag, 0, super::validate::MAX_TAGS);
+    let tag = json_schema!({ "type": "string", "minLength": 1, "maxLength": MAX_LABEL_BYTES });
+    let mut tags = list(&tag, 0, MAX_TAGS);
     tags.insert("uniqueItems".into(), json!(true));
     or_null(&tags)
 }

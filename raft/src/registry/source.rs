@@ -4,7 +4,7 @@
 //! fields of the records it takes. Only nodes know brokers and passwords, by the names that are
 //! given here.
 
-use super::{schema, state::ObjectRevisions};
+use super::{object::ObjectRevisions, schema};
 use jiff::Timestamp;
 use proto::{
     id::{ProjectId, RegionId, SourceId},

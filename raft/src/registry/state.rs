@@ -9,14 +9,16 @@ use super::{
     access::AccessControl,
     definition::RemoteReads,
     duration::{DurationLimit, HumanDuration},
-    history::HistoryEntry,
     literal::Literal,
+    object::{ObjectInfo, ObjectRevisions},
+    plan::RegistryPlan,
     quota::Quota,
     reference::FeatureReference,
     region::{ClusterSettings, Region, RegionState},
     restore::RestoreProgress,
     source::{Source, ViewSource},
 };
+use crate::state_machine::IdempotencyKey;
 use proto::{
     id::{
         EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ServiceId,
@@ -129,29 +131,6 @@ pub struct Entity {
     pub info: ObjectInfo,
     #[serde(default)]
     pub revisions: ObjectRevisions,
-}
-
-/// Information for people about an object.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct ObjectInfo {
-    /// The person or team to contact.
-    #[serde(default)]
-    pub owner: String,
-    #[serde(default)]
-    pub description: String,
-    /// Labels for searches.
-    #[serde(default)]
-    pub tags: Vec<String>,
-}
-
-/// The revisions that created and last changed an object; 0 for an object that was created before
-/// revisions were recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct ObjectRevisions {
-    /// The revision that created the object.
-    pub created: Revision,
-    /// The revision that last changed its definition.
-    pub changed: Revision,
 }
 
 /// One join key.
@@ -283,6 +262,51 @@ pub struct ServiceColumn {
     /// The view version that the column is read from.
     pub view: ViewId,
     pub feature: FeatureId,
+}
+
+/// One recorded change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryEntry {
+    /// The revision that the change created.
+    pub revision: Revision,
+    /// The caller, as the gateway identified them.
+    pub author: String,
+    /// When the gateway accepted the request, by its clock.
+    pub at_millis: u64,
+    /// The changes as text.
+    pub changes: Vec<String>,
+    /// The plan, for changes of definitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<RegistryPlan>,
+    /// The request that made the change, if its client may repeat it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The changed objects as they were before, for a rollback.
+    pub previous_objects: Vec<PreviousObject>,
+    /// Whether the system raised expiry watermarks. Successive entries of this kind are combined.
+    #[serde(default)]
+    pub raises_watermarks: bool,
+    /// The stored size of this entry, measured when it was recorded; 0 in entries without this
+    /// field.
+    #[serde(default)]
+    pub bytes: u64,
+}
+
+/// An entity, source, view or service as it was before a change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum PreviousObject {
+    /// The entity did not exist.
+    NoEntity(EntityId),
+    /// The source did not exist.
+    NoSource(SourceId),
+    /// The view did not exist.
+    NoView(ViewId),
+    /// The service did not exist.
+    NoService(ServiceId),
+    Entity(Arc<Entity>),
+    Source(Arc<Source>),
+    View(Arc<View>),
+    Service(Arc<Service>),
 }
 
 impl Feature {
@@ -420,6 +444,14 @@ impl Registry {
             source.is_some_and(|source| source.id == id)
         };
         self.views.values().filter(is_fed)
+    }
+
+    /// The request limits of a project.
+    #[must_use]
+    pub fn quota(&self, project: ProjectId) -> Quota {
+        self.quotas
+            .get(&project)
+            .map_or_else(Quota::default, |quota| **quota)
     }
 
     /// Finds a region by name.

@@ -3,10 +3,9 @@
 use super::{
     access::AccessControl,
     command::{RegistryCommand, RegistryOutcome},
-    history::HistoryEntry,
     region::ClusterSettings,
     restore::RestoreProgress,
-    state::{NextIds, Registry},
+    state::{HistoryEntry, NextIds, Registry},
 };
 use crate::state_machine::{
     InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,

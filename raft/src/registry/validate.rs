@@ -1,6 +1,6 @@
 //! Validates one definition file on its own: names, types, sizes, duplicates.
 //!
-//! It does not know the registry. `plan` checks everything that depends on existing objects.
+//! It does not know the registry. `planner` checks everything that depends on existing objects.
 
 use super::{
     definition::{
@@ -8,6 +8,7 @@ use super::{
         ViewResidency,
     },
     reference::FeatureReference,
+    schema::{MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
 };
 use proto::{
@@ -22,10 +23,6 @@ use std::{collections::BTreeSet, fmt};
 /// The limit for the entities, views or services in one file, so that a person can still review it.
 pub const OBJECTS_PER_FILE: usize = 2_000;
 const DESCRIPTION_BYTES: usize = 4 << 10;
-pub(super) const MAX_LABEL_BYTES: usize = 256;
-pub(super) const MAX_TAGS: usize = 32;
-/// The limit of Kafka for the name of a topic.
-pub(super) const TOPIC_BYTES: usize = 249;
 /// The limit for the text of a schema, since every node receives it.
 const SCHEMA_BYTES: usize = 256 << 10;
 /// The limit for the stored text of a default, since every gateway receives it.

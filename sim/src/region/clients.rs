@@ -1,13 +1,12 @@
 //! The clients of a run: those that load the region, and one that looks up every row through every
 //! gateway after each fault.
 
-use super::{faults::NODES, scenario_driver::ScenarioDriver};
+use super::{faults::NODES, scenario_driver::ScenarioDriver, status::gateway_address};
 use crate::{
     client::RecordingClient,
     history::RecordEventError,
     random::Random,
     shared_history::{self, SCHEMA, SharedHistory, StartedHistory},
-    simulation::node,
     workload::{WorkloadConfig, WorkloadGenerator},
 };
 use proto::time::EventTime;
@@ -49,11 +48,6 @@ pub fn connect_client(
         random,
     );
     Ok(client.with_gateways(other_gateways))
-}
-
-/// The gRPC address of a node's gateway.
-pub fn gateway_address(index: usize) -> String {
-    format!("{}:{}", node::node_name(index), node::GRPC_PORT)
 }
 
 #[derive(Clone)]

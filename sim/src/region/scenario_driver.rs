@@ -9,7 +9,7 @@ use super::{
     closed_timestamp_log::CLOSED_TIMESTAMP_MESSAGE,
     coverage::{self, CONFIGURED_MESSAGE, RareStateCounts},
     faults::NODES,
-    operator,
+    status,
 };
 use crate::{
     faults::{Host, HostFault},
@@ -207,7 +207,7 @@ impl ScenarioDriver {
 
     /// Waits until every gateway reports that every shard is fully replicated.
     pub async fn wait_until_fully_replicated(&self) {
-        while !operator::is_fully_replicated().await {
+        while !status::is_fully_replicated().await {
             sleep(STATUS_INTERVAL).await;
         }
     }

@@ -4,8 +4,8 @@
 use super::{
     LogRetentionMode,
     faults::{NODES, random_duration, shuffle_hosts},
-    operator,
     scenario_driver::{ObservedShards, ScenarioDriver, ScenarioScript, others},
+    status,
 };
 use crate::{
     faults::{Host, HostFault},
@@ -94,7 +94,7 @@ async fn growth_unknown_to_primary(driver: ScenarioDriver, mut random: Random) {
         .wait_for(|shards| others(joiner).any(|host| is_only_in_sync_replica(shards, host)))
         .await;
     // The leader of the placement group is the first node that knows that a set has grown.
-    let leader = operator::wait_for_leader_among(others(joiner)).await;
+    let leader = status::wait_for_leader_among(others(joiner)).await;
     let Some(primary) = others(joiner).find(|host| *host != leader) else {
         return;
     };
@@ -140,7 +140,7 @@ async fn disk_replaced_in_sync(driver: ScenarioDriver, mut random: Random) {
 /// configuration, unless the connections ended meanwhile. It logs the timestamp as closed although
 /// it is no longer the primary. This is correct, because the successor keeps the promises.
 async fn paused_during_close_round(driver: ScenarioDriver, mut random: Random) {
-    let leader = operator::wait_for_leader_among((0..NODES).map(Host)).await;
+    let leader = status::wait_for_leader_among((0..NODES).map(Host)).await;
     let primary = others(leader).nth(random.next_below(2) as usize);
     let primary = primary.expect("each host has two others");
     let shard = driver
@@ -191,7 +191,7 @@ async fn wrong_clocks(driver: ScenarioDriver, mut random: Random) {
             HostFault::SetClock(host, 0),
         );
     };
-    let leader = operator::wait_for_leader_among((0..NODES).map(Host)).await;
+    let leader = status::wait_for_leader_among((0..NODES).map(Host)).await;
     for host in [leader].into_iter().chain(others(leader)) {
         let error = random.next_below(CLOCK_ERRORS_MILLIS.len() as u64) as usize;
         set_clock(host, CLOCK_ERRORS_MILLIS[error]);
@@ -263,7 +263,7 @@ async fn stale_tail_promoted(driver: ScenarioDriver, mut random: Random) {
 /// gave in the previous epoch is still on its way. Then the primary is isolated. If it counted this
 /// promise, it would continue to close timestamps while its successor writes.
 async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
-    let primary = operator::wait_for_leader_among((0..NODES).map(Host)).await;
+    let primary = status::wait_for_leader_among((0..NODES).map(Host)).await;
     let host = others(primary).nth(random.next_below(2) as usize);
     let host = host.expect("each host has two others");
     let led_shards: Vec<u64> = driver

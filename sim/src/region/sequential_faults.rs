@@ -8,7 +8,7 @@
 
 use super::{
     faults::{FaultTimes, NODES, RegionFaults},
-    operator,
+    status,
 };
 use crate::{
     faults::{FaultSchedule, Host, HostFault, ScheduledFault},
@@ -128,7 +128,7 @@ impl CrashGuard {
         let start = Instant::now();
         while start.elapsed() < end {
             let checked_at = start.elapsed();
-            let is_fully_replicated = operator::is_fully_replicated().await;
+            let is_fully_replicated = status::is_fully_replicated().await;
             self.0.borrow_mut().fully_replicated_at = is_fully_replicated.then_some(checked_at);
             sleep(STATUS_INTERVAL).await;
         }
@@ -139,7 +139,7 @@ impl CrashGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region::faults::tests::times;
+    use crate::region::fault_generator::tests::times;
 
     #[test]
     fn faults_do_not_overlap() {

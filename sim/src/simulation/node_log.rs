@@ -99,7 +99,7 @@ fn is_recorded(metadata: &Metadata<'_>) -> bool {
     } else {
         let target = metadata.target();
         *metadata.level() <= Level::TRACE
-            && ["node::", "transport::", "raft::placement"]
+            && ["node::", "data_plane::", "transport::", "raft::placement"]
                 .iter()
                 .any(|prefix| target.starts_with(prefix))
     }

@@ -1,6 +1,6 @@
 //! One node's report on the staleness and the replication streams of its shards.
 
-use crate::{
+use data_plane::{
     region_link::stream_status::ShardStreamReports,
     shard::{LinkReport, OutboxReport, ReplicaStatus, ReplicaStatusMap, StreamProblem},
 };

@@ -1,8 +1,8 @@
 //! Tests the staleness and the stream states in the response, and when they are unknown.
 
 use super::*;
-use crate::{
-    admin::test_fixtures::region,
+use crate::admin::test_fixtures::region;
+use data_plane::{
     region_link::stream_status::ShardStreamReports,
     shard::{LinkReport, OutboxReport, ReplicaStatus, StreamProblem},
 };

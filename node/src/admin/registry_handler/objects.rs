@@ -7,7 +7,7 @@ use proto::{
 use raft::registry::{
     Registry,
     definition::{EntityDefinition, ServiceDefinition, ViewDefinition},
-    state::ObjectRevisions,
+    object::ObjectRevisions,
 };
 use serde::Serialize;
 use serde_json::Value as Json;

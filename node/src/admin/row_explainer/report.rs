@@ -1,7 +1,7 @@
 //! Converts the replicas' records of a row to a readable report. Pure.
 
 use super::{ReplicaRowRequest, ReplicaRowResponse};
-use crate::maintenance::consistency_check::ReplicaNode;
+use data_plane::maintenance::consistency_check::ReplicaNode;
 use proto::{
     conversion::value_json,
     id::RegionId,

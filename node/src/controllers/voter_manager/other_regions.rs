@@ -2,7 +2,7 @@
 //! respond.
 
 use super::VoterManager;
-use crate::{metadata::state_feed::MetadataStateRequest, peer::methods::PeerCall};
+use data_plane::{metadata::state_feed::MetadataStateRequest, peer::methods::PeerCall};
 use proto::id::{NodeId, Revision};
 use raft::{group::PeerAddress, placement::RegisteredNode, registry::region::Region};
 use std::{

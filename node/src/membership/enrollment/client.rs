@@ -2,8 +2,9 @@
 //! with a join token.
 
 use super::EnrollmentRequest;
-use crate::{config::NodeConfig, peer::methods::PeerCall, start_error::StartError};
+use crate::{config::NodeConfig, start_error::StartError};
 use bytes::Bytes;
+use data_plane::peer::methods::PeerCall;
 use proto::id::NodeId;
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;

@@ -2,8 +2,9 @@
 //! authority's key once the node is a voter.
 
 use super::{CertificateIssuer, certificate_request};
-use crate::{config::NodeConfig, peer::methods::PeerCall};
+use crate::config::NodeConfig;
 use bytes::Bytes;
+use data_plane::peer::methods::PeerCall;
 use proto::id::NodeId;
 use std::{
     sync::{Arc, Weak},

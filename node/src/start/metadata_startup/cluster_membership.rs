@@ -2,13 +2,15 @@
 
 use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataStartup, NO_CLUSTER_MESSAGE};
 use crate::{
-    background_tasks::BackgroundTasks,
     config::ClusterConfig,
     membership::{
         cluster_init::{self, InitOptions, InitRequest, InitializedCluster},
         cluster_join::{JoinResponse, find_groups_through_seeds},
         enrollment,
     },
+};
+use data_plane::{
+    background_tasks::BackgroundTasks,
     metadata::{MetadataError, group::MetadataGroup},
     peer::raft_groups::LocalRaftGroups,
 };

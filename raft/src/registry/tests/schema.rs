@@ -2,7 +2,7 @@
 //! parser accepts, and refuses all errors that a schema can express.
 
 use super::{SHOP, parse_yaml};
-use crate::registry::schema::json_schema;
+use crate::registry::definition::json_schema;
 use jsonschema::Validator;
 use serde_json::Value;
 
@@ -123,7 +123,9 @@ fn accepted_files_match_the_schema() {
     for line in [
         "ttl: none",
         "ttl: 1500ms",
+        "ttl: 1h30m",
         "purge_after: 7d",
+        "purge_after: 1.5d",
         "order_by: write_time",
         "max_late: 1h",
         "regions: all",
@@ -173,6 +175,7 @@ fn refused_files_do_not_match_the_schema() {
         "tlt: 30d",
         "ttl: 30 days",
         "ttl: 30",
+        "ttl: 1h30",
         "purge_after: none",
         "order_by: time",
         "version: 0",

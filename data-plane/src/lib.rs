@@ -1,0 +1,35 @@
+//! The data plane of a node: all code that moves rows. The crate `node` configures and starts it.
+//!
+//! The drivers of the protocols live in this crate. They carry out what the pure state machines of the
+//! other crates decide. A driver that branches on epochs, quorums or freshness takes a decision that
+//! belongs in one of those state machines.
+//!
+//! The release profile optimizes this crate, and not `node` or `cli`. Rust compiles an `async fn` in the
+//! crate that polls it. So a task that moves rows is spawned here, or returned as a boxed future.
+
+pub mod background_tasks;
+pub mod backup;
+pub mod clock;
+pub mod dispatcher;
+mod failpoint;
+pub mod ingest;
+pub mod kafka_settings;
+pub mod listeners;
+pub mod lookup;
+pub mod maintenance;
+pub mod metadata;
+pub mod peer;
+pub mod region_link;
+pub mod scans;
+pub mod shard;
+pub mod snapshot_transfer;
+pub mod write;
+
+/// The allocator of each program that contains a node. It is declared here, so that the calls to it are
+/// optimized.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[cfg(test)]
+#[path = "../../proto/tests/mutations/mod.rs"]
+mod mutations;

@@ -1,0 +1,11 @@
+//! The way of a write from the gateway to the primaries of its shards. `router` sends each part to
+//! this node, to another node (`rpc`) or to another region (`forwarding`).
+
+pub mod attempts;
+pub mod codec;
+pub mod confirmations;
+pub mod forwarding;
+pub mod part_attempt;
+pub(crate) mod region_response;
+pub mod router;
+pub mod rpc;

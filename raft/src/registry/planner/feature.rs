@@ -1,0 +1,248 @@
+//! Features of an existing view. A file can add, widen and deprecate them, but not remove them. New
+//! ones stand at the end of the view, wherever the file lists them.
+
+use super::super::{
+    definition::{FeatureDefinition, ViewDefinition},
+    literal::Literal,
+    plan::{DefinitionAction, OmittedObjects},
+    state::{Feature, View},
+    validate,
+};
+use super::draft::PlanDraft;
+use proto::{
+    id::{ProjectId, SchemaVersion},
+    limits::FEATURES_PER_VIEW,
+    name::Name,
+    reason::ErrorReason,
+    types::FeatureType,
+};
+
+impl PlanDraft {
+    pub(super) fn alter_features(
+        &mut self,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        let Some(next_schema) = view.schema.0.checked_add(1).map(SchemaVersion) else {
+            return self.require_new_version(
+                view,
+                object,
+                "it has reached the limit of 65,535 schema versions".into(),
+            );
+        };
+        let old_features = view.features.clone();
+        for feature in &definition.features {
+            match old_features
+                .iter()
+                .position(|present| present.name == feature.name)
+            {
+                Some(index) => self.alter_feature(view, index, feature, next_schema, object),
+                None => self.add_feature(view, feature, next_schema, object),
+            }
+        }
+        self.deprecate_omitted_features(view, definition, object);
+        if column_types(&old_features) != column_types(&view.features) {
+            view.schema = next_schema;
+        }
+        let fixed = validate::fixed_bytes(
+            view.features
+                .iter()
+                .map(|feature| (feature.ty(), Some(feature.combine))),
+        );
+        if !validate::fits_in_row(fixed) || view.features.len() > FEATURES_PER_VIEW {
+            let reason = if validate::fits_in_row(fixed) {
+                format!("a view has at most {FEATURES_PER_VIEW} features; split it")
+            } else {
+                validate::row_too_large_message(fixed)
+            };
+            self.refuse(ErrorReason::InvalidDefinition, object, reason);
+        }
+    }
+
+    fn add_feature(
+        &mut self,
+        view: &mut View,
+        feature: &FeatureDefinition,
+        next_schema: SchemaVersion,
+        object: &str,
+    ) {
+        let added_feature = new_feature(feature, next_schema);
+        let default = added_feature
+            .default
+            .as_ref()
+            .map_or(String::new(), |default| format!(", default {default}"));
+        let summary = format!("{}{default}", added_feature.ty());
+        let label = feature_label(object, &added_feature.name);
+        self.add_change(view.project, DefinitionAction::Create, label)
+            .to = Some(summary);
+        view.features.push(added_feature);
+    }
+
+    fn alter_feature(
+        &mut self,
+        view: &mut View,
+        index: usize,
+        definition: &FeatureDefinition,
+        next_schema: SchemaVersion,
+        object: &str,
+    ) {
+        let mut feature = view.features[index].clone();
+        let label = feature_label(object, &feature.name);
+        let combine = self.resolve_fixed_setting(
+            definition.combine.as_ref(),
+            &feature.combine,
+            Default::default(),
+        );
+        if combine != feature.combine {
+            self.require_new_version(
+                view,
+                object,
+                format!("combine of {} cannot change", feature.name),
+            );
+        }
+        if definition.ty != feature.ty() {
+            if self.omitted_objects == OmittedObjects::Deprecate
+                && definition.ty.widens_to(feature.ty())
+            {
+                let reason = format!(
+                    "{} was widened from {} to {} since then, and rows may hold values that do not fit the old type",
+                    feature.name,
+                    definition.ty,
+                    feature.ty()
+                );
+                return self.require_new_version(view, object, reason);
+            }
+            if !feature.ty().widens_to(definition.ty) {
+                let reason = format!(
+                    "{} is {} and cannot become {}",
+                    feature.name,
+                    feature.ty(),
+                    definition.ty
+                );
+                return self.require_new_version(view, object, reason);
+            }
+            self.add_setting_change(
+                view.project,
+                &label,
+                "type",
+                feature.ty().to_string(),
+                definition.ty.to_string(),
+            );
+            feature.types.push((next_schema, definition.ty));
+        }
+        self.alter_default(view.project, &mut feature, definition, &label);
+        let description = self.resolve_setting(
+            definition.description.as_ref(),
+            &feature.description,
+            String::new(),
+        );
+        self.add_setting_change(
+            view.project,
+            &label,
+            "description",
+            feature.description.clone(),
+            description.clone(),
+        );
+        feature.description = description;
+        let deprecated =
+            self.resolve_setting(definition.deprecated.as_ref(), &feature.deprecated, false);
+        self.deprecate(view, &mut feature, deprecated, label);
+        view.features[index] = feature;
+    }
+
+    fn alter_default(
+        &mut self,
+        project: ProjectId,
+        feature: &mut Feature,
+        definition: &FeatureDefinition,
+        label: &str,
+    ) {
+        let present = feature.default.clone().unwrap_or(Literal::Null);
+        let default = self.resolve_setting(definition.default.as_ref(), &present, Literal::Null);
+        if encode_default(&present, feature.ty()) != encode_default(&default, feature.ty())
+            || (present == Literal::Null) != (default == Literal::Null)
+        {
+            self.add_setting_change(
+                project,
+                label,
+                "default",
+                present.to_string(),
+                default.to_string(),
+            );
+            feature.default = (default != Literal::Null).then_some(default);
+        }
+    }
+
+    fn deprecate(&mut self, view: &View, feature: &mut Feature, deprecated: bool, label: String) {
+        match (feature.deprecated, deprecated) {
+            (false, true) => {
+                let found = view.feature(feature.name.as_str());
+                let read_by = found.map_or_else(Vec::new, |(id, _)| {
+                    self.original_registry.readers_of_feature(view.id, id)
+                });
+                self.add_change(view.project, DefinitionAction::Deprecate, label)
+                    .read_by = read_by;
+            }
+            (true, false) => self.add_setting_change(
+                view.project,
+                &label,
+                "deprecated",
+                "true".into(),
+                "false".into(),
+            ),
+            (true, true) | (false, false) => {}
+        }
+        feature.deprecated = deprecated;
+    }
+
+    /// Features are never removed, because rows and services contain them by position.
+    fn deprecate_omitted_features(
+        &mut self,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        if self.omitted_objects == OmittedObjects::Keep {
+            return;
+        }
+        for index in 0..view.features.len() {
+            let mut feature = view.features[index].clone();
+            let mut defined_features = definition.features.iter();
+            if defined_features.any(|defined| defined.name == feature.name) {
+                continue;
+            }
+            let label = feature_label(object, &feature.name);
+            self.deprecate(view, &mut feature, true, label);
+            view.features[index] = feature;
+        }
+    }
+}
+
+/// Creates a feature from its definition.
+pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion) -> Feature {
+    Feature {
+        name: definition.name.clone(),
+        types: vec![(schema, definition.ty)],
+        combine: definition.combine.unwrap_or_default(),
+        default: definition
+            .default
+            .clone()
+            .filter(|default| *default != Literal::Null),
+        deprecated: definition.deprecated.unwrap_or_default(),
+        description: definition.description.clone().unwrap_or_default(),
+    }
+}
+
+fn feature_label(view_object: &str, name: &Name) -> String {
+    format!("feature {}:{name}", view_object.trim_start_matches("view "))
+}
+
+fn column_types(features: &[Feature]) -> Vec<FeatureType> {
+    features.iter().map(Feature::ty).collect()
+}
+
+/// Encodes a default as it would be served, so that `0` and `0.0` are the same float.
+fn encode_default(default: &Literal, ty: FeatureType) -> Option<Vec<u8>> {
+    default.value(ty).ok()?.encode(ty).ok()
+}
