@@ -16,8 +16,9 @@ use test_harness::process::{
 };
 
 /// The folders with the sources of the binary.
-const SOURCE_FOLDERS: [&str; 10] = [
+const SOURCE_FOLDERS: [&str; 12] = [
     "proto",
+    "net/src",
     "ingest/src",
     "store/src",
     "raft/src",
@@ -25,6 +26,7 @@ const SOURCE_FOLDERS: [&str; 10] = [
     "gateway/src",
     "transport/src",
     "client/src",
+    "data-plane/src",
     "node/src",
     "cli/src",
 ];

@@ -1,4 +1,4 @@
-//! The fetch step of a lookup, which the crate `gateway` leaves to the node.
+//! The fetch step of a lookup, which the crate `gateway` leaves to this crate.
 //!
 //! - Usually this process has all rows in memory. `regions` says which regions may answer and which
 //!   count for the staleness, `local_shards` reads the rows, and `responses` checks and merges them.

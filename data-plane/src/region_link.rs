@@ -1,5 +1,5 @@
-//! How replication streams travel between regions, over QUIC or Kafka. `shard::streams` produces
-//! and applies their records.
+//! How replication streams travel between regions, over QUIC or Kafka. `shard::driver::links`
+//! produces and applies their records.
 
 pub mod direct_transport;
 pub mod kafka_region_logs;

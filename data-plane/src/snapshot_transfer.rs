@@ -2,9 +2,9 @@
 //! entries that it lacks.
 //!
 //! The replication protocol decides which replica gets a snapshot and which may replace its log
-//! with one. The thread of the log opens, begins and ends snapshots (`shard/snapshots.rs`). This
-//! module transfers them as a sequence of pieces, one call each, on separate connections and at a
-//! limited rate. An error ends the complete snapshot, and the protocol requests a new one.
+//! with one. The thread of the log opens, begins and ends snapshots (`shard/driver/snapshots.rs`).
+//! This module transfers them as a sequence of pieces, one call each, on separate connections and
+//! at a limited rate. An error ends the complete snapshot, and the protocol requests a new one.
 //! `docs/explanation/replication-within-a-region.md` describes the steps.
 
 mod piece;

@@ -13,6 +13,7 @@ mod node;
 #[cfg(test)]
 mod reference;
 mod region;
+pub mod single;
 mod source;
 mod units;
 

@@ -11,6 +11,7 @@ mod shard_list;
 mod start;
 mod start_error;
 
+pub use config::single;
 pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
-pub use start::{running_node::RunningNode, single, start, start_single};
+pub use start::{running_node::RunningNode, start, start_single};
 pub use start_error::StartError;

@@ -3,24 +3,23 @@
 
 mod bound_listeners;
 mod gateway_startup;
-mod gossip_startup;
 mod metadata_startup;
 mod peer_runtime;
-mod region_transport;
 pub mod running_node;
 mod shard_runtime;
-pub mod single;
 
 use crate::{
-    admin::{AdminHandler, debug_bundle::DebugBundle, tokens::TokenHandler},
     config::{ClusterConfig, NodeConfig},
-    controllers::region_activation,
-    endpoints::{access_guard, catalog_feed::CatalogFeed},
-    membership::{cluster_init, gossip::liveness::Liveness, node_registration},
+    controllers::{region_activation, voter_manager::VoterManager},
+    membership::{
+        cluster_init,
+        gossip::{self, liveness::Liveness, usage},
+        node_registration,
+    },
     start::running_node::RunningNode,
     start_error::{StartError, io},
 };
-use bound_listeners::{BoundListeners, ClientListeners};
+use bound_listeners::{ClientListeners, PreJoinServers};
 use data_plane::{
     background_tasks::BackgroundTasks,
     clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
@@ -29,30 +28,24 @@ use data_plane::{
         MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
     },
 };
-use gateway::{
-    Readiness,
-    access::AccessGuard,
-    admission::{AdmissionController, RejectionMetrics},
-};
-use gateway_startup::GatewayStartup;
+use futures::future::BoxFuture;
 use metadata_startup::MetadataStartup;
 use peer_runtime::PeerRuntime;
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{ClusterId, NodeId, StoreId},
 };
+use raft::placement::RegisteredNode;
 use shard_runtime::ShardRuntime;
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::sync::watch;
 use transport::{
     components::{Clock, Components, Socket},
     peer::Mesh,
+    security::{GossipAuthentication, NodeIdentity},
     storage::NodeStorage,
 };
-
-/// How long requests to the [`PreJoinServers`] may take once the real servers start.
-const PRE_JOIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The settings of the node that is being started, and the system components that it uses.
 #[derive(Clone, Copy)]
@@ -83,44 +76,41 @@ struct JoinedCluster {
 /// Starts a node with these settings. If its data directory belongs to a cluster, the node
 /// continues in that cluster. If it is empty, the node joins the cluster of `cluster.seeds`, or
 /// waits until [`init`](crate::init) initializes a new one.
-pub async fn start(
+///
+/// The future is boxed, so that the start-up is compiled once, and not in each crate that calls it.
+pub fn start(
     settings: NodeConfig,
     components: Components,
-) -> Result<RunningNode, StartError> {
-    monitor_clock_and_run(&settings, None, components).await
+) -> BoxFuture<'static, Result<RunningNode, StartError>> {
+    Box::pin(async move { run(&settings, None, components).await })
 }
 
 /// Starts a node that initializes the cluster `config` by itself if its data directory is empty.
-pub async fn start_single(
+pub fn start_single(
     settings: NodeConfig,
     config: ClusterConfig,
     components: Components,
-) -> Result<RunningNode, StartError> {
-    cluster_init::check_can_init(&settings, &config).map_err(StartError::Setting)?;
-    monitor_clock_and_run(&settings, Some(&config), components).await
+) -> BoxFuture<'static, Result<RunningNode, StartError>> {
+    Box::pin(async move {
+        cluster_init::check_can_init(&settings, &config).map_err(StartError::Setting)?;
+        run(&settings, Some(&config), components).await
+    })
 }
 
-/// Replaces the clock with a monitored one, so that a wrong clock affects no part of the node.
-async fn monitor_clock_and_run(
+async fn run(
     settings: &NodeConfig,
     cluster_config: Option<&ClusterConfig>,
     mut components: Components,
 ) -> Result<RunningNode, StartError> {
+    // All parts of the node get a monitored clock, so that a wrong clock affects none of them.
     let clock = Arc::new(MonitoredClock::new(components.clock));
     components.clock = Arc::clone(&clock) as Arc<dyn Clock>;
+    let components = &components;
     let environment = NodeEnvironment {
         settings,
-        components: &components,
+        components,
         clocks: &ClockOffsets::new(clock),
     };
-    run(environment, cluster_config).await
-}
-
-async fn run(
-    environment: NodeEnvironment<'_>,
-    cluster_config: Option<&ClusterConfig>,
-) -> Result<RunningNode, StartError> {
-    let (settings, components) = (environment.settings, environment.components);
 
     // 1. Check the settings, and open the data directory.
     check_settings(settings)?;
@@ -146,8 +136,12 @@ async fn run(
         &mut background,
     )?;
     let me = node_registration::own_member(settings, &peering.me, files.store_id);
-    let registration_failure =
-        peer_runtime::start_registration(me.clone(), &groups, &mut background);
+    let (failure_sender, registration_failure) = watch::channel(None);
+    background.spawn(node_registration::maintain_registration(
+        groups.regional.clone(),
+        me.clone(),
+        failure_sender,
+    ));
     let node = peering.me.node;
     let cluster = JoinedCluster {
         id: peering.cluster(),
@@ -161,19 +155,11 @@ async fn run(
     };
 
     // 4. Recover the shards from the store, and start them.
-    let runtime = shard_runtime::start_shards(
-        environment,
-        files,
-        peering,
-        &cluster.groups,
-        &cluster.global,
-        &cluster.region_directory,
-        &mut background,
-    )
-    .await?;
+    let runtime =
+        shard_runtime::start_shards(environment, files, peering, &cluster, &mut background).await?;
 
     // 5. Publish this node's state, and observe the other nodes.
-    let liveness = gossip_startup::start(
+    let liveness = start_gossip(
         environment,
         me,
         cluster.id,
@@ -195,7 +181,7 @@ async fn run(
 
     // 7. Serve clients and administrators.
     let readiness = runtime.watch_readiness(&cluster.global, &mut background);
-    let (gateway, admin) = prepare_gateway(
+    let (gateway, admin) = gateway_startup::prepare(
         environment,
         &cluster,
         &runtime,
@@ -368,61 +354,64 @@ async fn join_cluster(
     Ok((peering, groups, client_listeners, gossip_socket))
 }
 
-/// The servers of a node that does not belong to a cluster yet. HTTP says what the node waits for,
-/// and the gRPC health service reports that it does not serve.
-struct PreJoinServers {
-    readiness: watch::Sender<Readiness>,
-    stop: watch::Sender<bool>,
-    servers: [JoinHandle<()>; 2],
+/// Starts gossip as the node `me`.
+async fn start_gossip(
+    environment: NodeEnvironment<'_>,
+    me: RegisteredNode,
+    cluster: ClusterId,
+    runtime: &ShardRuntime,
+    socket: Box<dyn Socket>,
+    storage: &dyn NodeStorage,
+    background: &mut BackgroundTasks,
+) -> Result<Liveness, StartError> {
+    let (settings, components) = (environment.settings, environment.components);
+    let authentication = load_gossip_authentication(storage)?;
+    let listen = settings.listen.gossip;
+    let (store, table) = (Arc::clone(&runtime.store), runtime.table.clone());
+    let clock = Arc::clone(&components.clock);
+    let dependencies = gossip::GossipDependencies {
+        me,
+        cluster,
+        listen,
+        region: runtime.region.clone(),
+        authentication,
+        datagrams: Arc::clone(&components.datagrams),
+        clock: Arc::clone(&clock),
+        measure_usage: usage::new_usage_meter(store, table, clock),
+    };
+    // The address was bound before the node knew whether the cluster is secured.
+    let socket = match &dependencies.authentication {
+        GossipAuthentication::Disabled => socket,
+        GossipAuthentication::Keyed(_) => {
+            drop(socket);
+            let authenticated = dependencies
+                .datagrams
+                .open(listen, &dependencies.authentication)
+                .await;
+            authenticated.map_err(io(format!(
+                "listen for gossip on {listen}, the address in the setting listen.gossip"
+            )))?
+        }
+    };
+    let liveness = gossip::start(dependencies, socket, background);
+    background.spawn(usage::report_nearly_full_nodes(
+        liveness.clone(),
+        runtime.shard_events.clone(),
+    ));
+    Ok(liveness)
 }
 
-impl PreJoinServers {
-    /// Starts servers on the addresses that the gateway uses later.
-    fn start(listeners: &BoundListeners, components: &Components) -> Self {
-        let starting = Readiness::NotReady("the node is starting".into());
-        let readiness = watch::Sender::new(starting);
-        let stop = watch::Sender::new(false);
-        let stopping = || {
-            let mut stop = stop.subscribe();
-            Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) })
-        };
-        let max_connections = listeners.limits.connections;
-        let router = gateway::http::not_ready_router(readiness.subscribe());
-        let http = listeners
-            .http
-            .serve_http(router, max_connections, stopping());
-        let services = gateway::grpc::not_ready_services(&readiness.subscribe());
-        let clock = Arc::clone(&components.clock);
-        let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
-        let guard = AccessGuard::new(clock);
-        let grpc =
-            listeners
-                .grpc
-                .serve_grpc(services, guard, admission, max_connections, stopping());
-        let servers = [http, grpc].map(tokio::spawn);
-        Self {
-            readiness,
-            stop,
-            servers,
-        }
-    }
-
-    /// Stops the servers; the addresses stay bound. Clients connect again, and streams that watch
-    /// the gRPC health service end.
-    async fn stop(self) {
-        drop(self.readiness);
-        self.stop.send_replace(true);
-        for mut server in self.servers {
-            if timeout(PRE_JOIN_SHUTDOWN_TIMEOUT, &mut server)
-                .await
-                .is_err()
-            {
-                server.abort();
-                // The server has now stopped accepting connections in either case.
-                let _ = server.await;
-            }
-        }
-    }
+/// Returns how gossip is authenticated, according to the node's credentials.
+fn load_gossip_authentication(
+    storage: &dyn NodeStorage,
+) -> Result<GossipAuthentication, StartError> {
+    let Some(identity) = NodeIdentity::load(storage)? else {
+        return Ok(GossipAuthentication::Disabled);
+    };
+    let missing_key = || {
+        StartError::Setting("secrets/identity.json in the data directory has no gossip key; restore the file, or let the node join again with a new join token".into())
+    };
+    GossipAuthentication::from_hex_key(&identity.credentials.gossip).ok_or_else(missing_key)
 }
 
 /// Starts the tasks that act only while this node leads a metadata group. They choose voters, raise
@@ -435,14 +424,15 @@ fn start_leader_tasks(
     background: &mut BackgroundTasks,
 ) {
     let groups = &cluster.groups;
-    peer_runtime::start_voter_manager(
-        environment.settings,
-        mesh,
-        groups,
-        liveness.clone(),
-        cluster.region_directory.clone(),
-        background,
-    );
+    let voter_manager = VoterManager {
+        global: groups.global.clone(),
+        regional: groups.regional.clone(),
+        mesh: Arc::clone(mesh),
+        region: environment.settings.node.region.to_string(),
+        liveness: liveness.clone(),
+        region_directory: cluster.region_directory.clone(),
+    };
+    background.spawn(voter_manager.run());
     let clock = &environment.components.clock;
     background.spawn(expiry::run(groups.global.clone(), Arc::clone(clock)));
     background.spawn(region_activation::run(
@@ -451,58 +441,4 @@ fn start_leader_tasks(
         groups.regional.clone(),
         Arc::clone(clock),
     ));
-}
-
-/// Starts access control and the handlers of administrative calls, which the gateway serves.
-fn prepare_gateway<'a>(
-    environment: NodeEnvironment<'a>,
-    cluster: &JoinedCluster,
-    runtime: &ShardRuntime,
-    liveness: Liveness,
-    storage: &dyn NodeStorage,
-    background: &mut BackgroundTasks,
-) -> Result<(GatewayStartup<'a>, Arc<AdminHandler>), StartError> {
-    let (settings, components) = (environment.settings, environment.components);
-    let JoinedCluster {
-        groups,
-        global,
-        region_directory,
-        ..
-    } = cluster;
-    let (guard, audit_log, guard_revision) =
-        access_guard::start(global, components, storage, background);
-    let gateway = GatewayStartup::new(environment, cluster.id, global, guard);
-    let catalog_feed = CatalogFeed::start(global, runtime.shard_events.clone(), background)?;
-    let region_operation_driver =
-        runtime.start_region_operations(global, region_directory, background);
-    let (backup_reader, restore_writer) =
-        gateway.register_backup_handlers(runtime, global, region_directory);
-    let (consistency_checker, row_explainer) =
-        runtime.register_row_handlers(global, region_directory, components, background);
-    let source_operator = runtime.register_source_handler(environment, global, groups);
-    let admin = Arc::new(AdminHandler {
-        tokens: TokenHandler::new(cluster.id, global, guard_revision),
-        catalog_feed,
-        clock_offsets: runtime.clocks.clone(),
-        debug_bundle: DebugBundle::new(settings, &components.clock),
-        global: Arc::clone(global),
-        regional: groups.regional.clone(),
-        region: runtime.region.clone(),
-        other_regions: runtime.others.clone(),
-        shard_status_table: runtime.table.clone(),
-        store: Arc::clone(&runtime.store),
-        liveness,
-        region_operation_driver,
-        backup_reader,
-        restore_writer,
-        consistency_checker,
-        row_explainer,
-        region_directory: region_directory.clone(),
-        position_collector: runtime.positions.clone(),
-        lag_collector: runtime.register_lag_handler(global, components),
-        audit_log,
-        source_operator,
-        clock: Arc::clone(&components.clock),
-    });
-    Ok((gateway, admin))
 }

@@ -2,8 +2,9 @@
 //!
 //! The crate is synchronous over a [`disk::Disk`]: it starts no thread, reads no clock and draws no
 //! random number. Append, write, sync, commit, truncate, hint, compact and sweep are steps that
-//! `node` or `sim` calls, so a test can stop the store after any of them. The store knows shards,
-//! entries and records. It knows nothing of projects, definitions, primaries or time to live.
+//! `data-plane` or `sim` calls, so a test can stop the store after any of them. The store knows
+//! shards, entries and records. It knows nothing of projects, definitions, primaries or time to
+//! live.
 //!
 //! Three parties use a store at the same time:
 //! - Readers, on any thread, have an `Arc<`[`Store`]`>` and call [`Store::read_batch`],

@@ -41,7 +41,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "data-plane",
         &[
-            "test-harness",
             "proto",
             "wire",
             "net",

@@ -2,25 +2,39 @@
 //! node's clock, and runs on one thread. It receives events, steps the protocols and carries out
 //! their effects in order.
 //!
-//! `admit` handles writes, `effects` carries out effects, and `runner` runs the driver's loop.
+//! The child modules add its methods by subject: `admit` handles writes, `effects` carries out
+//! effects, and `links` replicates between regions. `shard::runner` runs the driver's loop.
+
+mod admit;
+mod disk_batches;
+mod drain;
+mod effects;
+mod housekeeping;
+mod links;
+mod log_requests;
+mod replication_status;
+mod reports;
+mod snapshots;
+mod tombstone_collectors;
+
+pub use admit::check_reader;
+pub use links::RegionLinkDependencies;
 
 use super::{
-    disk_batches::PendingLogWrites,
     disk_schedule::{DiskSchedule, SyncPolicy},
     disk_space::DiskSpaceCheck,
-    event::{PartWriteRequest, PartWriteResponse, ShardDriverEvent},
+    event::{PartWriteRequest, ShardDriverEvent},
     log_reads::LogReadQueue,
     log_retention::LogRetention,
     peer_messages::PeerMessageBuffer,
-    pieces::PartPieces,
+    pieces::{PartPieces, PartWriteResponse},
     recovery::RecoveredShards,
-    reports::UnpublishedChanges,
-    snapshots::{PendingSnapshots, SnapshotRequest},
+    snapshot_event::SnapshotRequest,
     status_table::ShardStatusTable,
-    streams::{RegionLinkDependencies, RegionLinks},
-    tombstone_collectors::TombstoneCollectorMap,
 };
 use crate::clock::hlc_bound::HlcBound;
+use disk_batches::PendingLogWrites;
+use links::RegionLinks;
 use proto::{
     hlc::HybridClock,
     id::{NodeId, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
@@ -32,6 +46,8 @@ use replication::{
     ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext,
     injected_bug::BugInjection, write::ReplyId,
 };
+use reports::UnpublishedChanges;
+use snapshots::PendingSnapshots;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
@@ -39,6 +55,7 @@ use std::{
 };
 use store::{StoreWriteBatch, StoreWriter};
 use tokio::sync::{Notify, mpsc, oneshot};
+use tombstone_collectors::TombstoneCollectorMap;
 use transport::components::ClockReading;
 
 /// How often the driver does its housekeeping.
@@ -64,85 +81,85 @@ pub struct ShardProposal {
 /// An item of the driver's work queue: an effect that a replica protocol requested, or an event to
 /// pass to one.
 #[derive(Debug)]
-pub(super) enum WorkItem {
+enum WorkItem {
     Effect(ReplicaEffect),
     Event(ReplicaEvent),
 }
 
 /// A part of a write that has no response yet. It has rows of one shard and residency.
-pub(super) struct PendingPart {
-    pub(super) write: PartWriteRequest,
-    pub(super) pieces: PartPieces,
+struct PendingPart {
+    write: PartWriteRequest,
+    pieces: PartPieces,
 }
 
 /// A piece of a part that was submitted to its replica and has no response yet. A piece is one log
 /// entry: a part needs several if its merged rows outgrow one.
-pub(super) struct PendingPiece {
+struct PendingPiece {
     /// The key of the part in [`ShardDriver::pending_parts`].
-    pub(super) part_id: u64,
+    part_id: u64,
     /// The index of the piece within the part.
-    pub(super) piece_index: u16,
+    piece_index: u16,
     /// The piece's range of the part's rows.
-    pub(super) rows: Range<usize>,
+    rows: Range<usize>,
     /// How often the piece was prepared again.
-    pub(super) retries: u8,
+    retries: u8,
 }
 
 /// Drives all shards of a node; see the module.
 pub struct ShardDriver {
-    pub(super) host: ReplicaHost,
-    pub(super) writer: StoreWriter,
-    pub(super) clock: HybridClock,
+    host: ReplicaHost,
+    writer: StoreWriter,
+    clock: HybridClock,
     /// The file with the durable upper bound of the HLC timestamps that this node may assign.
-    pub(super) bound: HlcBound,
-    pub(super) budget: InFlightBudget,
-    pub(super) replicas: BTreeMap<ShardId, ReplicaProtocol>,
+    bound: HlcBound,
+    budget: InFlightBudget,
+    replicas: BTreeMap<ShardId, ReplicaProtocol>,
     /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
-    pub(super) fences: BTreeMap<ShardId, FencingToken>,
-    pub(super) catalog: Arc<Catalog>,
-    pub(super) peer_messages: PeerMessageBuffer,
-    pub(super) proposals: mpsc::UnboundedSender<ShardProposal>,
-    pub(super) now: ClockReading,
+    fences: BTreeMap<ShardId, FencingToken>,
+    catalog: Arc<Catalog>,
+    peer_messages: PeerMessageBuffer,
+    proposals: mpsc::UnboundedSender<ShardProposal>,
+    now: ClockReading,
     /// Whether the node trusted its wall clock since it started. Before that, the clock may show
     /// any time.
-    pub(super) has_compared_clock: bool,
-    pub(super) status_table: ShardStatusTable,
-    pub(super) injected_bug: BugInjection,
+    has_compared_clock: bool,
+    status_table: ShardStatusTable,
+    injected_bug: BugInjection,
     /// The parts are boxed, because the map moves its values with each removal.
-    pub(super) pending_parts: BTreeMap<u64, Box<PendingPart>>,
-    pub(super) next_part_id: u64,
+    pending_parts: BTreeMap<u64, Box<PendingPart>>,
+    next_part_id: u64,
     /// The responses that are sent at the end of the current event. The task of a request then wakes
     /// up once, and not for each of its shards.
-    pub(super) answered_parts: Vec<(oneshot::Sender<PartWriteResponse>, PartWriteResponse)>,
-    pub(super) pending_pieces: BTreeMap<ReplyId, PendingPiece>,
-    pub(super) next_reply_id: u64,
-    pub(super) disk_space: DiskSpaceCheck,
+    answered_parts: Vec<(oneshot::Sender<PartWriteResponse>, PartWriteResponse)>,
+    pending_pieces: BTreeMap<ReplyId, PendingPiece>,
+    next_reply_id: u64,
+    disk_space: DiskSpaceCheck,
     /// Log writes whose write group is not synced yet.
-    pub(super) unsynced_log_writes: PendingLogWrites,
+    unsynced_log_writes: PendingLogWrites,
     /// Effects and events that are not handled yet. An event that follows from an effect waits
     /// until all effects of the step are carried out.
-    pub(super) work_queue: VecDeque<(ShardId, WorkItem)>,
-    pub(super) snapshots: PendingSnapshots,
-    pub(super) log_retention: LogRetention,
-    pub(super) log_reads: LogReadQueue,
+    work_queue: VecDeque<(ShardId, WorkItem)>,
+    snapshots: PendingSnapshots,
+    log_retention: LogRetention,
+    log_reads: LogReadQueue,
     /// Log writes whose write group is not written yet. Empty if batches are written and synced in
     /// one job.
-    pub(super) unwritten_log_writes: PendingLogWrites,
-    pub(super) disk_schedule: DiskSchedule,
+    unwritten_log_writes: PendingLogWrites,
+    disk_schedule: DiskSchedule,
     /// The written batches that are not synced yet, merged into one.
-    pub(super) unsynced_batch: Option<StoreWriteBatch>,
+    unsynced_batch: Option<StoreWriteBatch>,
     /// Whether [`Self::step`] is running.
     is_stepping: bool,
     next_housekeeping_at: MonotonicMicros,
     /// The bytes that were appended to the log until the clock's bound was last raised.
-    pub(super) bytes_at_last_clock_bound: u64,
+    bytes_at_last_clock_bound: u64,
     /// Notified when the driver needs the next tick soon.
     activity: Arc<Notify>,
     /// What has changed since the state of the shards was published.
-    pub(super) changes: UnpublishedChanges,
-    pub(super) links: RegionLinks,
-    pub(super) tombstone_collectors: TombstoneCollectorMap,
-    pub(super) fatal_error: Option<String>,
+    changes: UnpublishedChanges,
+    links: RegionLinks,
+    tombstone_collectors: TombstoneCollectorMap,
+    fatal_error: Option<String>,
 }
 
 /// The dependencies of a [`ShardDriver`].
@@ -341,7 +358,7 @@ impl ShardDriver {
             if !self.replicas.contains_key(&shard) {
                 self.open_replica(shard, replication::RecoveredLog::default());
             }
-            if super::effects::has_known_schemas(&message, &self.catalog) {
+            if effects::has_known_schemas(&message, &self.catalog) {
                 self.step(shard, ReplicaEvent::Message { from, message });
             } else {
                 tracing::info!(
@@ -429,7 +446,7 @@ impl ShardDriver {
     }
 
     /// Asks for the next tick soon.
-    pub(super) fn request_tick(&self) {
+    fn request_tick(&self) {
         self.activity.notify_one();
     }
 
@@ -439,7 +456,7 @@ impl ShardDriver {
     }
 
     /// Adopts a newer catalog, which changes tombstone retention, expiry watermarks and streams.
-    pub(super) fn update_catalog(&mut self, catalog: Arc<Catalog>) {
+    fn update_catalog(&mut self, catalog: Arc<Catalog>) {
         for catalog_view in catalog.views() {
             let view = &catalog_view.view;
             self.writer
@@ -478,7 +495,7 @@ impl ShardDriver {
 
     /// Passes an event to one replica's protocol, then carries out its effects and handles the
     /// events that follow from them. A call from within an effect only queues its event.
-    pub(super) fn step(&mut self, shard: ShardId, event: ReplicaEvent) {
+    fn step(&mut self, shard: ShardId, event: ReplicaEvent) {
         self.work_queue.push_back((shard, WorkItem::Event(event)));
         if self.is_stepping {
             return;
@@ -528,7 +545,7 @@ impl ShardDriver {
 }
 
 /// Converts a clock reading for the replication protocols.
-pub(super) fn step_time(now: ClockReading) -> replication::StepTime {
+fn step_time(now: ClockReading) -> replication::StepTime {
     replication::StepTime {
         monotonic: MonotonicMicros(now.monotonic_micros()),
         wall_millis: now.wall_millis(),

@@ -2,7 +2,8 @@
 
 use super::{
     log_reads::LogReadResult,
-    snapshots::SnapshotEvent,
+    pieces::PartWriteResponse,
+    snapshot_event::SnapshotEvent,
     streams::{RegionLinkEvent, StreamProblem},
     write_preparer::PreparedWrite,
 };
@@ -10,14 +11,12 @@ use gateway::write::writer::{WriteBatch, WritePart};
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ResidencyId, ShardId},
-    reason::RequestError,
     request::RequestPartNumber,
     token::StreamPosition,
 };
 use raft::{placement::controller::DiskSpace, regions::NodeStreamReport, registry::Catalog};
 use replication::{
-    FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, deduplication::WriteReceipt,
-    link::LinkState,
+    FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, link::LinkState,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -129,37 +128,6 @@ impl PartWriteRequest {
     #[must_use]
     pub fn request_part(&self) -> RequestPartNumber {
         self.part().number
-    }
-}
-
-/// The primary's response to a part of a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PartWriteResponse {
-    /// The part is committed.
-    Written {
-        /// The receipt. A repeated request gets the same one.
-        receipt: WriteReceipt,
-        /// The number of replicas that hold the write.
-        copies: u32,
-    },
-    /// The part changed nothing.
-    Refused {
-        error: RequestError,
-        /// When to retry, if a retry can help.
-        retry_after: Option<Duration>,
-    },
-    /// The part may or may not have been written.
-    Unknown,
-}
-
-impl PartWriteResponse {
-    /// Whether the same part may be written later, if the client repeats the request.
-    pub fn can_be_repeated(&self) -> bool {
-        match self {
-            Self::Written { .. } => false,
-            Self::Refused { error, .. } => error.reason.is_temporary(),
-            Self::Unknown => true,
-        }
     }
 }
 

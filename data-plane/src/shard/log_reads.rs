@@ -1,15 +1,11 @@
 //! Reads the log for replicas and other regions that lack old entries. These entries may be on disk
 //! only, so another thread reads them, one request at a time.
 
-use super::driver::{ShardDriver, step_time};
 use proto::{
     id::{Position, RegionId, ReplicaId, ResidencyId, Sequence, ShardId},
     token::StreamPosition,
 };
-use replication::{
-    FencingToken, LogEntry, ReadLogResponse, ReplicaEvent, ReplicaProtocol,
-    limits::MAX_MESSAGE_BYTES,
-};
+use replication::{FencingToken, LogEntry, limits::MAX_MESSAGE_BYTES};
 use std::{collections::VecDeque, sync::Arc};
 use store::{LogReadOutcome, Store};
 
@@ -31,7 +27,7 @@ pub(super) struct LocalStreamId {
 
 /// Who lacks the entries.
 #[derive(Debug, Clone, Copy)]
-enum LogRequester {
+pub(super) enum LogRequester {
     /// Another replica. The shard's primary requested the entries under this fencing token.
     Replica {
         peer: ReplicaId,
@@ -47,30 +43,30 @@ enum LogRequester {
 
 /// A request to read the log.
 pub struct LogRead {
-    store: Arc<Store>,
-    range: CommittedRange,
-    reader: LogRequester,
+    pub(super) store: Arc<Store>,
+    pub(super) range: CommittedRange,
+    pub(super) reader: LogRequester,
 }
 
 /// The result of a [`LogRead`].
 pub struct LogReadResult {
-    range: CommittedRange,
-    reader: LogRequester,
+    pub(super) range: CommittedRange,
+    pub(super) reader: LogRequester,
     /// The first entries of the range that the reader needs. `None` if the log no longer has them.
-    entries: Option<Vec<LogEntry>>,
+    pub(super) entries: Option<Vec<LogEntry>>,
     /// The start of the range, advanced past leading entries of other streams.
-    next: Position,
+    pub(super) next: Position,
 }
 
 /// The requests that wait for the thread. Each replica and each stream has at most one.
 #[derive(Default)]
 pub(super) struct LogReadQueue {
-    waiting: VecDeque<LogRead>,
-    is_reading: bool,
+    pub(super) waiting: VecDeque<LogRead>,
+    pub(super) is_reading: bool,
 }
 
 impl LogRequester {
-    fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Replica { peer: one, .. }, Self::Replica { peer: other, .. }) => one == other,
             (Self::OtherRegions { stream: one, .. }, Self::OtherRegions { stream: other, .. }) => {
@@ -153,109 +149,5 @@ pub(super) fn read_stream(
             return Some(entries);
         }
         range.from = last.next();
-    }
-}
-
-impl ShardDriver {
-    /// Requests committed entries for another replica, and retains the log from there on.
-    pub(super) fn read_log_for_replica(
-        &mut self,
-        shard: ShardId,
-        peer: ReplicaId,
-        from: Position,
-        max_bytes: usize,
-    ) {
-        let now = step_time(self.now).monotonic;
-        self.log_retention
-            .hold_for_reader(self.writer.store(), shard, peer, from, now);
-        let Some(replica) = self.replicas.get(&shard) else {
-            return;
-        };
-        let reader = LogRequester::Replica {
-            peer,
-            fence: replica.fence(),
-            max_bytes,
-        };
-        self.request_log_read(shard, from, reader);
-    }
-
-    /// Requests the entries of one of this region's streams after a position of the stream. `from`
-    /// is the position in the shard's log at which to start.
-    pub(super) fn read_log_for_other_regions(
-        &mut self,
-        shard: ShardId,
-        residency: ResidencyId,
-        after: StreamPosition,
-        from: Position,
-    ) {
-        let stream = LocalStreamId {
-            region: self.host.region,
-            residency,
-        };
-        self.request_log_read(shard, from, LogRequester::OtherRegions { stream, after });
-    }
-
-    fn request_log_read(&mut self, shard: ShardId, from: Position, reader: LogRequester) {
-        let waiting = &mut self.log_reads.waiting;
-        // A new request supersedes the queued one of the same requester.
-        waiting.retain(|other| other.range.shard != shard || !other.reader.is_same(&reader));
-        let through = self.replicas.get(&shard).map(ReplicaProtocol::committed);
-        waiting.push_back(LogRead {
-            store: Arc::clone(self.writer.store()),
-            range: CommittedRange {
-                shard,
-                from,
-                through: through.unwrap_or_default().position,
-            },
-            reader,
-        });
-    }
-
-    /// Returns the next request for the thread that reads the log, if that thread is idle.
-    pub fn take_log_read(&mut self) -> Option<LogRead> {
-        let queue = &mut self.log_reads;
-        if queue.is_reading {
-            return None;
-        }
-        let read = queue.waiting.pop_front();
-        queue.is_reading = read.is_some();
-        read
-    }
-
-    pub(super) fn handle_log_read(&mut self, result: LogReadResult) {
-        self.log_reads.is_reading = false;
-        let LogReadResult {
-            range,
-            reader,
-            entries,
-            next,
-        } = result;
-        let (shard, from) = (range.shard, range.from);
-        match reader {
-            LogRequester::Replica { peer, fence, .. } => {
-                let replica = self.replicas.get(&shard);
-                // A primary of a later epoch has made its own requests.
-                if replica.is_none_or(|replica| replica.fence() != fence) {
-                    return;
-                }
-                let response = match entries.filter(|entries| !entries.is_empty()) {
-                    Some(entries) => {
-                        let bytes = entries.iter().map(|entry| entry.bytes().len()).sum();
-                        self.status_table.add_catch_up_bytes(bytes);
-                        ReadLogResponse::Entries(entries)
-                    }
-                    None => ReadLogResponse::Compacted,
-                };
-                let event = ReplicaEvent::LogRead {
-                    peer,
-                    from,
-                    response,
-                };
-                self.step(shard, event);
-            }
-            LogRequester::OtherRegions { stream, after } => {
-                self.handle_stream_entries(shard, stream.residency, after, from..next, entries);
-            }
-        }
     }
 }

@@ -8,8 +8,6 @@
 //! the thread of a caller, the second on the log thread.
 
 use super::{
-    driver::ShardDriver,
-    event::PartWriteRequest,
     pieces::fingerprint,
     prepare::{
         CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, ValidationContext, prepare,
@@ -26,7 +24,6 @@ use proto::{
     version::OrderBy,
 };
 use raft::{group::BlockingExecutor, registry::Catalog};
-use replication::ReplicaProtocol;
 use std::{cell::Cell, sync::Arc};
 use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};
 use tokio::sync::{Semaphore, watch};
@@ -54,13 +51,13 @@ pub struct WritePreparer {
 
 /// The first rows of a part, as many as fit one log entry, and what they were prepared from.
 pub struct PreparedWrite {
-    part: PreparedPart,
+    pub(super) part: PreparedPart,
     /// The revision of the definitions.
-    revision: Revision,
+    pub(super) revision: Revision,
     /// The event time that rows without one got. `None` if there are no such rows.
-    default_event_time: Option<EventTime>,
+    pub(super) default_event_time: Option<EventTime>,
     /// The location of each row's stored version.
-    stored_rows: Vec<RowLocation>,
+    pub(super) stored_rows: Vec<RowLocation>,
 }
 
 /// Why a part was not prepared.
@@ -191,48 +188,10 @@ impl PrepareTask {
     }
 }
 
-fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
+pub(super) fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
     let keys = part.rows.iter().map(IndexedRowKey::from_write);
     let rows: Vec<_> = keys.map(|key| (key.view, key.hash)).collect();
     store.locate_rows(part.shard, &rows)
-}
-
-impl ShardDriver {
-    /// Returns the rows that the caller has prepared, if this thread would prepare the same ones
-    /// now.
-    pub(super) fn check_prepared(
-        &self,
-        write: &PartWriteRequest,
-        prepared: PreparedWrite,
-    ) -> Option<PreparedPart> {
-        let context = self.validation_context(write);
-        let is_within_max_late = prepared
-            .part
-            .max_write_time
-            .is_none_or(|max_write_time| max_write_time >= context.min_write_time);
-        let shard = write.part().shard;
-        let replica = self.replicas.get(&shard);
-        let last_write_time = replica.map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc);
-        // The consistency token may name a later write of another region.
-        let last_write_time = last_write_time.max(write.after_hlc);
-        // Otherwise a row could lose the merge to an earlier write whose timestamp came from a
-        // clock that was ahead.
-        let is_not_before_last_write = prepared
-            .default_event_time
-            .is_none_or(|event_time| event_time >= last_write_time.event_time());
-        let is_committed = |row: &WriteRow| {
-            let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
-            self.writer
-                .newest_uncommitted(shard, view, hash, key)
-                .is_none()
-        };
-        let is_current = prepared.revision == self.catalog.revision()
-            && is_within_max_late
-            && is_not_before_last_write
-            && write.part().rows.iter().all(is_committed)
-            && locate_rows(self.writer.store(), write.part()) == Some(prepared.stored_rows);
-        is_current.then_some(prepared.part)
-    }
 }
 
 /// The committed rows of one shard.

@@ -219,7 +219,7 @@ impl BrokerConfigInput<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::start::single;
+    use crate::config::single;
 
     fn sasl(security: &str) -> KafkaConfig {
         KafkaConfig {

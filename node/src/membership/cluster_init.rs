@@ -396,7 +396,7 @@ mod tests {
     #[test]
     fn replicated_durability_needs_two_copies_in_every_region() {
         let (mut node, mut config) =
-            crate::start::single::config(std::path::Path::new("/tmp/x"), 6570);
+            crate::config::single::config(std::path::Path::new("/tmp/x"), 6570);
         config.regions[0].copies = 2;
         node.store.durability = Durability::Replicated;
         assert_eq!(check_can_init(&node, &config), Ok(()));

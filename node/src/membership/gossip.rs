@@ -6,6 +6,7 @@
 
 pub mod liveness;
 pub mod node_info;
+pub mod usage;
 
 use async_trait::async_trait;
 use chitchat::{

@@ -1,6 +1,7 @@
 //! Binds all addresses of a node at the start. So an address that is already in use is reported at
 //! once, with the name of its setting, and not only after the node has joined a cluster.
-//! It also decides how many connections the listeners accept.
+//! It also decides how many connections the listeners accept, and answers health checks until the
+//! node belongs to a cluster.
 
 use crate::{
     config::NodeConfig,
@@ -9,14 +10,23 @@ use crate::{
 };
 use data_plane::background_tasks::BackgroundTasks;
 use data_plane::listeners::SharedListener;
+use gateway::{
+    Readiness,
+    access::AccessGuard,
+    admission::{AdmissionController, RejectionMetrics},
+};
 use net::connection_limits::MAX_CONNECTIONS;
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use transport::{
     components::{Components, Socket},
     network::Listener,
     security::GossipAuthentication,
     storage::NodeStorage,
 };
+
+/// How long requests to the [`PreJoinServers`] may take once the real servers start.
+const PRE_JOIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bound addresses.
 pub(super) struct BoundListeners {
@@ -123,6 +133,63 @@ fn describe_listen(key: &str, address: SocketAddr) -> String {
     format!(
         "listen on {address}, the address in the setting listen.{key}; if another process uses the port, choose another port with --port or listen.{key}"
     )
+}
+
+/// The servers of a node that does not belong to a cluster yet. HTTP says what the node waits for,
+/// and the gRPC health service reports that it does not serve.
+pub(super) struct PreJoinServers {
+    pub(super) readiness: watch::Sender<Readiness>,
+    stop: watch::Sender<bool>,
+    servers: [JoinHandle<()>; 2],
+}
+
+impl PreJoinServers {
+    /// Starts servers on the addresses that the gateway uses later.
+    pub(super) fn start(listeners: &BoundListeners, components: &Components) -> Self {
+        let starting = Readiness::NotReady("the node is starting".into());
+        let readiness = watch::Sender::new(starting);
+        let stop = watch::Sender::new(false);
+        let stopping = || {
+            let mut stop = stop.subscribe();
+            Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) })
+        };
+        let max_connections = listeners.limits.connections;
+        let router = gateway::http::not_ready_router(readiness.subscribe());
+        let http = listeners
+            .http
+            .serve_http(router, max_connections, stopping());
+        let services = gateway::grpc::not_ready_services(&readiness.subscribe());
+        let clock = Arc::clone(&components.clock);
+        let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
+        let guard = AccessGuard::new(clock);
+        let grpc =
+            listeners
+                .grpc
+                .serve_grpc(services, guard, admission, max_connections, stopping());
+        let servers = [http, grpc].map(tokio::spawn);
+        Self {
+            readiness,
+            stop,
+            servers,
+        }
+    }
+
+    /// Stops the servers; the addresses stay bound. Clients connect again, and streams that watch
+    /// the gRPC health service end.
+    pub(super) async fn stop(self) {
+        drop(self.readiness);
+        self.stop.send_replace(true);
+        for mut server in self.servers {
+            if timeout(PRE_JOIN_SHUTDOWN_TIMEOUT, &mut server)
+                .await
+                .is_err()
+            {
+                server.abort();
+                // The server has now stopped accepting connections in either case.
+                let _ = server.await;
+            }
+        }
+    }
 }
 
 /// The most handshakes that a listener carries out at once.

@@ -1,20 +1,37 @@
-//! Starts the gateway of a node and its listeners for clients.
+//! Starts the handlers of administrative calls, the gateway and its listeners for clients.
 
-use super::{NodeEnvironment, bound_listeners::ClientListeners, shard_runtime::ShardRuntime};
-use crate::{
-    admin::{AdminHandler, registry_handler::RegistryHandler},
-    config::{FeastCompat, NodeConfig, NodeRole},
-    metrics,
+use super::{
+    JoinedCluster, NodeEnvironment, bound_listeners::ClientListeners, shard_runtime::ShardRuntime,
 };
-use data_plane::lookup::RemoteRowCacheCapacity;
+use crate::{
+    admin::{
+        AdminHandler, debug_bundle::DebugBundle, lag_collector::LagCollector,
+        registry_handler::RegistryHandler, row_explainer::RowExplainer, tokens::TokenHandler,
+    },
+    config::{FeastCompat, NodeConfig, NodeRole},
+    controllers::region_operations::RegionOperationDriver,
+    endpoints::{access_guard, catalog_feed::CatalogFeed},
+    membership::gossip::liveness::Liveness,
+    metrics,
+    start_error::StartError,
+};
 use data_plane::{
     background_tasks::BackgroundTasks,
     backup::restore::{RestoreHandler, RestoreWriter},
-    ingest::{IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, SourceOperator},
-    lookup::{CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, ReplicaFetcher},
-    metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
+    ingest::{
+        IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
+        SourceOperator, SourceProgressTable,
+    },
+    lookup::{
+        CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, RemoteRowCacheCapacity,
+        ReplicaFetcher,
+    },
+    maintenance::consistency_check::ConsistencyChecker,
+    metadata::{
+        MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
+    },
     peer::methods::PeerCall,
-    scans::{BackupReader, ShardScanner},
+    scans::{BackupReader, ScanHandler, ShardScanner},
     write::{
         confirmations::ConfirmationWaiter,
         forwarding::ForwardedWriteHandler,
@@ -30,7 +47,7 @@ use raft::group::BlockingExecutor;
 use replication::PrimaryId;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
-use transport::components::Components;
+use transport::{components::Components, storage::NodeStorage};
 use wire::v1::admin_service_server::AdminServiceServer;
 
 /// Builds and serves the gateway.
@@ -42,23 +59,157 @@ pub(super) struct GatewayStartup<'a> {
     guard: AccessGuard,
 }
 
-impl<'a> GatewayStartup<'a> {
-    /// Creates the startup of a gateway that checks access with `guard`.
-    pub(super) fn new(
-        environment: NodeEnvironment<'a>,
-        cluster: ClusterId,
-        global: &RegistryClient,
-        guard: AccessGuard,
-    ) -> Self {
-        Self {
-            settings: environment.settings,
-            components: environment.components,
-            cluster,
-            max_offset: global.catalog().max_offset(),
-            guard,
-        }
-    }
+/// Starts access control and the handlers of administrative calls, which the gateway serves.
+pub(super) fn prepare<'a>(
+    environment: NodeEnvironment<'a>,
+    cluster: &JoinedCluster,
+    runtime: &ShardRuntime,
+    liveness: Liveness,
+    storage: &dyn NodeStorage,
+    background: &mut BackgroundTasks,
+) -> Result<(GatewayStartup<'a>, Arc<AdminHandler>), StartError> {
+    let (settings, components) = (environment.settings, environment.components);
+    let JoinedCluster {
+        groups,
+        global,
+        region_directory,
+        ..
+    } = cluster;
+    let (guard, audit_log, guard_revision) =
+        access_guard::start(global, components, storage, background);
+    let gateway = GatewayStartup {
+        settings,
+        components,
+        cluster: cluster.id,
+        max_offset: global.catalog().max_offset(),
+        guard,
+    };
+    let catalog_feed = CatalogFeed::start(global, runtime.shard_events.clone(), background)?;
+    let region_operation_driver = RegionOperationDriver::start(
+        global,
+        region_directory,
+        &runtime.mesh,
+        &runtime.peers,
+        &runtime.shard_events,
+        background,
+    );
+    let (backup_reader, restore_writer) =
+        gateway.register_backup_handlers(runtime, global, region_directory);
+    let (consistency_checker, row_explainer) =
+        register_row_handlers(runtime, global, region_directory, components, background);
+    let source_operator = register_source_handler(runtime, environment, global, groups);
+    let admin = Arc::new(AdminHandler {
+        tokens: TokenHandler::new(cluster.id, global, guard_revision),
+        catalog_feed,
+        clock_offsets: runtime.clocks.clone(),
+        debug_bundle: DebugBundle::new(settings, &components.clock),
+        global: Arc::clone(global),
+        regional: groups.regional.clone(),
+        region: runtime.region.clone(),
+        other_regions: runtime.others.clone(),
+        shard_status_table: runtime.table.clone(),
+        store: Arc::clone(&runtime.store),
+        liveness,
+        region_operation_driver,
+        backup_reader,
+        restore_writer,
+        consistency_checker,
+        row_explainer,
+        region_directory: region_directory.clone(),
+        position_collector: runtime.positions.clone(),
+        lag_collector: register_lag_handler(runtime, global, components),
+        audit_log,
+        source_operator,
+        clock: Arc::clone(&components.clock),
+    });
+    Ok((gateway, admin))
+}
 
+/// Registers the handlers with which other nodes compare this node's rows with theirs and read
+/// single rows. Returns the checker and the explainer that do the same from this node.
+fn register_row_handlers(
+    runtime: &ShardRuntime,
+    global: &Arc<RegistryClient>,
+    region_directory: &RegionDirectory,
+    components: &Components,
+    background: &mut BackgroundTasks,
+) -> (ConsistencyChecker, RowExplainer) {
+    let checker = ConsistencyChecker::new(
+        Arc::clone(&runtime.store),
+        runtime.reader.clone(),
+        runtime.region.clone(),
+        region_directory.clone(),
+        Arc::clone(&runtime.mesh),
+        runtime.shard_events.clone(),
+        components,
+    );
+    runtime
+        .peers
+        .register(PeerCall::Digest, Arc::new(checker.clone()));
+    checker
+        .clone()
+        .start_scrubber(Arc::clone(global), background);
+    let explainer = RowExplainer(checker.clone());
+    runtime
+        .peers
+        .register(PeerCall::Row, Arc::new(explainer.clone()));
+    (checker, explainer)
+}
+
+/// Registers the handler with which other nodes learn how far this node has read its sources.
+/// Returns the operator of the region's sources.
+fn register_source_handler(
+    runtime: &ShardRuntime,
+    environment: NodeEnvironment<'_>,
+    global: &Arc<RegistryClient>,
+    groups: &MetadataGroups,
+) -> Arc<SourceOperator> {
+    let NodeEnvironment {
+        settings,
+        components,
+        ..
+    } = environment;
+    let operator = Arc::new(SourceOperator {
+        global: Arc::clone(global),
+        regional: groups.regional.clone(),
+        region: runtime.region.clone(),
+        connector: SourceConnector {
+            region: runtime.region.id(),
+            settings: Arc::new(settings.clone()),
+            topics: Arc::clone(&components.topics),
+            catalogs: global.catalogs(),
+            clock: Arc::clone(&components.clock),
+        },
+        table: SourceProgressTable::default(),
+        mesh: Arc::clone(&runtime.mesh),
+    });
+    let handler = Arc::clone(&operator);
+    runtime.peers.register(PeerCall::Sources, handler);
+    operator
+}
+
+/// Registers the handler with which other nodes read the staleness of this node's shards.
+/// Returns a collector that requests it from all nodes.
+fn register_lag_handler(
+    runtime: &ShardRuntime,
+    global: &RegistryClient,
+    components: &Components,
+) -> LagCollector {
+    let lags = LagCollector::new(
+        runtime.region.id(),
+        global.catalogs(),
+        runtime.table.clone(),
+        runtime.streams.clone(),
+        Arc::clone(&runtime.mesh),
+        Arc::clone(&components.clock),
+    );
+    runtime
+        .peers
+        .register(PeerCall::Lag, Arc::new(lags.clone()));
+    lags
+}
+
+impl GatewayStartup<'_> {
     /// Creates the components that the gateway uses.
     fn gateway_dependencies(
         &self,
@@ -91,7 +242,7 @@ impl<'a> GatewayStartup<'a> {
             hedges,
         );
         let replicas = Arc::new(replicas.with_remote_row_cache(self.remote_row_cache(runtime)));
-        runtime.register_handler(
+        runtime.peers.register(
             PeerCall::FetchFromOtherRegion,
             Arc::new(CrossRegionFetchHandler::new(Arc::clone(&replicas))),
         );
@@ -144,7 +295,7 @@ impl<'a> GatewayStartup<'a> {
 
     /// Returns the reader that a backup uses for rows, and the writer that a restore uses. Also
     /// registers the handler with which other regions write rows that only this region holds.
-    pub(super) fn register_backup_handlers(
+    fn register_backup_handlers(
         &self,
         runtime: &ShardRuntime,
         global: &Arc<RegistryClient>,
@@ -161,10 +312,20 @@ impl<'a> GatewayStartup<'a> {
         };
         let handler = RestoreHandler(restore_writer.clone());
         runtime.peers.register(PeerCall::Restore, Arc::new(handler));
-        (
-            runtime.backup_reader(global, region_directory, self.components),
-            restore_writer,
-        )
+        let scans = ScanHandler::new(
+            Arc::clone(&runtime.store),
+            runtime.reader.clone(),
+            Arc::clone(&self.components.clock),
+            self.components.blocking,
+        );
+        let backup_reader = BackupReader::new(
+            Arc::new(scans),
+            runtime.region.clone(),
+            Arc::clone(global),
+            Arc::clone(&runtime.mesh),
+            region_directory.clone(),
+        );
+        (backup_reader, restore_writer)
     }
 
     /// Creates a router that writes only in this region.
@@ -214,7 +375,9 @@ impl<'a> GatewayStartup<'a> {
         let clock = Arc::clone(&self.components.clock);
         let forwarded_write_handler =
             ForwardedWriteHandler::new(Arc::clone(&write_router), global.catalogs(), clock);
-        runtime.register_handler(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
+        runtime
+            .peers
+            .register(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
         write_router
     }
 

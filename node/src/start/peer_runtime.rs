@@ -4,8 +4,6 @@
 use super::NodeEnvironment;
 use crate::{
     admin::replica_positions::PositionCollector,
-    config::NodeConfig,
-    controllers::voter_manager::VoterManager,
     membership::{
         address_exchange::AddressExchange,
         cluster_init::{InitHandler, InitRequest},
@@ -14,7 +12,6 @@ use crate::{
             self, AuthorityKeyHandler, CertificateIssuer, EnrollmentHandler, RenewalHandler,
             SigningAuthority,
         },
-        gossip::liveness::Liveness,
         node_registration,
     },
     start_error::StartError,
@@ -27,15 +24,12 @@ use data_plane::{
         MetadataGroups,
         group::MetadataStateHandler,
         region_directory::{DirectoryHandler, RegionDirectory},
-        registry_client::RegistryClient,
     },
     peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     shard::{self, ShardDriverEvent},
     snapshot_transfer::SnapshotProgressMap,
-    write::{part_attempt::LocalShardWriter, rpc::WriteHandler},
 };
 use proto::id::{ClusterId, ProcessRunId};
-use raft::placement::RegisteredNode;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 use transport::{
@@ -81,22 +75,6 @@ impl PeerRuntime {
             }),
         );
         requests
-    }
-
-    /// Accepts writes from gateways on other nodes.
-    pub(super) fn register_write_handler(
-        &self,
-        shard_writer: LocalShardWriter,
-        global: &RegistryClient,
-        environment: NodeEnvironment<'_>,
-    ) {
-        let handler = WriteHandler::new(
-            shard_writer,
-            global.catalogs(),
-            environment.settings.log.slow_write(),
-            &environment.components.clock,
-        );
-        self.peers.register(PeerCall::Write, Arc::new(handler));
     }
 
     /// Reports the positions that this node's replicas have applied to other nodes. Returns a
@@ -240,26 +218,6 @@ fn start_clock_comparison(
     background.spawn(clocks.run(groups.regional.clone(), mesh));
 }
 
-/// Starts the task that adds voters to the global group while this node leads it.
-pub(super) fn start_voter_manager(
-    settings: &NodeConfig,
-    mesh: &Arc<Mesh>,
-    groups: &MetadataGroups,
-    liveness: Liveness,
-    region_directory: RegionDirectory,
-    background: &mut BackgroundTasks,
-) {
-    let voter_manager = VoterManager {
-        global: groups.global.clone(),
-        regional: groups.regional.clone(),
-        mesh: Arc::clone(mesh),
-        region: settings.node.region.to_string(),
-        liveness,
-        region_directory,
-    };
-    background.spawn(voter_manager.run());
-}
-
 /// Issues and renews certificates for other nodes, and renews this node's own.
 fn start_enrollment(
     environment: NodeEnvironment<'_>,
@@ -293,20 +251,4 @@ fn start_enrollment(
     );
     background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));
     Ok(())
-}
-
-/// Starts the task that registers the node in its region, and registers it again whenever
-/// necessary. The returned receiver gets a reason if the node must stop.
-pub(super) fn start_registration(
-    me: RegisteredNode,
-    groups: &MetadataGroups,
-    background: &mut BackgroundTasks,
-) -> watch::Receiver<Option<String>> {
-    let (failure_sender, failure) = watch::channel(None);
-    background.spawn(node_registration::maintain_registration(
-        groups.regional.clone(),
-        me,
-        failure_sender,
-    ));
-    failure
 }

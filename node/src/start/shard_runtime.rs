@@ -1,56 +1,56 @@
-//! Recovers the node's shards from its store and starts them.
+//! Recovers the node's shards from its store, starts them, and connects them with other regions.
 
-use super::{
-    NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime, region_transport::RegionTransport,
-};
+use super::{JoinedCluster, NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime};
 use crate::{
-    admin::{
-        lag_collector::LagCollector, replica_positions::PositionCollector,
-        row_explainer::RowExplainer,
-    },
-    controllers::{
-        placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
-        region_operations::RegionOperationDriver,
-    },
+    admin::replica_positions::PositionCollector,
+    controllers::placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
     endpoints::readiness::{self, ReadinessSources},
-    start_error::StartError,
+    start_error::{StartError, io},
 };
 use data_plane::{
     background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
     dispatcher::PeerDispatcher,
-    ingest::{SourceConnector, SourceOperator, SourceProgressTable},
     lookup::{FetchHandler, LocalShardReader},
-    maintenance::store_maintenance,
     maintenance::{
-        consistency_check::ConsistencyChecker,
         corruption_repair::{CorruptionRepairer, RepairHandler},
+        store_maintenance,
     },
-    metadata::{
-        MetadataGroups, region_directory::RegionDirectory, region_view::RegionView,
-        registry_client::RegistryClient,
+    metadata::{region_view::RegionView, registry_client::RegistryClient},
+    peer::methods::PeerCall,
+    region_link::{
+        direct_transport::{DirectLogServer, DirectRegionLogs},
+        kafka_region_logs::KafkaRegionLogs,
+        other_regions::OtherRegions,
+        stream_status::StreamStatusCache,
     },
-    peer::methods::{PeerCall, PeerCallHandler},
-    region_link::{other_regions::OtherRegions, stream_status::StreamStatusCache},
-    scans::{BackupReader, ScanHandler},
+    scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
     shard::{
-        self, Confirmations, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
-        ShardDriverDependencies, ShardDriverEvent, ShardProposal, ShardStatusTable,
-        SnapshotRequest, WritePreparer,
+        self, Confirmations, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
+        RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
+        ShardDriverEvent, ShardProposal, ShardStatusTable, SnapshotRequest, WritePreparer,
     },
     snapshot_transfer::{self, SnapshotProgressMap},
-    write::{confirmations::ConfirmationHandler, part_attempt::LocalShardWriter},
+    write::{
+        confirmations::ConfirmationHandler, part_attempt::LocalShardWriter, rpc::WriteHandler,
+    },
 };
 use gateway::Readiness;
-use proto::id::{RegionId, StoreId};
-use raft::{group::BlockingExecutor, placement::Placement};
+use raft::{group::BlockingExecutor, placement::Placement, registry::region::LinkTransport};
 use std::sync::Arc;
 use store::Store;
-use tokio::sync::{mpsc, watch};
-use transport::{
-    components::Components,
-    peer::{LocalNode, Mesh},
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
 };
+use transport::{
+    components::{Components, LinkEndpoint},
+    peer::{LocalNode, Mesh},
+    region_log::RegionLogs,
+};
+
+/// The limit on queued copies. A link repeats a command that does not fit.
+const MAX_QUEUED_COPIES: usize = 4_096;
 
 /// The running shards, and the parts of the node that depend on them.
 pub(super) struct ShardRuntime {
@@ -80,14 +80,12 @@ pub(super) async fn start_shards(
     environment: NodeEnvironment<'_>,
     files: NodeFiles,
     peering: PeerRuntime,
-    groups: &MetadataGroups,
-    global: &RegistryClient,
-    region_directory: &RegionDirectory,
+    cluster: &JoinedCluster,
     background: &mut BackgroundTasks,
 ) -> Result<ShardRuntime, StartError> {
     let (settings, components) = (environment.settings, environment.components);
-    let shard_writer = new_shard_writer(components, &files, &peering, groups.region, global);
-    peering.register_write_handler(shard_writer.clone(), global, environment);
+    let (groups, global) = (&cluster.groups, &cluster.global);
+    let shard_writer = register_write_handler(environment, &files.store.0, &peering, cluster);
     let positions = peering.register_position_handler();
     let PeerRuntime {
         me,
@@ -110,19 +108,17 @@ pub(super) async fn start_shards(
         &progress,
         background,
     );
-    let (transport, links, confirmations) = open_region_transport(
-        environment,
-        &me,
-        &peers,
-        groups.region,
-        global,
-        region_directory,
-        &shard_events,
-    )
-    .await?;
+    let (transport, links) =
+        RegionTransport::open(environment, &me, cluster, &peers, &shard_events).await?;
+    let confirmations = links.confirmations.clone();
     let table = ShardStatusTable::default();
     let driver = ShardDriver::new(ShardDriverDependencies {
-        host: replica_host(groups.region, &me, files.store_id),
+        host: ReplicaHost {
+            region: groups.region,
+            node: me.node,
+            store: files.store_id,
+            process_run: me.process_run,
+        },
         writer,
         clock: files.clock,
         bound: files.hlc_bound,
@@ -151,21 +147,25 @@ pub(super) async fn start_shards(
         components.blocking,
         background,
     );
-    let placement_driver = new_placement_driver(
-        components,
-        groups,
-        &me,
-        &mesh,
-        &shard_events,
-        is_stopping.subscribe(),
-    );
+    let placement_driver = PlacementDriver {
+        group: groups.regional.clone(),
+        global: groups.global.clone(),
+        node: me.node,
+        process_run: me.process_run,
+        shard_events: shard_events.clone(),
+        mesh: Arc::clone(&mesh),
+        clock: Arc::clone(&components.clock),
+        is_stopping: is_stopping.subscribe(),
+        streams: StreamStatusCache::default(),
+    };
     let (streams, placement) =
         start_placement_driver(placement_driver, &peers, proposal_queue, background);
     let reader = register_read_handlers(environment, &me, &peers, &store, &table, global);
     let name = settings.node.region.to_string();
     let region = RegionView::new(me.node, groups.region, name, placement);
     start_corruption_repair(components, &mesh, &peers, &store, &region, background);
-    let others = measure_regions(components, &mesh, region_directory, background);
+    let others = OtherRegions::new(Arc::clone(&mesh), Arc::clone(&components.clock));
+    background.spawn(others.clone().run(cluster.region_directory.clone()));
     let runtime = ShardRuntime {
         shard_events,
         shard_writer,
@@ -184,80 +184,35 @@ pub(super) async fn start_shards(
         others,
         is_stopping,
     };
-    transport.serve(&runtime, global, components, background);
+    transport.serve(&runtime, cluster, components, background);
     Ok(runtime)
 }
 
-/// Creates the writer that gateways use for this node's shards.
-fn new_shard_writer(
-    components: &Components,
-    files: &NodeFiles,
-    peering: &PeerRuntime,
-    region: RegionId,
-    global: &RegistryClient,
-) -> LocalShardWriter {
-    let preparer = WritePreparer::new(
-        Arc::clone(&files.store.0),
-        region,
-        global.catalogs(),
-        Arc::clone(&components.clock),
-        components.blocking,
-    );
-    LocalShardWriter::new(peering.shard_events.clone(), preparer)
-}
-
-/// The identity of the replicas on this node.
-fn replica_host(region: RegionId, me: &LocalNode, store: StoreId) -> ReplicaHost {
-    ReplicaHost {
-        region,
-        node: me.node,
-        store,
-        process_run: me.process_run,
-    }
-}
-
-/// Starts to measure the round trip times to the other regions.
-fn measure_regions(
-    components: &Components,
-    mesh: &Arc<Mesh>,
-    region_directory: &RegionDirectory,
-    background: &mut BackgroundTasks,
-) -> OtherRegions {
-    let others = OtherRegions::new(Arc::clone(mesh), Arc::clone(&components.clock));
-    background.spawn(others.clone().run(region_directory.clone()));
-    others
-}
-
-/// Opens the transport between regions. Returns it with the dependencies of the shards' region
-/// links and the table of other regions' confirmations.
-async fn open_region_transport(
+/// Accepts writes from gateways on other nodes. Returns the writer that this node's own gateway
+/// uses.
+fn register_write_handler(
     environment: NodeEnvironment<'_>,
-    me: &LocalNode,
-    peers: &PeerDispatcher,
-    region: RegionId,
-    global: &RegistryClient,
-    region_directory: &RegionDirectory,
-    shard_events: &mpsc::Sender<ShardDriverEvent>,
-) -> Result<(RegionTransport, RegionLinkDependencies, Confirmations), StartError> {
-    let confirmations = register_confirmation_handler(peers);
-    let mut transport = RegionTransport::open(environment, me, global, region_directory).await?;
-    let links = transport.link_dependencies(
-        environment,
-        me,
-        region,
-        global,
-        shard_events,
-        &confirmations,
+    store: &Arc<Store>,
+    peering: &PeerRuntime,
+    cluster: &JoinedCluster,
+) -> LocalShardWriter {
+    let clock = &environment.components.clock;
+    let preparer = WritePreparer::new(
+        Arc::clone(store),
+        cluster.groups.region,
+        cluster.global.catalogs(),
+        Arc::clone(clock),
+        environment.components.blocking,
     );
-    Ok((transport, links, confirmations))
-}
-
-/// Creates the table of other regions' confirmations, and lets gateways on other nodes query it.
-fn register_confirmation_handler(peers: &PeerDispatcher) -> Confirmations {
-    let confirmations = Confirmations::default();
-    let handler = ConfirmationHandler(confirmations.clone());
-    peers.register(PeerCall::Confirmations, Arc::new(handler));
-    confirmations
+    let shard_writer = LocalShardWriter::new(peering.shard_events.clone(), preparer);
+    let handler = WriteHandler::new(
+        shard_writer.clone(),
+        cluster.global.catalogs(),
+        environment.settings.log.slow_write(),
+        clock,
+    );
+    peering.peers.register(PeerCall::Write, Arc::new(handler));
+    shard_writer
 }
 
 /// Starts the transfer of shard snapshots to other replicas. Returns the sender through which the
@@ -283,59 +238,6 @@ fn start_snapshot_transfer(
 }
 
 impl ShardRuntime {
-    /// Registers the handler of a peer call.
-    pub(super) fn register_handler(&self, call: PeerCall, handler: Arc<dyn PeerCallHandler>) {
-        self.peers.register(call, handler);
-    }
-
-    /// Registers the handlers with which other nodes compare this node's rows with theirs and read
-    /// single rows. Returns the checker and the explainer that do the same from this node.
-    pub(super) fn register_row_handlers(
-        &self,
-        global: &Arc<RegistryClient>,
-        region_directory: &RegionDirectory,
-        components: &Components,
-        background: &mut BackgroundTasks,
-    ) -> (ConsistencyChecker, RowExplainer) {
-        let checker = ConsistencyChecker::new(
-            Arc::clone(&self.store),
-            self.reader.clone(),
-            self.region.clone(),
-            region_directory.clone(),
-            Arc::clone(&self.mesh),
-            self.shard_events.clone(),
-            components,
-        );
-        self.peers
-            .register(PeerCall::Digest, Arc::new(checker.clone()));
-        checker
-            .clone()
-            .start_scrubber(Arc::clone(global), background);
-        let explainer = RowExplainer(checker.clone());
-        self.peers
-            .register(PeerCall::Row, Arc::new(explainer.clone()));
-        (checker, explainer)
-    }
-
-    /// Creates the reader that a backup uses for rows on this node and on others.
-    pub(super) fn backup_reader(
-        &self,
-        global: &Arc<RegistryClient>,
-        region_directory: &RegionDirectory,
-        components: &Components,
-    ) -> BackupReader {
-        let clock = Arc::clone(&components.clock);
-        let store = Arc::clone(&self.store);
-        let handler = ScanHandler::new(store, self.reader.clone(), clock, components.blocking);
-        BackupReader::new(
-            Arc::new(handler),
-            self.region.clone(),
-            Arc::clone(global),
-            Arc::clone(&self.mesh),
-            region_directory.clone(),
-        )
-    }
-
     /// Watches whether this process is ready for traffic.
     pub(super) fn watch_readiness(
         &self,
@@ -351,74 +253,6 @@ impl ShardRuntime {
             clock: Arc::clone(self.clocks.clock()),
         };
         readiness::watch(sources, background)
-    }
-
-    /// Starts the driver that carries out operations on whole regions.
-    pub(super) fn start_region_operations(
-        &self,
-        global: &Arc<RegistryClient>,
-        region_directory: &RegionDirectory,
-        background: &mut BackgroundTasks,
-    ) -> RegionOperationDriver {
-        RegionOperationDriver::start(
-            global,
-            region_directory,
-            &self.mesh,
-            &self.peers,
-            &self.shard_events,
-            background,
-        )
-    }
-
-    /// Registers the handler with which other nodes learn how far this node has read its sources.
-    /// Returns the operator of the region's sources.
-    pub(super) fn register_source_handler(
-        &self,
-        environment: NodeEnvironment<'_>,
-        global: &Arc<RegistryClient>,
-        groups: &MetadataGroups,
-    ) -> Arc<SourceOperator> {
-        let NodeEnvironment {
-            settings,
-            components,
-            ..
-        } = environment;
-        let operator = Arc::new(SourceOperator {
-            global: Arc::clone(global),
-            regional: groups.regional.clone(),
-            region: self.region.clone(),
-            connector: SourceConnector {
-                region: self.region.id(),
-                settings: Arc::new(settings.clone()),
-                topics: Arc::clone(&components.topics),
-                catalogs: global.catalogs(),
-                clock: Arc::clone(&components.clock),
-            },
-            table: SourceProgressTable::default(),
-            mesh: Arc::clone(&self.mesh),
-        });
-        let handler = Arc::clone(&operator);
-        self.peers.register(PeerCall::Sources, handler);
-        operator
-    }
-
-    /// Registers the handler with which other nodes read the staleness of this node's shards.
-    /// Returns a collector that requests it from all nodes.
-    pub(super) fn register_lag_handler(
-        &self,
-        global: &RegistryClient,
-        components: &Components,
-    ) -> LagCollector {
-        let lags = LagCollector::new(
-            self.region.id(),
-            global.catalogs(),
-            self.table.clone(),
-            self.streams.clone(),
-            Arc::clone(&self.mesh),
-            Arc::clone(&components.clock),
-        );
-        self.peers.register(PeerCall::Lag, Arc::new(lags.clone()));
-        lags
     }
 }
 
@@ -506,31 +340,9 @@ fn start_corruption_repair(
     repairer.start(background);
 }
 
-/// Creates the driver of the region's placement. It passes the placement to the shards, and the
-/// shards' proposals to the Raft group.
-fn new_placement_driver(
-    components: &Components,
-    groups: &MetadataGroups,
-    me: &LocalNode,
-    mesh: &Arc<Mesh>,
-    shard_events: &mpsc::Sender<ShardDriverEvent>,
-    is_stopping: watch::Receiver<bool>,
-) -> PlacementDriver {
-    PlacementDriver {
-        group: groups.regional.clone(),
-        global: groups.global.clone(),
-        node: me.node,
-        process_run: me.process_run,
-        shard_events: shard_events.clone(),
-        mesh: Arc::clone(mesh),
-        clock: Arc::clone(&components.clock),
-        is_stopping,
-        streams: StreamStatusCache::default(),
-    }
-}
-
-/// Starts the placement driver. Returns the status of the replication streams and the region's
-/// placement, which both follow changes.
+/// Starts the placement driver, which passes the placement to the shards, and the shards' proposals
+/// to the Raft group. Returns the status of the replication streams and the region's placement,
+/// which both follow changes.
 fn start_placement_driver(
     driver: PlacementDriver,
     peers: &PeerDispatcher,
@@ -541,4 +353,140 @@ fn start_placement_driver(
     peers.send_node_events_to(node_event_sender);
     let streams = driver.streams.clone();
     (streams, driver.start(proposals, node_events, background))
+}
+
+/// The transport for replication streams between regions: direct links or Kafka, as the cluster's
+/// settings say.
+struct RegionTransport {
+    /// Accepts connections from nodes of other regions; `None` if Kafka carries the streams.
+    endpoint: Option<Arc<dyn LinkEndpoint>>,
+    /// The logs of all regions, if Kafka carries the streams.
+    kafka: Option<KafkaRegionLogs>,
+    /// The state of the replication streams that this node leads.
+    table: OwnStreamTable,
+    copy_command_queue: mpsc::Receiver<RegionCopyCommand>,
+}
+
+impl RegionTransport {
+    /// Opens the transport, and returns it with the dependencies of the shards' region links. With
+    /// direct links, it starts to listen for nodes of other regions.
+    async fn open(
+        environment: NodeEnvironment<'_>,
+        me: &LocalNode,
+        cluster: &JoinedCluster,
+        peers: &PeerDispatcher,
+        shard_events: &mpsc::Sender<ShardDriverEvent>,
+    ) -> Result<(Self, RegionLinkDependencies), StartError> {
+        // Gateways on other nodes query the confirmations of other regions.
+        let confirmations = Confirmations::default();
+        let handler = ConfirmationHandler(confirmations.clone());
+        peers.register(PeerCall::Confirmations, Arc::new(handler));
+        let link_transport = cluster
+            .global
+            .catalog()
+            .cluster_settings()
+            .map(|settings| settings.transport);
+        let endpoint = match link_transport {
+            Some(LinkTransport::Direct) => {
+                let address = environment.settings.listen.link;
+                let links = &environment.components.links;
+                let endpoint = links.open(address, &me.security).await;
+                let operation =
+                    format!("listen on {address}, the address in the setting listen.link");
+                Some(endpoint.map_err(io(operation))?)
+            }
+            Some(LinkTransport::Kafka) | None => None,
+        };
+        let (copy_commands, copy_command_queue) = mpsc::channel(MAX_QUEUED_COPIES);
+        let own_region_id = cluster.groups.region;
+        let mut kafka = None;
+        let clock = Arc::clone(&environment.components.clock);
+        let shard_events = shard_events.clone();
+        let logs: Arc<dyn RegionLogs> = match &endpoint {
+            Some(endpoint) => Arc::new(DirectRegionLogs {
+                cluster: cluster.id,
+                own_region_id,
+                region_directory: cluster.region_directory.clone(),
+                endpoint: Arc::clone(endpoint),
+                shard_events,
+                clock,
+                runtime: Handle::current(),
+            }),
+            None => {
+                let logs = KafkaRegionLogs {
+                    own_region_id,
+                    catalogs: cluster.global.catalogs(),
+                    settings: Arc::new(environment.settings.clone()),
+                    shard_events,
+                    clock,
+                    runtime: Handle::current(),
+                };
+                kafka = Some(logs.clone());
+                Arc::new(logs)
+            }
+        };
+        let table = OwnStreamTable::default();
+        let links = RegionLinkDependencies {
+            cluster: cluster.id,
+            logs: Some(logs),
+            own_streams: table.clone(),
+            copy_commands,
+            confirmations,
+        };
+        let transport = Self {
+            endpoint,
+            kafka,
+            table,
+            copy_command_queue,
+        };
+        Ok((transport, links))
+    }
+
+    /// Starts to fetch copies of other regions' rows. Also lets other regions read this node's log,
+    /// or uploads snapshots for them if Kafka carries the streams.
+    fn serve(
+        self,
+        runtime: &ShardRuntime,
+        cluster: &JoinedCluster,
+        components: &Components,
+        background: &mut BackgroundTasks,
+    ) {
+        let (executor, clock) = (components.blocking, Arc::clone(&components.clock));
+        let fetcher = RegionCopyFetcher::new(
+            Arc::clone(&runtime.mesh),
+            cluster.region_directory.clone(),
+            cluster.global.catalogs(),
+            runtime.shard_events.clone(),
+            Arc::clone(&runtime.store),
+            executor,
+            self.kafka,
+        );
+        fetcher.start(self.copy_command_queue, background);
+        let Some(endpoint) = self.endpoint else {
+            let scans = ScanHandler::new(
+                Arc::clone(&runtime.store),
+                runtime.reader.clone(),
+                Arc::clone(&clock),
+                executor,
+            );
+            let uploader = SnapshotUploader {
+                scans,
+                region: runtime.region.clone(),
+                catalogs: cluster.global.catalogs(),
+                cluster: cluster.id,
+                clock,
+                erase_within: runtime.store.settings().erase_within,
+            };
+            uploader.start(background);
+            return;
+        };
+        let server = DirectLogServer {
+            cluster: cluster.id,
+            store: Arc::clone(&runtime.store),
+            table: self.table,
+            region: runtime.region.clone(),
+            blocking: executor,
+        };
+        server.start(endpoint, background);
+    }
 }

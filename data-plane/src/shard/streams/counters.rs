@@ -54,13 +54,18 @@ impl ReplicationCounters {
         self.0.lock().clone()
     }
 
-    pub(super) fn add_records(&self, origin: RegionId, outcome: RecordOutcome, records: u64) {
+    pub(in crate::shard) fn add_records(
+        &self,
+        origin: RegionId,
+        outcome: RecordOutcome,
+        records: u64,
+    ) {
         if records > 0 {
             *self.0.lock().records.entry((origin, outcome)).or_default() += records;
         }
     }
 
-    pub(super) fn add_conflicts(&self, view: ViewId, cells: u64) {
+    pub(in crate::shard) fn add_conflicts(&self, view: ViewId, cells: u64) {
         if cells > 0 {
             *self.0.lock().conflicts.entry(view).or_default() += cells;
         }

@@ -5,98 +5,22 @@ use super::{
     ShardDriver,
     apply::{RowOrigin, parse_page},
 };
-use crate::failpoint;
+use crate::{
+    failpoint,
+    shard::streams::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent},
+};
 use bytes::Bytes;
 use proto::{
-    id::{RegionId, ResidencyId, ShardId, StreamKey},
+    id::{ResidencyId, ShardId, StreamKey},
     token::StreamPosition,
     tombstone::TombstoneWatermarks,
 };
 use raft::regions::StreamCopyRequest;
 use replication::{
-    FencingToken, RemoteEntry, ReplicaEvent,
+    RemoteEntry, ReplicaEvent,
     link::{AppliedWatermark, LinkEvent, RegionCopy},
 };
-use std::sync::Arc;
 use tokio::sync::oneshot;
-
-/// Requests a copy of rows from another region.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RegionCopyCommand {
-    pub shard: ShardId,
-    /// The region whose stream lacks entries here. If it is this region, this region lost them.
-    pub origin: RegionId,
-    /// The residency of the stream.
-    pub residency: ResidencyId,
-    /// The region that provides the copy. Normally this is the origin. If the origin no longer
-    /// sends entries, it is the region that has the most of them.
-    pub source_region: RegionId,
-    /// The fencing token under which this node leads the shard. Rows that were merged under another
-    /// token may be lost.
-    pub fence: FencingToken,
-}
-
-/// The reason why a step of a copy failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RegionCopyError {
-    /// The shard's new primary requests its own copy.
-    #[error("the shard's configuration changed since the copy was requested")]
-    Superseded,
-    /// The step may succeed if it is repeated a moment later.
-    #[error("{0}")]
-    TryAgain(String),
-}
-
-impl From<String> for RegionCopyError {
-    fn from(reason: String) -> Self {
-        Self::TryAgain(reason)
-    }
-}
-
-impl From<&str> for RegionCopyError {
-    fn from(reason: &str) -> Self {
-        Self::TryAgain(reason.into())
-    }
-}
-
-/// A step of a copy.
-pub enum RegionCopyEvent {
-    /// The copy will delete rows that the source lacks. From now on, the shard accepts nothing from
-    /// other streams.
-    Begin(Arc<RegionCopy>),
-    /// A page of the source's rows.
-    Rows {
-        /// Valid records, one after another.
-        page: Bytes,
-        copy: Arc<RegionCopy>,
-    },
-    /// Rows that exist here and not in the copy.
-    MissingAtSource {
-        /// One record of each row.
-        rows: Vec<Bytes>,
-        copy: Arc<RegionCopy>,
-    },
-    /// The copy is complete.
-    Complete {
-        /// The positions of the streams at the source before its rows were read.
-        streams: Vec<CopiedStreamPosition>,
-        /// The tombstone watermarks that the shard's log adopts.
-        tombstone_watermarks: TombstoneWatermarks,
-        copy: Arc<RegionCopy>,
-    },
-    /// No region could provide a complete copy.
-    Failed,
-}
-
-/// The position of a stream from which it continues after a copy.
-pub struct CopiedStreamPosition {
-    /// The region that writes the stream.
-    pub origin: RegionId,
-    /// The stream's watermark. Its transport position refers to the log of the stream's own region.
-    pub watermark: AppliedWatermark,
-    /// The extras of the stream's last *start* entry, which list the ended incarnations.
-    pub start: Bytes,
-}
 
 impl ShardDriver {
     /// Requests a copy from the stream's origin. A copy that is already in progress is not

@@ -1,13 +1,9 @@
 //! The incoming replication streams. Passes received records to the links, and carries out the
 //! links' effects.
 
-use super::{
-    RegionLinks, ShardDriver,
-    counters::RecordOutcome,
-    entry_batch::EntryBatch,
-    remote_log::{NodeHeartbeat, RemoteLog, RemoteLogBatch, RemoteLogEvent},
-    step_time,
-    stream_problem::StreamProgress,
+use super::{RegionLinks, ShardDriver, entry_batch::EntryBatch, remote_log::RemoteLog, step_time};
+use crate::shard::streams::{
+    NodeHeartbeat, RecordOutcome, RemoteLogBatch, RemoteLogEvent, StreamProgress,
 };
 use proto::{
     entry::{EntryKind, EntryView},
@@ -39,7 +35,7 @@ struct RecordSource {
 }
 
 /// One incoming stream.
-pub(in crate::shard) struct IncomingStream {
+pub(in crate::shard::driver) struct IncomingStream {
     pub(super) link: RegionLink,
     pub(super) partition: LogPartition,
     /// The [generation](RemoteLogBatch::read_generation) of the last read position that the link

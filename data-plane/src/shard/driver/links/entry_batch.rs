@@ -5,10 +5,10 @@
 use super::{
     ShardDriver,
     apply::{RETRY_INTERVAL, RowOrigin},
-    counters::RecordOutcome,
     step_time,
 };
 use crate::failpoint;
+use crate::shard::streams::RecordOutcome;
 use proto::{
     hlc::Hlc,
     id::{ShardId, StreamKey},

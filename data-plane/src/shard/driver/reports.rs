@@ -1,8 +1,8 @@
 //! Reports the state of this node's shards: to readers through the status table, and to the
 //! placement controller on request.
 
-use super::{
-    driver::ShardDriver,
+use super::ShardDriver;
+use crate::shard::{
     event::{NodeReport, ShardReport},
     status_table::ReplicaStatus,
 };

@@ -1,13 +1,12 @@
 //! Handles a write at the primary of its shard: admits and prepares a part of the write, submits it
 //! to the shard's replica piece by piece, and answers the caller once the replica has answered.
 
-use super::{
-    driver::{PendingPart, PendingPiece, ShardDriver},
-    effects::max_clock_lead,
-    event::{PartWriteRequest, PartWriteResponse},
-    pieces::{PartPieces, PieceResponse, fingerprint},
-    prepare::{PreparedPart, ValidationContext, prepare},
-    write_preparer::PrimaryRows,
+use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
+use crate::shard::{
+    event::PartWriteRequest,
+    pieces::{PartPieces, PartWriteResponse, PieceResponse, fingerprint},
+    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
+    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
 };
 use gateway::write::writer::{ReaderToken, WritePart, WriteRow};
 use proto::{
@@ -192,8 +191,44 @@ impl ShardDriver {
         prepare(&write.part().rows[rows], &context, &primary_rows)
     }
 
+    /// Returns the rows that the caller has prepared, if this thread would prepare the same ones
+    /// now.
+    fn check_prepared(
+        &self,
+        write: &PartWriteRequest,
+        prepared: PreparedWrite,
+    ) -> Option<PreparedPart> {
+        let context = self.validation_context(write);
+        let is_within_max_late = prepared
+            .part
+            .max_write_time
+            .is_none_or(|max_write_time| max_write_time >= context.min_write_time);
+        let shard = write.part().shard;
+        let replica = self.replicas.get(&shard);
+        let last_write_time = replica.map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc);
+        // The consistency token may name a later write of another region.
+        let last_write_time = last_write_time.max(write.after_hlc);
+        // Otherwise a row could lose the merge to an earlier write whose timestamp came from a
+        // clock that was ahead.
+        let is_not_before_last_write = prepared
+            .default_event_time
+            .is_none_or(|event_time| event_time >= last_write_time.event_time());
+        let is_committed = |row: &WriteRow| {
+            let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
+            self.writer
+                .newest_uncommitted(shard, view, hash, key)
+                .is_none()
+        };
+        let is_current = prepared.revision == self.catalog.revision()
+            && is_within_max_late
+            && is_not_before_last_write
+            && write.part().rows.iter().all(is_committed)
+            && locate_rows(self.writer.store(), write.part()) == Some(prepared.stored_rows);
+        is_current.then_some(prepared.part)
+    }
+
     /// Returns the rules by which the rows of a part are admitted now.
-    pub(super) fn validation_context(&self, write: &PartWriteRequest) -> ValidationContext<'_> {
+    fn validation_context(&self, write: &PartWriteRequest) -> ValidationContext<'_> {
         let shard = write.part().shard;
         let complete = self.writer.store().tombstone_watermarks(shard).complete;
         let min_write_time = min_write_time(&self.clock, self.now.wall_millis(), complete);

@@ -1,7 +1,7 @@
 //! Hands batches of the log to the disk, and reports to the replicas when they are written or
 //! synced.
 
-use super::driver::ShardDriver;
+use super::ShardDriver;
 use proto::id::ShardId;
 use replication::{LogWriteId, ReplicaEvent};
 use std::collections::{BTreeMap, VecDeque};

@@ -2,30 +2,21 @@
 //! [`TombstoneCollector`], which receives the closed timestamps of all regions and proposes
 //! watermarks. The driver writes the watermarks to the shard's log.
 
-use super::driver::{ShardDriver, step_time};
+use super::{ShardDriver, step_time};
+use crate::shard::streams::CompletePosition;
 use proto::{
     hlc::Hlc,
-    id::{Position, RegionId, ShardId},
+    id::{RegionId, ShardId},
 };
 use raft::registry::{Catalog, state::ALL_REGIONS};
 use replication::{
     RemoteEntry, ReplicaEvent, ReplicaRole,
     link::{LatenessBounds, TombstoneCollector, TombstoneCollectorInput},
 };
-use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-/// The position up to which a shard's primary has all writes of all regions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CompletePosition {
-    /// All writes with an HLC timestamp up to this one are committed.
-    pub through: Hlc,
-    /// A replica that has applied this position has all of these writes.
-    pub applied: Position,
-}
 
 /// The tombstone collectors of the shards that this node leads; see the module.
 #[derive(Default)]

@@ -3,10 +3,12 @@
 //! and the clock readings that it received.
 
 use super::{
-    RegionLinks, ShardDriver, StreamProblem, counters::RecordOutcome,
-    incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
+    RegionLinks, ShardDriver, incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
 };
-use crate::shard::{LinkReport, OutboxReport};
+use crate::shard::{
+    event::{LinkReport, OutboxReport},
+    streams::{RecordOutcome, StreamProblem},
+};
 use proto::{
     hlc::Hlc,
     id::{RegionId, ResidencyId, ShardId, StreamId, StreamKey},
@@ -127,7 +129,7 @@ impl ShardDriver {
 
     /// Returns the lowest closed timestamp of the streams of `regions` at a shard that this node
     /// leads. It is zero if one of them has no stream here, and `None` if `regions` is empty.
-    pub(in crate::shard) fn closed_timestamp(
+    pub(in crate::shard::driver) fn closed_timestamp(
         &self,
         shard: ShardId,
         regions: &BTreeSet<RegionId>,
@@ -143,7 +145,7 @@ impl ShardDriver {
     }
 
     /// Reports the incoming streams of a shard that this node leads.
-    pub(in crate::shard) fn link_reports(&self, shard: ShardId) -> Vec<LinkReport> {
+    pub(in crate::shard::driver) fn link_reports(&self, shard: ShardId) -> Vec<LinkReport> {
         let links = self.links.shards.get(&shard).into_iter();
         let streams = links.flat_map(|links| &links.incoming_streams);
         let now = MonotonicMicros(self.now.monotonic_micros());
@@ -160,7 +162,7 @@ impl ShardDriver {
     }
 
     /// Reports the outgoing streams of a shard that this node leads.
-    pub(in crate::shard) fn outbox_reports(&self, shard: ShardId) -> Vec<OutboxReport> {
+    pub(in crate::shard::driver) fn outbox_reports(&self, shard: ShardId) -> Vec<OutboxReport> {
         // If other regions read this node's log directly, they report what they lack.
         let links = self.links.shards.get(&shard);
         let links = links.filter(|_| self.links.has_shared_log()).into_iter();
@@ -185,7 +187,7 @@ impl ShardDriver {
 
     /// Returns, for each other region that may write to the shard, the instant of this node's clock
     /// before which every write acknowledged there is applied here. `None` means unknown.
-    pub(in crate::shard) fn complete_as_of_by_region(
+    pub(in crate::shard::driver) fn complete_as_of_by_region(
         &self,
         shard: ShardId,
     ) -> Vec<(RegionId, Option<MonotonicMicros>)> {

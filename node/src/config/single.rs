@@ -1,8 +1,9 @@
 //! The settings of `atoll serve --single`: one node in one region `local`, with default values and
 //! without a settings file.
 
-use crate::config::{
-    ClusterConfig, ClusterJoinSection, ListenSection, NodeConfig, NodeRole, NodeSection,
+use super::{
+    AdvertiseSection, ClusterConfig, ClusterJoinSection, FeastSection, ListenSection, LogSection,
+    NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection, StoreSection,
 };
 use proto::name::Name;
 use std::path::Path;
@@ -25,12 +26,12 @@ pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
             data_dir: data_dir.to_owned(),
         },
         listen: ListenSection::with_ports_from(port),
-        advertise: crate::config::AdvertiseSection::default(),
+        advertise: AdvertiseSection::default(),
         tls: None,
-        store: crate::config::StoreSection::default(),
-        remote_read_cache: crate::config::RemoteReadCacheSection::default(),
-        feast: crate::config::FeastSection::default(),
-        log: crate::config::LogSection::default(),
+        store: StoreSection::default(),
+        remote_read_cache: RemoteReadCacheSection::default(),
+        feast: FeastSection::default(),
+        log: LogSection::default(),
         kafka: std::collections::BTreeMap::new(),
         schema_registry: std::collections::BTreeMap::new(),
         credentials: std::collections::BTreeMap::new(),

@@ -5,6 +5,7 @@ use super::{ShardDriver, step_time};
 use crate::shard::{
     prepare::{CurrentRows, IndexedRowKey, KnownRowState},
     row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
+    streams::RowRepairCommand,
     write_preparer::PrimaryRows,
 };
 use bytes::Bytes;
@@ -23,7 +24,6 @@ use replication::{
 };
 use smallvec::SmallVec;
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 use transport::components::ClockReading;
 
 /// How long entries that could not be appended wait before they are read again.
@@ -274,22 +274,7 @@ impl ShardDriver {
         }
         Ok(())
     }
-}
 
-/// A command to merge the versions that several replicas have of some rows.
-pub struct RowRepairCommand {
-    pub shard: ShardId,
-    /// The residency of the rows' views.
-    pub residency: ResidencyId,
-    /// The replicas that sent the rows had applied all writes up to here.
-    pub through: Hlc,
-    /// The records, one after another.
-    pub records: Bytes,
-    /// Receives the result once the merged rows are appended.
-    pub reply: oneshot::Sender<Result<(), String>>,
-}
-
-impl ShardDriver {
     /// Repairs rows that differ permanently between replicas. The primary merges the versions of
     /// all replicas and logs every merged row, even if its own row does not change, so that the
     /// secondaries get the same row.

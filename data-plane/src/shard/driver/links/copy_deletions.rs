@@ -2,9 +2,10 @@
 //! that region lacks such rows, so they are deleted here too. Other streams are paused until the
 //! copy ends, and then continue from the positions that they had at the copy's source.
 
-use super::{ShardDriver, apply::RowOrigin, region_copy::RegionCopyCommand};
+use super::{ShardDriver, apply::RowOrigin};
 use crate::shard::{
     row_merge::{remove_cells_deleted_at_source, row_hash},
+    streams::RegionCopyCommand,
     write_preparer::PrimaryRows,
 };
 use bytes::Bytes;
@@ -48,7 +49,7 @@ impl ShardDriver {
 
     /// Whether the shard installs a copy that deletes rows, and accepts nothing from other streams
     /// meanwhile.
-    pub(in crate::shard) fn are_other_streams_paused(&self, shard: ShardId) -> bool {
+    pub(in crate::shard::driver) fn are_other_streams_paused(&self, shard: ShardId) -> bool {
         self.links.paused_shards.contains(&shard)
     }
 

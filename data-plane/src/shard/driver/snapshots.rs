@@ -2,77 +2,13 @@
 //! this node receives, it empties the shard and completes the installation. The rows themselves do
 //! not pass through this thread.
 
-use super::driver::{ShardDriver, step_time};
-use proto::id::{ProcessRunId, ReplicaId, ShardId};
-use replication::{FencingToken, ReplicaEvent, ShardCheckpoint};
-use serde::{Deserialize, Serialize};
+use super::{ShardDriver, step_time};
+use crate::shard::snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
+use proto::id::{ProcessRunId, ShardId};
+use replication::{ReplicaEvent, ShardCheckpoint};
 use std::{collections::BTreeMap, mem};
-use store::{SnapshotInstaller, SnapshotReader};
+use store::SnapshotInstaller;
 use tokio::sync::{mpsc, oneshot};
-
-/// Identifies a snapshot for its sender and its receiver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SnapshotId {
-    pub shard: ShardId,
-    /// The fencing token of the sender.
-    pub fence: FencingToken,
-    /// The session that the sender opened for the snapshot.
-    pub session: u32,
-}
-
-/// A replica protocol's request to send a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SnapshotRequest {
-    pub snapshot: SnapshotId,
-    /// The replica that receives the snapshot.
-    pub to: ReplicaId,
-    /// The process run of the receiver.
-    pub process_run: ProcessRunId,
-}
-
-/// A snapshot that is ready to be read. Everything except the rows is from one point in time.
-pub struct OpenSnapshot {
-    /// The replication state of the shard.
-    pub checkpoint: ShardCheckpoint,
-    /// The first chunk.
-    pub header: bytes::Bytes,
-    /// Reads the remaining chunks.
-    pub reader: SnapshotReader,
-    /// The approximate number of rows.
-    pub rows: u64,
-}
-
-/// An event of a snapshot transfer for the log thread.
-pub enum SnapshotEvent {
-    /// The sender is ready to send a requested snapshot.
-    Open {
-        request: SnapshotRequest,
-        /// Receives the opened snapshot.
-        reply: oneshot::Sender<Result<OpenSnapshot, String>>,
-    },
-    /// A snapshot was sent, or failed.
-    Ended(SnapshotRequest),
-    /// The first part of a snapshot arrived.
-    Begin {
-        snapshot: SnapshotId,
-        /// The process run that should receive the snapshot.
-        process_run: ProcessRunId,
-        /// Receives the installer for the rows once the emptied shard is durable.
-        reply: oneshot::Sender<Result<Box<SnapshotInstaller>, String>>,
-    },
-    /// All rows of a snapshot are on disk.
-    Finish {
-        snapshot: SnapshotId,
-        /// Has written the rows.
-        installer: Box<SnapshotInstaller>,
-        /// The replication state of the shard at the sender.
-        checkpoint: Box<ShardCheckpoint>,
-        /// Receives the result once the installation is durable.
-        reply: oneshot::Sender<Result<(), String>>,
-    },
-    /// The transfer of an arriving snapshot failed.
-    Aborted(SnapshotId),
-}
 
 /// Requested snapshots, and replies that wait for a sync.
 pub(super) struct PendingSnapshots {

@@ -1,6 +1,6 @@
 //! The periodic work of the log thread, about once a second.
 
-use super::driver::{ShardDriver, step_time};
+use super::{ShardDriver, step_time};
 use proto::id::ShardId;
 use replication::{ReplicaEvent, ReplicaProtocol, StepContext};
 

@@ -2,7 +2,8 @@
 //! still have writes that were acknowledged here. This region copies them back and sends them again
 //! with their original versions. Until then, its streams have no closed timestamps.
 
-use super::{ShardDriver, apply::RowOrigin, region_copy::RegionCopyCommand};
+use super::{ShardDriver, apply::RowOrigin};
+use crate::shard::streams::RegionCopyCommand;
 use proto::{
     id::{Incarnation, Position, RegionId, ResidencyId, ShardId},
     record::UnsealedRecord,
@@ -31,7 +32,7 @@ impl ShardDriver {
     }
 
     /// Whether a stream of the shard is still recovering lost writes from other regions.
-    pub(in crate::shard) fn is_recovering(&self, shard: ShardId) -> bool {
+    pub(in crate::shard::driver) fn is_recovering(&self, shard: ShardId) -> bool {
         let links = self.links.shards.get(&shard).into_iter();
         let mut outgoing_streams = links.flat_map(|links| links.outgoing_streams.values());
         outgoing_streams.any(|stream| stream.recovery.is_some())

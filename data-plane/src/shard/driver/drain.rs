@@ -1,7 +1,8 @@
 //! Stops and resumes writes when the registry drains this region or lets it rejoin. The primaries
 //! log the state, so that later primaries know it too.
 
-use super::{driver::ShardDriver, event::PartWriteResponse};
+use super::ShardDriver;
+use crate::shard::pieces::PartWriteResponse;
 use proto::{
     id::ShardId,
     reason::{ErrorReason, RequestError},

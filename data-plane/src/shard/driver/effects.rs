@@ -1,11 +1,11 @@
 //! Carries out the effects that a replica protocol requests. Makes no decisions.
 
-use super::{
-    driver::{ShardDriver, ShardProposal},
-    row_merge::row_hash,
-    snapshots::{SnapshotId, SnapshotRequest},
-};
+use super::{ShardDriver, ShardProposal};
 use crate::clock::hlc_bound::{HEADROOM, LOW_HEADROOM};
+use crate::shard::{
+    row_merge::row_hash,
+    snapshot_event::{SnapshotId, SnapshotRequest},
+};
 use proto::{
     entry::EntryView,
     hlc::{Hlc, HybridClock},

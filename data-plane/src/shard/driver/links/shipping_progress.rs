@@ -117,7 +117,7 @@ impl ShardDriver {
 
     /// Handles the response to [`Self::request_next_entries`]. There is no entry of the stream at
     /// `positions`, which precede the returned ones.
-    pub(in crate::shard) fn handle_stream_entries(
+    pub(in crate::shard::driver) fn handle_stream_entries(
         &mut self,
         shard: ShardId,
         residency: ResidencyId,

@@ -1,7 +1,7 @@
 //! Reports the replication streams of the shards that this node leads. Operations on whole regions,
 //! such as a drain, use the report.
 
-use super::driver::ShardDriver;
+use super::ShardDriver;
 use proto::{
     entry::EntryView,
     id::{RegionId, ShardId, StreamKey},

@@ -1,78 +1,14 @@
 //! The logs of other regions. One reader per log serves all shards of this node.
 
-use super::{RegionLinks, backlog::BacklogPermit};
-use proto::{
-    id::{RegionId, ResidencyId, ShardId, StreamKey},
-    link::{Heartbeat, LinkRecord, LinkRecordError},
-};
+use super::RegionLinks;
+use proto::id::{ShardId, StreamKey};
 use replication::link::ReadStart;
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     sync::Arc,
 };
-use transport::region_log::{
-    LogPartition, LogReadEvent, LogReaderHandle, PartitionFlow, ReaderCommand,
-};
-
-/// The result of one poll of a reader.
-pub struct RemoteLogBatch {
-    /// The region that wrote the log.
-    pub origin: RegionId,
-    pub residency: ResidencyId,
-    /// The last generation of read positions that the reader had received, see
-    /// [`LogReaderHandle::set_positions`].
-    pub read_generation: u64,
-    /// The events, in order within each partition.
-    pub events: Vec<RemoteLogEvent>,
-    /// The batch's share of the receive backlog.
-    pub backlog: BacklogPermit,
-}
-
-/// An event of another region's log.
-pub enum RemoteLogEvent {
-    /// A decoded record.
-    Record {
-        partition: LogPartition,
-        /// The position after the record.
-        position: u64,
-        record: Result<LinkRecord, LinkRecordError>,
-    },
-    /// The log no longer has the position that was to be read next.
-    PositionUnavailable(LogPartition),
-    /// A heartbeat that arrived outside of a partition.
-    Heartbeat(NodeHeartbeat),
-    /// A warning for the node's log.
-    Warning(String),
-}
-
-/// The heartbeat of a node whose log is read directly.
-pub struct NodeHeartbeat {
-    /// The position from which reading continues after the heartbeat, for each shard that the node
-    /// leads.
-    pub positions: BTreeMap<ShardId, u64>,
-    pub heartbeat: Heartbeat,
-}
-
-impl RemoteLogEvent {
-    /// Decodes an event of a reader.
-    #[must_use]
-    pub fn from_read_event(event: LogReadEvent) -> Self {
-        match event {
-            LogReadEvent::Record {
-                partition,
-                position,
-                record,
-            } => Self::Record {
-                partition,
-                position,
-                record: proto::link::decode(&record),
-            },
-            LogReadEvent::PositionUnavailable(partition) => Self::PositionUnavailable(partition),
-            LogReadEvent::Warning(error) => Self::Warning(error),
-        }
-    }
-}
+use transport::region_log::{LogPartition, LogReaderHandle, PartitionFlow, ReaderCommand};
 
 /// The log of another region, with its reader.
 pub(super) struct RemoteLog {

@@ -3,11 +3,9 @@
 //! All shards of a residency share one writer session. If the outcome of a record is unknown, the
 //! session ends, another one begins, and each stream sends its unconfirmed entries again.
 
-use super::{
-    RegionLinks, ShardDriver, counters::RecordOutcome, incarnation_recovery::StreamRecovery,
-    step_time,
-};
+use super::{RegionLinks, ShardDriver, incarnation_recovery::StreamRecovery, step_time};
 use crate::failpoint;
+use crate::shard::streams::RecordOutcome;
 use proto::{
     entry::{EntryKind, EntryView},
     hlc::Hlc,
@@ -30,7 +28,7 @@ pub(super) const HEARTBEAT_TAG: RecordTag = RecordTag(0);
 const CONFIRMATION_TIMEOUT_MICROS: u64 = 15_000_000;
 
 /// One outgoing stream.
-pub(in crate::shard) struct OutgoingStream {
+pub(in crate::shard::driver) struct OutgoingStream {
     pub(super) outbox: Outbox,
     /// The log position up to which the stream's entries were read.
     pub(super) read_through: Position,
@@ -152,7 +150,11 @@ impl ShardDriver {
     }
 
     /// Handles a committed entry of a replication stream, of this region or of another one.
-    pub(in crate::shard) fn handle_committed_entry(&mut self, shard: ShardId, entry: LogEntry) {
+    pub(in crate::shard::driver) fn handle_committed_entry(
+        &mut self,
+        shard: ShardId,
+        entry: LogEntry,
+    ) {
         let header = *entry.header();
         if !self.links.shards.contains_key(&shard) {
             return;
@@ -178,7 +180,7 @@ impl ShardDriver {
     }
 
     /// Handles a completed round of closed timestamps.
-    pub(in crate::shard) fn handle_closed_round(
+    pub(in crate::shard::driver) fn handle_closed_round(
         &mut self,
         shard: ShardId,
         round: &CloseRound,

@@ -1,0 +1,117 @@
+//! Queues requests for the thread that reads the log, and passes its results to the replicas and
+//! streams that lack the entries.
+
+use super::{ShardDriver, step_time};
+use crate::shard::log_reads::{
+    CommittedRange, LocalStreamId, LogRead, LogReadResult, LogRequester,
+};
+use proto::{
+    id::{Position, ReplicaId, ResidencyId, ShardId},
+    token::StreamPosition,
+};
+use replication::{ReadLogResponse, ReplicaEvent, ReplicaProtocol};
+use std::sync::Arc;
+
+impl ShardDriver {
+    /// Requests committed entries for another replica, and retains the log from there on.
+    pub(super) fn read_log_for_replica(
+        &mut self,
+        shard: ShardId,
+        peer: ReplicaId,
+        from: Position,
+        max_bytes: usize,
+    ) {
+        let now = step_time(self.now).monotonic;
+        self.log_retention
+            .hold_for_reader(self.writer.store(), shard, peer, from, now);
+        let Some(replica) = self.replicas.get(&shard) else {
+            return;
+        };
+        let reader = LogRequester::Replica {
+            peer,
+            fence: replica.fence(),
+            max_bytes,
+        };
+        self.request_log_read(shard, from, reader);
+    }
+
+    /// Requests the entries of one of this region's streams after a position of the stream. `from`
+    /// is the position in the shard's log at which to start.
+    pub(super) fn read_log_for_other_regions(
+        &mut self,
+        shard: ShardId,
+        residency: ResidencyId,
+        after: StreamPosition,
+        from: Position,
+    ) {
+        let stream = LocalStreamId {
+            region: self.host.region,
+            residency,
+        };
+        self.request_log_read(shard, from, LogRequester::OtherRegions { stream, after });
+    }
+
+    fn request_log_read(&mut self, shard: ShardId, from: Position, reader: LogRequester) {
+        let waiting = &mut self.log_reads.waiting;
+        // A new request supersedes the queued one of the same requester.
+        waiting.retain(|other| other.range.shard != shard || !other.reader.is_same(&reader));
+        let through = self.replicas.get(&shard).map(ReplicaProtocol::committed);
+        waiting.push_back(LogRead {
+            store: Arc::clone(self.writer.store()),
+            range: CommittedRange {
+                shard,
+                from,
+                through: through.unwrap_or_default().position,
+            },
+            reader,
+        });
+    }
+
+    /// Returns the next request for the thread that reads the log, if that thread is idle.
+    pub fn take_log_read(&mut self) -> Option<LogRead> {
+        let queue = &mut self.log_reads;
+        if queue.is_reading {
+            return None;
+        }
+        let read = queue.waiting.pop_front();
+        queue.is_reading = read.is_some();
+        read
+    }
+
+    pub(super) fn handle_log_read(&mut self, result: LogReadResult) {
+        self.log_reads.is_reading = false;
+        let LogReadResult {
+            range,
+            reader,
+            entries,
+            next,
+        } = result;
+        let (shard, from) = (range.shard, range.from);
+        match reader {
+            LogRequester::Replica { peer, fence, .. } => {
+                let replica = self.replicas.get(&shard);
+                // A primary of a later epoch has made its own requests.
+                if replica.is_none_or(|replica| replica.fence() != fence) {
+                    return;
+                }
+                let response = match entries.filter(|entries| !entries.is_empty()) {
+                    Some(entries) => {
+                        let bytes = entries.iter().map(|entry| entry.bytes().len()).sum();
+                        self.status_table.add_catch_up_bytes(bytes);
+                        ReadLogResponse::Entries(entries)
+                    }
+                    None => ReadLogResponse::Compacted,
+                };
+                let event = ReplicaEvent::LogRead {
+                    peer,
+                    from,
+                    response,
+                };
+                self.step(shard, event);
+            }
+            LogRequester::OtherRegions { stream, after } => {
+                self.handle_stream_entries(shard, stream.residency, after, from..next, entries);
+            }
+        }
+    }
+}
