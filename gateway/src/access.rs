@@ -15,8 +15,8 @@ pub use endpoints::{AccessRequirement, AuditLogging, Endpoint, grpc_endpoints};
 pub(crate) use endpoints::find_endpoint;
 
 use crate::{
-    admission::RejectionMetrics, api_method::ApiMethod, call_log::LogWindow, error::ApiError,
-    trace::TraceContext,
+    admission::RejectionMetrics, api_method::ApiMethod, call_log::LogWindow,
+    deadline::MonotonicInstant, error::ApiError, trace::TraceContext,
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
 use parking_lot::{Mutex, RwLock};
@@ -314,6 +314,8 @@ pub struct Caller {
     trace: Option<TraceContext>,
     /// Whether the gateway has recorded the call; see [`Self::with_record`].
     is_recorded: Option<Arc<AtomicBool>>,
+    /// When the call arrived, if it had to pass admission control. Its timeout counts from then.
+    pub(crate) arrived_at: Option<MonotonicInstant>,
 }
 
 #[derive(Debug, Clone)]
@@ -348,6 +350,7 @@ impl Caller {
             kind,
             trace: None,
             is_recorded: None,
+            arrived_at: None,
         }
     }
 

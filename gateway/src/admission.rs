@@ -23,7 +23,7 @@ pub(crate) use metrics::AdmissionMetrics;
 pub use metrics::RejectionMetrics;
 pub(crate) use start_limiter::StartLimiter;
 
-use crate::{api_method::ApiMethod, error::ApiError};
+use crate::{api_method::ApiMethod, deadline::MonotonicInstant, error::ApiError};
 use axum::{
     body::{Body, HttpBody as _},
     http::{HeaderMap, HeaderValue, Response},
@@ -227,6 +227,10 @@ impl AdmissionController {
 
     pub(crate) fn start_limiter(&self) -> &StartLimiter {
         &self.start_limiter
+    }
+
+    pub(crate) fn now(&self) -> MonotonicInstant {
+        MonotonicInstant(self.clock.now().monotonic_micros())
     }
 
     /// Decides about a call that must be answered within `timeout`.

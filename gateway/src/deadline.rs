@@ -13,6 +13,13 @@ impl MonotonicInstant {
     pub fn age(self, now_micros: u64) -> std::time::Duration {
         std::time::Duration::from_micros(now_micros.saturating_sub(self.0))
     }
+
+    /// The deadline that is `wait` after this instant.
+    #[must_use]
+    pub fn plus(self, wait: std::time::Duration) -> Deadline {
+        let micros = u64::try_from(wait.as_micros()).unwrap_or(u64::MAX);
+        Deadline(self.0.saturating_add(micros))
+    }
 }
 
 /// A point on the monotonic clock, in microseconds, by which a call must be answered.
@@ -23,8 +30,7 @@ impl Deadline {
     /// The deadline that is `wait` from now.
     #[must_use]
     pub fn after(clock: &dyn Clock, wait: std::time::Duration) -> Self {
-        let micros = u64::try_from(wait.as_micros()).unwrap_or(u64::MAX);
-        Self(clock.now().monotonic_micros().saturating_add(micros))
+        MonotonicInstant(clock.now().monotonic_micros()).plus(wait)
     }
 
     /// The time until the deadline; zero once it has passed.

@@ -323,7 +323,7 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Read, &request.project);
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(timeout), caller.trace());
+                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
                 self.lookup_within_quota(&catalog, request, deadline, trace)
                     .await
             }
@@ -372,7 +372,7 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let completed_write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(timeout), caller.trace());
+                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
                 let write = self
                     .writes
                     .write(&catalog, request, already_rejected, deadline, trace);
@@ -403,7 +403,7 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(timeout), caller.trace());
+                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
                 let delete =
                     self.writes
                         .delete(&catalog, request, already_rejected, deadline, trace);
@@ -426,7 +426,7 @@ impl Gateway {
         timeout: Option<Duration>,
     ) -> Result<packed::EraseResponse, ApiError> {
         caller.require_in_project(Permission::Administer, &request.project)?;
-        let deadline = self.deadline(timeout);
+        let deadline = self.deadline(caller, timeout);
         // There may be rows of a view that this gateway does not know yet.
         let newest = self.registry.newest().await?;
         let catalog = self.catalog()?;
@@ -528,11 +528,14 @@ impl Gateway {
         Duration::from_micros(now_micros.saturating_sub(started_micros))
     }
 
-    /// The caller's deadline, minus a reserve of at most 5 ms in which the response travels back.
-    fn deadline(&self, timeout: Option<Duration>) -> Deadline {
+    /// The caller's deadline, minus a reserve of at most 5 ms in which the response travels back. The
+    /// caller's own timeout includes the time that the call has waited in the gateway.
+    fn deadline(&self, caller: &Caller, timeout: Option<Duration>) -> Deadline {
+        let arrived_at = timeout.and(caller.arrived_at);
+        let start = arrived_at.unwrap_or_else(|| self.admission.now());
         let timeout = timeout.unwrap_or(self.settings.default_deadline);
         let reserve = (timeout / 10).min(Duration::from_millis(5));
-        Deadline::after(&*self.clock, timeout.saturating_sub(reserve))
+        start.plus(timeout.saturating_sub(reserve))
     }
 
     /// Fails unless the process is ready.

@@ -17,8 +17,8 @@ mod local_digests;
 mod messages;
 mod repair;
 
-use crate::background_tasks::BackgroundTasks;
 use crate::{
+    background_tasks::BackgroundTasks,
     lookup::LocalShardReader,
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,

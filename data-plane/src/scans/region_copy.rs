@@ -10,8 +10,8 @@ use super::{
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
     stored_snapshot::StoredSnapshot,
 };
-use crate::background_tasks::BackgroundTasks;
 use crate::{
+    background_tasks::BackgroundTasks,
     metadata::region_directory::RegionDirectory,
     peer::{encoding, methods::PeerCall},
     region_link::kafka_region_logs::KafkaRegionLogs,

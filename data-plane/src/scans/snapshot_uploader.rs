@@ -11,8 +11,8 @@ use super::{
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse},
     stored_snapshot::{self, SnapshotSource, SnapshotView},
 };
-use crate::background_tasks::BackgroundTasks;
 use crate::{
+    background_tasks::BackgroundTasks,
     backup::objects::{self, RowObjectBuilder},
     metadata::region_view::RegionView,
 };

@@ -9,7 +9,8 @@ use super::{
 };
 use crate::{
     access::{
-        AccessGuard, AuditLogging, AuditNote, AuditOutcome, Endpoint, RejectedCall, find_endpoint,
+        AccessGuard, AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, RejectedCall,
+        find_endpoint,
     },
     admission::{
         AdmissionController, AdmissionDecision, AdmissionPermit, PendingRequest, RequestClass,
@@ -74,7 +75,7 @@ impl Service<Request<Body>> for Middleware {
         Poll::Ready(Ok(()))
     }
 
-    /// Attaches the [`Caller`](crate::access::Caller) to the request and admits the call, or
+    /// Attaches the [`Caller`] to the request and admits the call, or
     /// rejects it.
     fn call(&mut self, mut request: Request<Body>) -> CallFuture {
         let Some(endpoint) = find_endpoint(request.uri().path()) else {
@@ -149,6 +150,9 @@ impl Middleware {
         };
         let call_timeout = parse_timeout(headers).unwrap_or(DEFAULT_DEADLINE);
         let controller = Arc::clone(&self.controller);
+        if let Some(caller) = request.extensions_mut().get_mut::<Caller>() {
+            caller.arrived_at = Some(controller.now());
+        }
         match controller.request_admission(class, call_timeout) {
             AdmissionDecision::Full(retry_micros) => Either::Left(ready(Ok(self
                 .rejections

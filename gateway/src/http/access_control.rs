@@ -76,7 +76,7 @@ async fn authorize(
 async fn run_admitted(
     gateway: &Gateway,
     endpoint: Endpoint,
-    caller: Caller,
+    mut caller: Caller,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -84,6 +84,7 @@ async fn run_admitted(
         request.extensions_mut().insert(caller);
         return next.run(request).await;
     };
+    caller.arrived_at = Some(gateway.admission().now());
     // The caller's deadline is in the body, which is not read yet.
     let timeout = gateway.settings().default_deadline;
     let admitted = gateway.admission().admit(class, timeout).await;

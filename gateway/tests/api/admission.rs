@@ -5,16 +5,19 @@ use crate::support::{
     GatewayHarness,
     clients::{Client, check_refused, int64s, ints, lookup, write},
 };
-use futures::future::join_all;
-use gateway::admission::RequestClass;
+use axum::{body::Body, http};
+use futures::{future::join_all, stream};
+use gateway::{admission::RequestClass, deadline::Deadline};
+use prost::Message as _;
 use proto::reason::ErrorReason;
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
 };
 use tonic::{Code, Request, Response, Status};
 use tonic_types::StatusExt as _;
+use tower::ServiceExt as _;
 use wire::v1;
 
 /// The initial limit for running lookups.
@@ -156,4 +159,43 @@ async fn cancelled_calls_release_their_permits() {
     .await;
     harness.rows.resume_reads();
     client.lookup(lookup_request()).await.unwrap();
+}
+
+/// A body that arrives 20 s after its lookup was admitted, on the gateway's clock.
+fn late_body(harness: &GatewayHarness, bytes: Vec<u8>) -> Body {
+    let (gateway, clock) = (Arc::clone(&harness.gateway), Arc::clone(&harness.clock));
+    Body::from_stream(stream::once(async move {
+        let status = || gateway.admission().concurrency_status(RequestClass::Lookup);
+        wait_until("the lookup should be admitted", || {
+            status().running_calls == 1
+        })
+        .await;
+        clock.set(support::START_MICROS + 20_000_000);
+        Ok::<_, Infallible>(bytes)
+    }))
+}
+
+/// Otherwise the gateway would wait for a slow replica until the client has given up, and the rows
+/// of the other replicas would be lost too.
+#[tokio::test]
+async fn timeout_counts_from_the_arrival_of_a_call() {
+    let expected = Some(Deadline(support::START_MICROS + 60_000_000 - 5_000));
+
+    let harness = GatewayHarness::new();
+    let message = lookup_request().encode_to_vec();
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let body = late_body(&harness, [&[0][..], &length, &message].concat());
+    let request = http::Request::post("/atoll.v1.FeatureService/Lookup")
+        .header("content-type", "application/grpc")
+        .header("grpc-timeout", "60S")
+        .body(tonic::body::Body::new(body));
+    let channel = harness.channel().await;
+    channel.oneshot(request.unwrap()).await.unwrap();
+    assert_eq!(harness.rows.last_fetch_deadline(), expected);
+
+    let harness = GatewayHarness::new();
+    let json = r#"{"project": "shop", "features": ["activity:orders"], "shared": {"customer_id": 1}, "deadline": "60s"}"#;
+    let request = http::Request::post("/v1/lookup").body(late_body(&harness, json.into()));
+    assert_eq!(harness.send(request.unwrap()).await.0, 200);
+    assert_eq!(harness.rows.last_fetch_deadline(), expected);
 }

@@ -164,6 +164,7 @@ impl Catalog {
 
     /// Finds a view version by id.
     #[must_use]
+    #[inline]
     pub fn view(&self, id: ViewId) -> Option<&Arc<CatalogView>> {
         self.views.get(&id)
     }
@@ -181,6 +182,7 @@ impl Catalog {
 }
 
 impl SchemaProvider for Catalog {
+    #[inline]
     fn schema(&self, view: ViewId, version: SchemaVersion) -> Option<&RowSchema> {
         self.views.get(&view)?.schema(version)
     }
@@ -199,12 +201,14 @@ impl CatalogProject {
 impl CatalogView {
     /// The schema under which rows of a version were written.
     #[must_use]
+    #[inline]
     pub fn schema(&self, version: SchemaVersion) -> Option<&RowSchema> {
         self.schemas.get(usize::from(version.0).checked_sub(1)?)
     }
 
     /// The newest schema.
     #[must_use]
+    #[inline]
     pub fn newest_schema(&self) -> &RowSchema {
         self.schemas
             .last()

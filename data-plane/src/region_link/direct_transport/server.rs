@@ -3,8 +3,9 @@
 //! still be truncated.
 
 use super::protocol::{FrameReader, ReaderFrame, ServerFrame, VERSION};
-use crate::background_tasks::BackgroundTasks;
-use crate::{metadata::region_view::RegionView, shard::OwnStreamTable};
+use crate::{
+    background_tasks::BackgroundTasks, metadata::region_view::RegionView, shard::OwnStreamTable,
+};
 use bytes::{Bytes, BytesMut};
 use proto::{
     entry::EntryView,

@@ -90,7 +90,7 @@ impl GatewayHarness {
         (status, text)
     }
 
-    async fn send(&self, request: axum::http::Request<Body>) -> (u16, String) {
+    pub async fn send(&self, request: axum::http::Request<Body>) -> (u16, String) {
         let response = gateway::http::router(&self.gateway)
             .oneshot(request)
             .await

@@ -4,7 +4,7 @@
 use super::ManualGatewayClock;
 use gateway::{
     catalog::GatewayCatalog,
-    deadline::MonotonicInstant,
+    deadline::{Deadline, MonotonicInstant},
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
         staging::{RowLayout, StagedRows},
@@ -57,6 +57,7 @@ struct RowStoreState {
     write_behavior: WriteBehavior,
     staleness: Vec<(String, Option<Duration>)>,
     is_stale: bool,
+    last_fetch_deadline: Option<Deadline>,
 }
 
 /// More permits than the number of reads in any test.
@@ -151,6 +152,10 @@ impl InMemoryReplicas {
         self.read_permits.add_permits(READ_PERMITS);
     }
 
+    pub fn last_fetch_deadline(&self) -> Option<Deadline> {
+        self.state.lock().last_fetch_deadline
+    }
+
     pub fn row_count(&self) -> usize {
         self.state.lock().rows.len()
     }
@@ -164,7 +169,8 @@ impl ReplicaReader for InMemoryReplicas {
     async fn request(&self, fetch: Arc<FetchRequest>) -> Result<FetchResponse, RequestError> {
         let _permit = self.read_permits.acquire().await.unwrap();
         let now = self.clock.now().monotonic_micros();
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.last_fetch_deadline = Some(fetch.deadline);
         let instant_before = |age: Duration| MonotonicInstant(now - age.as_micros() as u64);
         let complete_as_of = state
             .staleness
