@@ -5,7 +5,6 @@
 //! A node is identified by its index, starting at 0. [`Timeline`] records when each node served,
 //! because the checks of lookups depend on it.
 
-pub mod config_files;
 mod host;
 mod node_process;
 mod state;
@@ -20,8 +19,10 @@ use crate::{
     clock::RunClock,
 };
 use anyhow::{Context as _, Result, bail, ensure};
+use node_process::REGION;
 use rustix::process::Signal;
 use std::{
+    fmt::Write as _,
     fs,
     path::Path,
     thread,
@@ -111,13 +112,10 @@ impl Cluster {
     /// only a little later, when other nodes have had time to join, so this function does not wait
     /// for them.
     fn create_on_first_node(&mut self) -> Result<()> {
-        let config = config_files::build_node_config(&self.nodes[0], &[]);
+        let config = build_node_config(&self.nodes[0], &[]);
         self.start_process(0, &config)?;
         let cluster_file = self.file_path("cluster.toml");
-        fs::write(
-            &cluster_file,
-            config_files::build_cluster_config(&self.shape),
-        )?;
+        fs::write(&cluster_file, build_cluster_config(&self.shape))?;
         let address = self.nodes[0].peer_address();
         let cluster_file = cluster_file.display().to_string();
         let deadline = Instant::now() + START_TIMEOUT;
@@ -149,7 +147,7 @@ impl Cluster {
         let seeds: Vec<String> = others
             .map(|other| self.nodes[other].peer_address())
             .collect();
-        let config = config_files::build_node_config(&self.nodes[index], &seeds);
+        let config = build_node_config(&self.nodes[index], &seeds);
         self.start_process(index, &config)
     }
 
@@ -363,4 +361,51 @@ impl Cluster {
     pub fn send_signal(&self, index: usize, signal: Signal) -> Result<()> {
         self.nodes[index].send_signal(signal)
     }
+}
+
+/// The configuration file for `atoll init`.
+pub fn build_cluster_config(shape: &ClusterShape) -> String {
+    let ClusterShape {
+        replicas_per_shard: copies,
+        shard_count: shards,
+        ..
+    } = shape;
+    format!(
+        "[cluster]\nname = \"chaos\"\nshards = {shards}\n\n\
+         [[region]]\nname = \"{REGION}\"\ncopies = {copies}\nmin_in_sync = 1\n"
+    )
+}
+
+/// The configuration file for `atoll serve`.
+pub fn build_node_config(node: &NodeProcess, seeds: &[String]) -> String {
+    let mut text = format!("[cluster]\nname = \"chaos\"\nseeds = {seeds:?}\n\n");
+    let NodeSpec {
+        name,
+        region,
+        roles,
+    } = node.spec();
+    let data = node.data_dir();
+    // The cache is full after some minutes, so that memory that grows later is a leak.
+    text.push_str("[store]\nrow_cache = \"64MiB\"\n");
+    if node.host().small_filesystem().is_some() {
+        // The store reserves disk space in units of segments, so a small disk needs small segments.
+        text.push_str("segment_bytes = \"4MiB\"\n\n");
+    }
+    let _ = writeln!(
+        text,
+        "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"zone-{name}\"\n\
+         roles = {roles:?}\ndata_dir = {:?}\n\n[listen]",
+        data.display().to_string()
+    );
+    for (index, key) in ["grpc", "http", "peer", "link", "gossip"]
+        .iter()
+        .enumerate()
+    {
+        let port = node.first_port() + index as u16;
+        let _ = writeln!(text, "{key} = \"{}:{port}\"", node.address());
+    }
+    if !node.address().is_loopback() {
+        text.push_str("allow_insecure = true\n");
+    }
+    text
 }

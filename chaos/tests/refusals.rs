@@ -8,7 +8,7 @@ mod settings;
 use chaos::{
     atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
     clock::RunClock,
-    cluster::{Cluster, NodeHost, NodeProcess, config_files},
+    cluster::{Cluster, NodeHost, NodeProcess, build_cluster_config, build_node_config},
 };
 use settings::SINGLE_NODE;
 use std::{
@@ -90,11 +90,7 @@ fn second_init_is_refused_and_the_cluster_keeps_serving() {
     let folder = tempfile::tempdir().unwrap();
     let address = cluster.nodes()[0].peer_address();
     let cluster_id = cluster.fetch_state().unwrap().cluster_id;
-    let output = init(
-        folder.path(),
-        &config_files::build_cluster_config(&SINGLE_NODE),
-        &address,
-    );
+    let output = init(folder.path(), &build_cluster_config(&SINGLE_NODE), &address);
     check_refusal(
         &output,
         &["belongs to cluster", &cluster_id, "initialized only once"],
@@ -107,10 +103,10 @@ fn second_init_is_refused_and_the_cluster_keeps_serving() {
 fn invalid_cluster_config_initializes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = NodeProcess::new(0, NodeHost::loopback(), folder.path()).unwrap();
-    node.spawn(&atoll(), &config_files::build_node_config(&node, &[]))
+    node.spawn(&atoll(), &build_node_config(&node, &[]))
         .unwrap();
     let address = node.peer_address();
-    let valid = config_files::build_cluster_config(&SINGLE_NODE);
+    let valid = build_cluster_config(&SINGLE_NODE);
     let deadline = Instant::now() + TIMEOUT;
     while !node
         .not_ready_reason()
@@ -158,11 +154,7 @@ fn init_error_names_an_address_without_listener() {
     let folder = tempfile::tempdir().unwrap();
     let node = NodeProcess::new(0, NodeHost::loopback(), folder.path()).unwrap();
     let address = node.peer_address();
-    let output = init(
-        folder.path(),
-        &config_files::build_cluster_config(&SINGLE_NODE),
-        &address,
-    );
+    let output = init(folder.path(), &build_cluster_config(&SINGLE_NODE), &address);
     check_refusal(&output, &[&address, "atoll serve", "listen.peer"]);
 }
 
@@ -171,7 +163,7 @@ fn data_directory_of_another_cluster_is_refused() {
     let mut cluster = single_node_cluster();
     cluster.kill(0).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let config = config_files::build_node_config(&cluster.nodes()[0], &[]);
+    let config = build_node_config(&cluster.nodes()[0], &[]);
     let other_cluster_config = config.replace("name = \"chaos\"", "name = \"other\"");
     check_refusal(
         &start_refused_node(folder.path(), &other_cluster_config),
@@ -188,8 +180,7 @@ fn data_directory_in_use_by_another_node_is_refused() {
     let other_node = NodeProcess::new(1, NodeHost::loopback(), folder.path()).unwrap();
     let same_data = cluster.nodes()[0].data_dir().display().to_string();
     let own_data = other_node.data_dir().display().to_string();
-    let config_with_same_data =
-        config_files::build_node_config(&other_node, &[]).replace(&own_data, &same_data);
+    let config_with_same_data = build_node_config(&other_node, &[]).replace(&own_data, &same_data);
     let output = start_refused_node(folder.path(), &config_with_same_data);
     check_refusal(&output, &["in use by another process", &same_data]);
     cluster.apply_definitions(0, DEFINITIONS).unwrap();
@@ -200,7 +191,7 @@ fn start_error_names_the_port_in_use() {
     let mut cluster = single_node_cluster();
     cluster.kill(0).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let config = config_files::build_node_config(&cluster.nodes()[0], &[]);
+    let config = build_node_config(&cluster.nodes()[0], &[]);
     let first_port = cluster.nodes()[0].first_port();
     for port in first_port..first_port + 3 {
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();

@@ -4,8 +4,9 @@
 //! other crates decide. A driver that branches on epochs, quorums or freshness takes a decision that
 //! belongs in one of those state machines.
 //!
-//! The release profile optimizes this crate, and not `node` or `cli`. Rust compiles an `async fn` in the
-//! crate that polls it. So a task that moves rows is spawned here, or returned as a boxed future.
+//! The release profile optimizes this crate fully, and `node` and `cli` only a little. Rust compiles a
+//! generic function in the crate that calls it, and an `async fn` in the crate that polls it. So a task that
+//! moves rows is spawned here, or returned as a boxed future.
 
 pub mod background_tasks;
 pub mod backup;

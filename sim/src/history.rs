@@ -17,7 +17,6 @@ mod event;
 mod header;
 mod jsonl;
 mod log;
-mod text;
 
 pub use data::{CellBytes, HexBytes, HistoryTime, RowKey, TokenBytes};
 pub use event::{

@@ -66,6 +66,22 @@ pub fn run_inheriting_output(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Applies the corrections that rustfmt and clippy can make automatically.
+/// Formats again at the end, since clippy does not format the code that it rewrites.
+pub fn fix(root: &Path) -> Result<()> {
+    run_inheriting_output(&mut cargo(root, &["fmt", "--all"]))?;
+    let clippy = [
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--fix",
+        "--allow-dirty",
+        "--allow-staged",
+    ];
+    run_inheriting_output(&mut cargo(root, &clippy))?;
+    run_inheriting_output(&mut cargo(root, &["fmt", "--all"]))
+}
+
 fn describe(command: &Command) -> String {
     let arguments: Vec<_> = command
         .get_args()

@@ -10,7 +10,6 @@ mod check;
 mod deps;
 mod docs;
 mod finding;
-mod fix;
 mod test_lists;
 mod test_run;
 mod tidy;
@@ -51,7 +50,7 @@ fn main() -> ExitCode {
     let outcome = match command {
         "check" => check::run(&root, scope),
         "test" => test_run::run(&root, scope),
-        "fix" => fix::run(&root).map(|()| true),
+        "fix" => cargo::fix(&root).map(|()| true),
         "docs" => docs::run(&root).map(|()| true),
         "tidy" => tidy::run(&root).map(|findings| print_all("tidy", &findings)),
         "deps" => deps::run(&root).map(|findings| print_all("deps", &findings)),

@@ -6,7 +6,7 @@
 use super::clocks::NodeClocks;
 use crate::{
     atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
-    cluster::{ALL_ROLES, NodeHost, NodeProcess, NodeSpec, config_files},
+    cluster::{ALL_ROLES, NodeHost, NodeProcess, NodeSpec, build_node_config},
     full_disk::{DiskFiller, SmallFileSystems},
     virtual_network::{PacketLoss, VirtualNetwork},
 };
@@ -201,10 +201,7 @@ impl RegionCluster {
             .filter(|seed| *seed != own_address);
         // The first node, on which the cluster is created, gets seeds as well: after a restart
         // without data it must join the others.
-        let config = config_files::build_node_config(
-            &self.regions[region][index],
-            &seeds.collect::<Vec<_>>(),
-        );
+        let config = build_node_config(&self.regions[region][index], &seeds.collect::<Vec<_>>());
         self.regions[region][index].spawn(&self.atoll, &config)
     }
 

@@ -55,6 +55,8 @@ pub mod init;
 pub mod serve;
 
 #[cfg(test)]
+mod documentation_tests;
+#[cfg(test)]
 mod load_tests;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use gateway::{
     deadline::Deadline,
     error::ApiError,
@@ -71,15 +72,21 @@ pub struct RestoreWriter {
 impl RestoreWriter {
     /// Writes concatenated records of a backup, and returns the number of rows. Sends rows that
     /// this region does not hold to a region that does.
-    pub async fn write_records(&self, backup: &str, records: &Bytes) -> Result<u64, ApiError> {
-        let routed_rows = self.route_records(backup, records)?;
-        let mut rows = routed_rows.skipped;
-        for (region, records) in routed_rows.other_regions {
-            rows += self
-                .send_to_region(region, backup, records.freeze())
-                .await?;
-        }
-        Ok(rows + self.write_rows(routed_rows.own_region).await?)
+    pub fn write_records<'a>(
+        &'a self,
+        backup: &'a str,
+        records: &'a Bytes,
+    ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        Box::pin(async move {
+            let routed_rows = self.route_records(backup, records)?;
+            let mut rows = routed_rows.skipped;
+            for (region, records) in routed_rows.other_regions {
+                rows += self
+                    .send_to_region(region, backup, records.freeze())
+                    .await?;
+            }
+            Ok(rows + self.write_rows(routed_rows.own_region).await?)
+        })
     }
 
     fn route_records(&self, backup: &str, records: &Bytes) -> Result<RoutedRows, ApiError> {

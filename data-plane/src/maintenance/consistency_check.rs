@@ -28,6 +28,7 @@ use crate::{
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
 };
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use local_digests::DigestCache;
 use messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest};
@@ -137,13 +138,15 @@ impl ConsistencyChecker {
 
     /// Compares all shards in all regions that can be reached. With `ignore_cache`, every replica
     /// reads all its rows instead of using cached digests.
-    pub async fn check_all_shards(&self, ignore_cache: bool) -> v1::VerifyResponse {
-        let checks = stream::iter(0..self.shard_count())
-            .map(|shard| self.check_shard(ShardId(shard), ignore_cache))
-            .buffer_unordered(CONCURRENT_SHARDS);
-        let mut shards: Vec<v1::VerifiedShard> = checks.collect().await;
-        shards.sort_unstable_by_key(|shard| shard.shard);
-        v1::VerifyResponse { shards }
+    pub fn check_all_shards(&self, ignore_cache: bool) -> BoxFuture<'_, v1::VerifyResponse> {
+        Box::pin(async move {
+            let checks = stream::iter(0..self.shard_count())
+                .map(|shard| self.check_shard(ShardId(shard), ignore_cache))
+                .buffer_unordered(CONCURRENT_SHARDS);
+            let mut shards: Vec<v1::VerifiedShard> = checks.collect().await;
+            shards.sort_unstable_by_key(|shard| shard.shard);
+            v1::VerifyResponse { shards }
+        })
     }
 
     fn shard_count(&self) -> u16 {

@@ -15,6 +15,7 @@ use crate::{
     peer::{encoding, methods::PeerCall},
 };
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use gateway::error::ApiError;
 use proto::{
     id::{NodeId, Position, RegionId, ResidencyId, ShardId},
@@ -68,22 +69,24 @@ impl BackupReader {
 
     /// Opens a part on the first node that can read it. The primary of this region comes first if
     /// the region holds the part.
-    pub async fn open_part(
+    pub fn open_part(
         &self,
         shard: ShardId,
         residency: ResidencyId,
-    ) -> Result<BackupPartReader, ApiError> {
-        let mut last_error = "this node knows no node that holds it".to_owned();
-        for (region, node) in self.find_nodes(shard, residency) {
-            match self.open_part_on(node, region, shard, residency).await {
-                Ok(part) => return Ok(part),
-                Err(reason) => last_error = reason,
+    ) -> BoxFuture<'_, Result<BackupPartReader, ApiError>> {
+        Box::pin(async move {
+            let mut last_error = "this node knows no node that holds it".to_owned();
+            for (region, node) in self.find_nodes(shard, residency) {
+                match self.open_part_on(node, region, shard, residency).await {
+                    Ok(part) => return Ok(part),
+                    Err(reason) => last_error = reason,
+                }
             }
-        }
-        let message = format!(
-            "shard {shard} cannot be read now: {last_error}; retry this part from its beginning"
-        );
-        Err(ApiError::new(ErrorReason::NoPrimary, message))
+            let message = format!(
+                "shard {shard} cannot be read now: {last_error}; retry this part from its beginning"
+            );
+            Err(ApiError::new(ErrorReason::NoPrimary, message))
+        })
     }
 
     /// Finds the nodes that may have a part, in the order in which to try them, each with its
@@ -174,23 +177,25 @@ impl BackupReader {
 
 impl BackupPartReader {
     /// Returns the next page of records, or `None` at the end.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
-        let session = self.session;
-        let reason = match self
-            .backup_reader
-            .send_request(self.node, ShardScanRequest::Next { session })
-            .await
-        {
-            Ok(ShardScanResponse::Page(records)) => return Ok(Some(records)),
-            Ok(ShardScanResponse::End) => return Ok(None),
-            Ok(ShardScanResponse::Failed(reason)) | Err(reason) => reason,
-            Ok(ShardScanResponse::Opened { .. } | ShardScanResponse::Watermarks(_)) => {
-                unexpected_response()
-            }
-        };
-        let message =
-            format!("reading the part ended early: {reason}; retry it from its beginning");
-        Err(ApiError::new(ErrorReason::NotReady, message))
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Bytes>, ApiError>> {
+        Box::pin(async move {
+            let session = self.session;
+            let reason = match self
+                .backup_reader
+                .send_request(self.node, ShardScanRequest::Next { session })
+                .await
+            {
+                Ok(ShardScanResponse::Page(records)) => return Ok(Some(records)),
+                Ok(ShardScanResponse::End) => return Ok(None),
+                Ok(ShardScanResponse::Failed(reason)) | Err(reason) => reason,
+                Ok(ShardScanResponse::Opened { .. } | ShardScanResponse::Watermarks(_)) => {
+                    unexpected_response()
+                }
+            };
+            let message =
+                format!("reading the part ended early: {reason}; retry it from its beginning");
+            Err(ApiError::new(ErrorReason::NotReady, message))
+        })
     }
 }
 

@@ -144,7 +144,7 @@ pub fn spawn_driver(
     events: mpsc::Receiver<ShardDriverEvent>,
     clock: Arc<dyn Clock>,
     executor: BlockingExecutor,
-    on_stop: impl FnOnce(Option<String>) + Send + 'static,
+    on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
     match executor {
         BlockingExecutor::Threads => run_on_threads(driver, event_sender, events, clock, on_stop),
@@ -196,7 +196,7 @@ fn run_on_threads(
     event_sender: mpsc::Sender<ShardDriverEvent>,
     events: mpsc::Receiver<ShardDriverEvent>,
     clock: Arc<dyn Clock>,
-    on_stop: impl FnOnce(Option<String>) + Send + 'static,
+    on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
     let (disk_jobs, disk_thread) = spawn_disk_thread("disk", event_sender.clone());
     let (sync_jobs, sync_thread) = spawn_disk_thread("sync", event_sender.clone());
@@ -281,7 +281,7 @@ pub(super) async fn run_inline(
     mut driver: ShardDriver,
     mut events: mpsc::Receiver<ShardDriverEvent>,
     clock: Arc<dyn Clock>,
-    on_stop: impl FnOnce(Option<String>) + Send + 'static,
+    on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
     while let Some(first) = events.recv().await {
         let mut turn = DriverTurn::default();

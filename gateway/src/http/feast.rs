@@ -73,7 +73,9 @@ impl FromRequestParts<Arc<Gateway>> for FeastCall {
         let path_project = path_parameters.iter().find(|(name, _)| *name == "project");
         let project_from_path =
             path_project.map(|(_, project)| Name::from_foreign(project).to_string());
-        let caller = Caller::from_extensions(&parts.extensions);
+        let mut caller = Caller::from_extensions(&parts.extensions);
+        // Feast's clients send no timeout. Each part of a data frame has its own, from its start.
+        caller.arrived_at = None;
         let project = match project_from_path.or_else(|| settings.project.clone()) {
             Some(project) => Ok(project),
             None => find_only_project(gateway, &caller, parts.uri.path()),

@@ -161,12 +161,12 @@ async fn cancelled_calls_release_their_permits() {
     client.lookup(lookup_request()).await.unwrap();
 }
 
-/// A body that arrives 20 s after its lookup was admitted, on the gateway's clock.
-fn late_body(harness: &GatewayHarness, bytes: Vec<u8>) -> Body {
+/// A body that arrives 20 s after its call was admitted, on the gateway's clock.
+pub fn late_body(harness: &GatewayHarness, class: RequestClass, bytes: Vec<u8>) -> Body {
     let (gateway, clock) = (Arc::clone(&harness.gateway), Arc::clone(&harness.clock));
     Body::from_stream(stream::once(async move {
-        let status = || gateway.admission().concurrency_status(RequestClass::Lookup);
-        wait_until("the lookup should be admitted", || {
+        let status = || gateway.admission().concurrency_status(class);
+        wait_until("the call should be admitted", || {
             status().running_calls == 1
         })
         .await;
@@ -184,18 +184,26 @@ async fn timeout_counts_from_the_arrival_of_a_call() {
     let harness = GatewayHarness::new();
     let message = lookup_request().encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-    let body = late_body(&harness, [&[0][..], &length, &message].concat());
+    let body = late_body(
+        &harness,
+        RequestClass::Lookup,
+        [&[0][..], &length, &message].concat(),
+    );
     let request = http::Request::post("/atoll.v1.FeatureService/Lookup")
         .header("content-type", "application/grpc")
         .header("grpc-timeout", "60S")
         .body(tonic::body::Body::new(body));
     let channel = harness.channel().await;
     channel.oneshot(request.unwrap()).await.unwrap();
-    assert_eq!(harness.rows.last_fetch_deadline(), expected);
+    assert_eq!(harness.rows.last_deadline(), expected);
 
     let harness = GatewayHarness::new();
     let json = r#"{"project": "shop", "features": ["activity:orders"], "shared": {"customer_id": 1}, "deadline": "60s"}"#;
-    let request = http::Request::post("/v1/lookup").body(late_body(&harness, json.into()));
+    let request = http::Request::post("/v1/lookup").body(late_body(
+        &harness,
+        RequestClass::Lookup,
+        json.into(),
+    ));
     assert_eq!(harness.send(request.unwrap()).await.0, 200);
-    assert_eq!(harness.rows.last_fetch_deadline(), expected);
+    assert_eq!(harness.rows.last_deadline(), expected);
 }

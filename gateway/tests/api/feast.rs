@@ -2,11 +2,12 @@
 //! its responses recorded; here Atoll must give the same responses. `deploy/dev/feast/record.sh`
 //! records them again.
 
+use crate::admission::late_body;
 use crate::support::{
     GatewayHarness, START_MICROS,
     catalog::{catalog, entity, feature, view},
 };
-use gateway::{FeastCompatibility, FeastConfig};
+use gateway::{FeastCompatibility, FeastConfig, admission::RequestClass, deadline::Deadline};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -434,4 +435,19 @@ async fn materialize_says_how_to_load_rows_instead() {
             post(&harness, path, &json!({ "end_ts": "2026-11-20T10:00:00" })).await;
         assert!(status == 501 && text.contains("atoll load"), "{text}");
     }
+}
+
+/// A large frame may take minutes to arrive, and its parts may wait for a quota.
+#[tokio::test]
+async fn timeout_of_a_part_counts_from_its_start() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let frame =
+        json!({ "customer_id": [1], "orders_30d": [1], "event_timestamp": [fill_times("{T-1}")] });
+    let body = json!({ "push_source_name": "customer_activity", "df": frame });
+    let body = late_body(&harness, RequestClass::Write, body.to_string().into());
+    let request = axum::http::Request::post("/push").body(body);
+    let (status, text) = harness.send(request.unwrap()).await;
+    assert_eq!(status, 200, "{text}");
+    let expected = Deadline(START_MICROS + 20_000_000 + 30_000_000 - 5_000);
+    assert_eq!(harness.rows.last_deadline(), Some(expected));
 }

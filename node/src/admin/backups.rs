@@ -66,7 +66,7 @@ impl AdminHandler {
         let end = self.backup_end(&reader, residency);
         let pages = stream::unfold(Some((reader, end)), |state| async move {
             let (mut reader, end) = state?;
-            match reader.next().await {
+            match reader.next_page().await {
                 Ok(Some(records)) => {
                     let page = v1::BackUpPage { records, end: None };
                     Some((Ok(page), Some((reader, end))))

@@ -279,7 +279,7 @@ fn run_driver(
         shard_event_queue,
         Arc::clone(&components.clock),
         components.blocking,
-        report_end,
+        Box::new(report_end),
     );
     end
 }

@@ -115,7 +115,7 @@ impl FaultScheduleGenerator<'_> {
                 HostFault::Resume(host),
             ),
             6 => self.lose_disk(now, end, host),
-            _ => self.partition_link(now, end, (host.min(other), host.max(other))),
+            _ => self.partition_link(now, end, host.min(other), host.max(other)),
         }
     }
 
@@ -155,7 +155,7 @@ impl FaultScheduleGenerator<'_> {
         }
     }
 
-    fn partition_link(&mut self, now: Duration, end: Duration, (one, other): (Host, Host)) {
+    fn partition_link(&mut self, now: Duration, end: Duration, one: Host, other: Host) {
         let is_connected = self
             .partitioned_until
             .iter()

@@ -1,9 +1,6 @@
 //! The events of a history.
 
-use super::{
-    data::{CellBytes, HistoryTime, RowKey, TokenBytes},
-    text,
-};
+use super::data::{CellBytes, HistoryTime, RowKey, TokenBytes, text};
 use proto::{
     hlc::Hlc,
     id::{

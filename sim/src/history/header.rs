@@ -1,6 +1,6 @@
 //! The header of a history: the facts about views, clocks and the cluster that the checker needs.
 
-use super::{data::CellBytes, text};
+use super::data::{CellBytes, text};
 use proto::{
     id::{ClusterId, EntityId, FeatureId, ViewId},
     schema::Column,

@@ -83,13 +83,15 @@ impl TemporaryFault {
                 let others = (0..HOST_COUNT)
                     .map(Host)
                     .filter(|host| region_of_host(*host) != region);
-                let pairs =
-                    others.flat_map(|other| hosts_in_region(region).map(move |host| (host, other)));
-                pairs.map(partition_and_repair).collect()
+                others
+                    .flat_map(|other| {
+                        hosts_in_region(region).map(move |host| partition_and_repair(host, other))
+                    })
+                    .collect()
             }
-            Self::Partition(one, other) => {
-                host_pairs(one, other).map(partition_and_repair).collect()
-            }
+            Self::Partition(one, other) => host_pairs(one, other)
+                .map(|(host, other_host)| partition_and_repair(host, other_host))
+                .collect(),
             Self::PartitionOneWay(from, to) => host_pairs(from, to)
                 .map(|(from, to)| {
                     (
@@ -133,7 +135,7 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
     })
 }
 
-const fn partition_and_repair((one, other): (Host, Host)) -> (HostFault, HostFault) {
+const fn partition_and_repair(one: Host, other: Host) -> (HostFault, HostFault) {
     (
         HostFault::Partition(one, other),
         HostFault::Repair(one, other),

@@ -78,9 +78,10 @@ impl LinkTable {
         }
         let pairs =
             (0..host_count).flat_map(|one| (one + 1..host_count).map(move |other| (one, other)));
-        let changes = pairs.filter_map(|ends| {
+        let changes = pairs.filter_map(|(one, other)| {
+            let ends = (one, other);
             let before = self.last_states.get(&ends).copied().unwrap_or_default();
-            let after = self.link_state(ends);
+            let after = self.link_state(one, other);
             (before != after).then_some(LinkChange {
                 ends,
                 before,
@@ -93,7 +94,7 @@ impl LinkTable {
         changes
     }
 
-    fn link_state(&self, (one, other): (usize, usize)) -> SimulatedLink {
+    fn link_state(&self, one: usize, other: usize) -> SimulatedLink {
         let is_forward_lost = self.one_way.contains(&(one, other));
         let is_backward_lost = self.one_way.contains(&(other, one));
         let partition =

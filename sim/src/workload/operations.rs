@@ -126,7 +126,7 @@ impl WorkloadGenerator {
     fn random_row(&mut self, now: EventTime) -> RecordedRowWrite {
         let view = *self.random.pick(&WorkloadView::ALL);
         let key_number = self.random.next_skewed(self.config.key_count);
-        let event_time = self.random_event_time(now, (view, key_number));
+        let event_time = self.random_event_time(now, view, key_number);
         self.last_event_times.insert((view, key_number), event_time);
         let change = if self.random.next_chance(self.config.delete_percent) {
             RecordedRowChange::Delete
@@ -143,9 +143,14 @@ impl WorkloadGenerator {
     /// Most events are new. Some are late, and some have the same time as the previous event of the
     /// row. Some expire during the run or are already past their TTL, and some are slightly in the
     /// future.
-    fn random_event_time(&mut self, now: EventTime, row: (WorkloadView, u64)) -> EventTime {
+    fn random_event_time(
+        &mut self,
+        now: EventTime,
+        view: WorkloadView,
+        key_number: u64,
+    ) -> EventTime {
         // If the view limits how late an event may be, few events are later than that.
-        let max_age = match (row.0, self.schema.notes_max_late) {
+        let max_age = match (view, self.schema.notes_max_late) {
             (WorkloadView::Notes, Some(max_late)) => max_late / 2,
             (WorkloadView::State | WorkloadView::Notes, _) => self.schema.ttl,
         };
@@ -154,7 +159,11 @@ impl WorkloadGenerator {
         match self.random.next_below(100) {
             0..60 => before_now(self.random.next_below(2_000)),
             60..78 => before_now(self.random.next_below(10_000_000)),
-            78..86 => self.last_event_times.get(&row).copied().unwrap_or(now),
+            78..86 => self
+                .last_event_times
+                .get(&(view, key_number))
+                .copied()
+                .unwrap_or(now),
             86..92 => before_now(max_age_micros.saturating_sub(self.random.next_below(5_000_000))),
             92..96 => {
                 before_now(max_age_micros.saturating_add(1 + self.random.next_below(5_000_000)))

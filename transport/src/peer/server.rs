@@ -12,7 +12,7 @@ use crate::{
     network::{Connection, Listener, accept_next},
     security::{AcceptedPeerConnection, PeerProof},
 };
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use net::connection_limits::ConnectionTasks;
 use proto::id::{ClusterId, NodeId};
 use std::{io, sync::Arc, time::Duration};
@@ -42,39 +42,43 @@ const TLS_REQUIRED: &str = "the node belongs to a secure cluster and requires TL
 
 /// Accepts connections until the future is dropped. `max_handshakes` is the maximum number of
 /// connections whose caller is not known to be a member of the cluster.
-pub async fn serve(
+///
+/// The future is boxed, so that it is compiled and optimized in this crate.
+pub fn serve(
     mut listener: Box<dyn Listener>,
     local_node: LocalNode,
     handler: Arc<dyn PeerHandler>,
     max_handshakes: usize,
-) {
-    let handshakes = ConnectionTasks::new(max_handshakes);
-    loop {
-        let (connection, from) = accept_next(&mut *listener).await;
-        let Some(slot) = handshakes.reserve() else {
-            continue;
-        };
-        let (local_node, handler) = (local_node.clone(), Arc::clone(&handler));
-        slot.spawn(|_| async move {
-            let log_end = move |result: io::Result<()>| {
-                if let Err(error) = result {
-                    tracing::debug!(%from, %error, "connection from a node ended");
-                }
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let handshakes = ConnectionTasks::new(max_handshakes);
+        loop {
+            let (connection, from) = accept_next(&mut *listener).await;
+            let Some(slot) = handshakes.reserve() else {
+                continue;
             };
-            let handshake = timeout(
-                HANDSHAKE_TIMEOUT,
-                complete_handshake(connection, &local_node),
-            );
-            match handshake.await.unwrap_or_else(|late| Err(late.into())) {
-                Ok(Some(session)) if matches!(session.peer, ConnectingPeer::Member) => {
-                    tokio::spawn(async move { log_end(session.serve(handler).await) });
+            let (local_node, handler) = (local_node.clone(), Arc::clone(&handler));
+            slot.spawn(|_| async move {
+                let log_end = move |result: io::Result<()>| {
+                    if let Err(error) = result {
+                        tracing::debug!(%from, %error, "connection from a node ended");
+                    }
+                };
+                let handshake = timeout(
+                    HANDSHAKE_TIMEOUT,
+                    complete_handshake(connection, &local_node),
+                );
+                match handshake.await.unwrap_or_else(|late| Err(late.into())) {
+                    Ok(Some(session)) if matches!(session.peer, ConnectingPeer::Member) => {
+                        tokio::spawn(async move { log_end(session.serve(handler).await) });
+                    }
+                    Ok(Some(session)) => log_end(session.serve(handler).await),
+                    Ok(None) => {}
+                    Err(error) => log_end(Err(error)),
                 }
-                Ok(Some(session)) => log_end(session.serve(handler).await),
-                Ok(None) => {}
-                Err(error) => log_end(Err(error)),
-            }
-        });
-    }
+            });
+        }
+    })
 }
 
 /// A connection whose first frame was answered.

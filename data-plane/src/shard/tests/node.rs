@@ -242,7 +242,7 @@ impl TestNode {
         tasks.spawn(send_snapshots);
         tasks.spawn(repairer.run());
         tasks.spawn(runner::send_ticks(event_sender.clone(), driver.activity()));
-        tasks.spawn(runner::run_inline(driver, events, clock, |_| {}));
+        tasks.spawn(runner::run_inline(driver, events, clock, Box::new(|_| {})));
         tasks.spawn(region.clone().apply_proposals(proposal_queue));
         region.subscribe(self.id, event_sender.clone()).await;
         self.running = Some(RunningTestNode {

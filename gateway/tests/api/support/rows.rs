@@ -57,7 +57,7 @@ struct RowStoreState {
     write_behavior: WriteBehavior,
     staleness: Vec<(String, Option<Duration>)>,
     is_stale: bool,
-    last_fetch_deadline: Option<Deadline>,
+    last_deadline: Option<Deadline>,
 }
 
 /// More permits than the number of reads in any test.
@@ -152,8 +152,9 @@ impl InMemoryReplicas {
         self.read_permits.add_permits(READ_PERMITS);
     }
 
-    pub fn last_fetch_deadline(&self) -> Option<Deadline> {
-        self.state.lock().last_fetch_deadline
+    /// The deadline of the last read or write.
+    pub fn last_deadline(&self) -> Option<Deadline> {
+        self.state.lock().last_deadline
     }
 
     pub fn row_count(&self) -> usize {
@@ -170,7 +171,7 @@ impl ReplicaReader for InMemoryReplicas {
         let _permit = self.read_permits.acquire().await.unwrap();
         let now = self.clock.now().monotonic_micros();
         let mut state = self.state.lock();
-        state.last_fetch_deadline = Some(fetch.deadline);
+        state.last_deadline = Some(fetch.deadline);
         let instant_before = |age: Duration| MonotonicInstant(now - age.as_micros() as u64);
         let complete_as_of = state
             .staleness
@@ -365,6 +366,7 @@ impl ShardWriter for InMemoryReplicas {
     async fn write(&self, batch: Arc<WriteBatch>) -> WriteBatchOutcome {
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let mut state = self.state.lock();
+        state.last_deadline = Some(batch.deadline);
         let parts = batch
             .parts
             .iter()

@@ -33,6 +33,13 @@ const CONFLICT_LOG_INTERVAL: MonotonicMicros = MonotonicMicros(10_000_000);
 /// The space that an entry needs besides its rows.
 const ENTRY_OVERHEAD_BYTES: usize = 4_096;
 
+/// Identifies a row by the hash of its entity key. Two entity keys may have the same hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HashedRowKey {
+    view: ViewId,
+    hash: u64,
+}
+
 /// Merged rows that are not appended yet.
 #[derive(Default)]
 struct MergedRows {
@@ -41,7 +48,7 @@ struct MergedRows {
     recovered: Vec<SmallVec<[UnsealedRecord; 2]>>,
     bytes: usize,
     /// The index in `rows` of each merged row. `None` for recovered rows.
-    row_indexes: BTreeMap<(ViewId, u64), Option<usize>>,
+    row_indexes: BTreeMap<HashedRowKey, Option<usize>>,
 }
 
 /// The current rows of a shard, overlaid with one merged row that is not appended yet.
@@ -79,21 +86,21 @@ impl MergedRows {
 
     /// Whether the merged rows must be appended before `record` can be merged: its row is to be
     /// sent again, or another key has the same hash.
-    fn must_append_first(&self, key: &(ViewId, u64), record: &RecordView<'_>) -> bool {
+    fn must_append_first(&self, key: HashedRowKey, record: &RecordView<'_>) -> bool {
         let has_other_key = |index: &usize| {
             let merged = RecordView::parse(&self.rows[*index].bytes);
             merged.is_ok_and(|merged| merged.key() != record.key())
         };
-        let row_index = self.row_indexes.get(key);
+        let row_index = self.row_indexes.get(&key);
         row_index.is_some_and(|index| index.as_ref().is_none_or(has_other_key))
     }
 
-    fn newest(&self, key: &(ViewId, u64)) -> Option<&[u8]> {
-        let index = self.row_indexes.get(key).copied().flatten()?;
+    fn newest(&self, key: HashedRowKey) -> Option<&[u8]> {
+        let index = self.row_indexes.get(&key).copied().flatten()?;
         Some(&self.rows[index].bytes)
     }
 
-    fn add(&mut self, key: (ViewId, u64), row: MergedRow) {
+    fn add(&mut self, key: HashedRowKey, row: MergedRow) {
         self.bytes += record_bytes(&row);
         match (row, self.row_indexes.get(&key)) {
             (MergedRow::Row(row), Some(Some(index))) => {
@@ -172,13 +179,16 @@ impl ShardDriver {
             let Some((view, hash)) = view.zip(hash) else {
                 continue;
             };
-            let key = (record.view(), hash);
-            if merged_rows.must_append_first(&key, &record) {
+            let key = HashedRowKey {
+                view: record.view(),
+                hash,
+            };
+            if merged_rows.must_append_first(key, &record) {
                 self.append_all(source, mem::take(&mut merged_rows))?;
             }
             let overlay = PendingRowOverlay {
                 rows: PrimaryRows::new(&self.writer, shard),
-                newest: merged_rows.newest(&key),
+                newest: merged_rows.newest(key),
             };
             let options = MergeOptions {
                 recovering_region,
