@@ -2,7 +2,7 @@
 //! the message in the format of the crate `postcard`. These messages are never stored.
 //!
 //! Raft messages, clock readings, snapshot pieces and the frames of links have no version byte. A
-//! rolling upgrade needs them, so they must keep working when [`VERSION`] rises. The version in the
+//! rolling upgrade needs them, so they must keep working when `VERSION` rises. The version in the
 //! hello of their connection covers them instead.
 
 use bytes::Bytes;
