@@ -24,7 +24,6 @@ build_binary() {
 }
 
 build_deb() {
-    command -v dpkg-shlibdeps >/dev/null || fail "dpkg-shlibdeps is missing: install dpkg-dev"
     local work="$out/deb" root="$out/deb/root" architecture libraries
     architecture="$(dpkg --print-architecture)"
     rm -rf "$work"
@@ -59,14 +58,19 @@ END
 }
 
 build_image() {
-    docker info >/dev/null 2>&1 || fail "Docker does not run: start it, or use 'deploy/package.sh binary deb'"
     docker build --tag "atoll:$version" --tag atoll .
     echo "image: atoll:$version"
 }
 
 [[ $# -gt 0 ]] || set -- binary deb image
+# The tools are checked first, because the build takes long.
 for kind in "$@"; do
-    [[ "$kind" =~ ^(binary|deb|image)$ ]] || fail "unknown argument '$kind': use binary, deb or image"
+    case "$kind" in
+    binary) ;;
+    deb) command -v dpkg-shlibdeps >/dev/null || fail "dpkg-shlibdeps is missing: install dpkg-dev" ;;
+    image) docker info >/dev/null 2>&1 || fail "Docker does not run: start it, or use 'deploy/package.sh binary deb'" ;;
+    *) fail "unknown argument '$kind': use binary, deb or image" ;;
+    esac
 done
 if [[ " $* " == *" binary "* || " $* " == *" deb "* ]]; then build_binary; fi
 if [[ " $* " == *" deb "* ]]; then build_deb; fi

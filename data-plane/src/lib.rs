@@ -29,7 +29,7 @@ pub mod write;
 /// The allocator of each program that contains a node. It is declared here, so that the calls to it are
 /// optimized.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[cfg(test)]
 #[path = "../../proto/tests/mutations/mod.rs"]

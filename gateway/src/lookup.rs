@@ -69,7 +69,7 @@ pub struct LookupProfile {
     pub plan_micros: u64,
     /// The duration of the fetch step, in microseconds.
     pub fetch_micros: u64,
-    /// The duration of the steps after it, in microseconds.
+    /// The duration of the assemble step, in microseconds.
     pub assemble_micros: u64,
     /// The requests to nodes. Empty if this process had all rows in memory.
     pub attempts: Vec<FetchAttemptProfile>,
@@ -145,7 +145,8 @@ impl LookupExecutor {
         let mut profile = LookupProfile::default();
         let plan_ended = self.clock.now().monotonic_micros();
         let mut fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await?;
-        let fetch_ended = self.clock.now().monotonic_micros();
+        let after_fetch = self.clock.now();
+        let fetch_ended = after_fetch.monotonic_micros();
         profile.attempts = std::mem::take(&mut fetch_response.attempts);
         for (shard, error) in &fetch_response.failed_shards {
             tracing::debug!(%shard, reason = %error.reason, "the rows of a shard could not be read: {error}");
@@ -154,7 +155,7 @@ impl LookupExecutor {
             std::mem::take(&mut fetch_response.node_rows),
             &fetch_request,
         );
-        let now = EventTime::saturating(self.clock.now().wall_micros);
+        let now = EventTime::saturating(after_fetch.wall_micros);
         let options = LookupOptions {
             include_defaults: !request.no_defaults,
             include_event_times: request.event_times,
@@ -173,13 +174,14 @@ impl LookupExecutor {
         };
         let mut columns = assemble::assemble(catalog, &selection, &plan, &mut rows, now, options)?;
         let value_counts = std::mem::take(&mut columns.value_counts);
+        // Read this last: a replica or gateway whose process was suspended cannot detect it.
+        let assemble_ended = self.clock.now().monotonic_micros();
         let context = ResponseContext {
             region: &self.region,
             revision: selection.revision,
             row_count: plan.row_count,
             max_staleness: fetch_request.max_staleness,
-            // Read this last: a replica or gateway whose process was suspended cannot detect it.
-            now_micros: self.clock.now().monotonic_micros(),
+            now_micros: assemble_ended,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
         profile.row_count = plan.row_count;
@@ -196,7 +198,6 @@ impl LookupExecutor {
             .sum();
         profile.plan_micros = plan_ended.saturating_sub(started);
         profile.fetch_micros = fetch_ended.saturating_sub(plan_ended);
-        let assemble_ended = self.clock.now().monotonic_micros();
         profile.assemble_micros = assemble_ended.saturating_sub(fetch_ended);
         Ok(CompletedLookup {
             response,

@@ -1,5 +1,6 @@
-//! Converts values from and to text and JSON. HTTP bodies, files, Kafka records, definition files and
-//! the command line all use these rules.
+//! Converts values from and to text and JSON. HTTP bodies, files, Kafka records and the command
+//! line all use these rules. Defaults in definition files are a little stricter. The crates `ingest`
+//! and `client` convert values that already have a type, such as those of Avro and Arrow.
 //!
 //! An integer is exact or refused. A float is rounded to the nearest value of its type, and refused
 //! if that would make it infinite. A time is rounded down to microseconds.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message};
 
-use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
+use crate::cargo::{background_command, cargo, remove_package_variables, workspace_arguments};
 use crate::test_lists::{
     BACKGROUND_PACKAGES, EXCLUSIVE_TESTS, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS,
     find_unused_entries, includes,
@@ -115,14 +115,13 @@ enum TestSlot {
 }
 
 /// The results of the build.
-struct TestBuild {
+pub struct TestBuild {
     binaries: Vec<TestBinary>,
     atoll: PathBuf,
 }
 
-/// Builds and runs all tests. Returns true if all passed.
-pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
-    let build = build(root)?;
+/// Runs the tests. Returns true if all passed.
+pub fn run(root: &Path, build: &TestBuild, scope: TestScope) -> Result<bool> {
     let mut tests = Vec::new();
     for binary in &build.binaries {
         tests.extend(binary.tests.iter().map(|test| (&*binary.name, &**test)));
@@ -166,7 +165,7 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
 }
 
 /// Builds the tests and returns the programs that contain them, with [`LARGE_PROGRAMS`] first.
-fn build(root: &Path) -> Result<TestBuild> {
+pub fn build(root: &Path) -> Result<TestBuild> {
     let arguments = [
         "test",
         "--no-run",
@@ -304,11 +303,7 @@ impl TestJob<'_> {
         let mut command = match slot {
             TestSlot::First => in_slot("0"),
             TestSlot::Second => in_slot("1"),
-            TestSlot::Background => {
-                let mut command = Command::new("nice");
-                command.args(["-n", "19"]).arg(executable);
-                command
-            }
+            TestSlot::Background => background_command(executable),
         };
         command.arg("--exact").args(&self.tests);
         command.current_dir(&self.binary.package_dir);

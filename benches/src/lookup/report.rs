@@ -17,7 +17,9 @@ use crate::{
 use std::{path::Path, time::Duration};
 use tokio::runtime::Runtime;
 
-const ROUNDS: u32 = 5;
+/// Many short rounds, because the speed of a shared machine changes from second to second.
+const CPU_ROUNDS: u32 = 20;
+const LATENCY_ROUNDS: u32 = 5;
 const WARM_UP_DURATION: Duration = Duration::from_millis(200);
 /// The rates at which the effect of writes on the latency of lookups is measured.
 const LOOKUPS_PER_SECOND: u32 = 1_000;
@@ -261,10 +263,10 @@ impl Comparison<'_> {
     }
 
     fn run(mut self, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
-        for _ in 0..ROUNDS {
+        for _ in 0..CPU_ROUNDS {
             for workload in &mut self.workloads {
                 self.runtime
-                    .block_on(workload.run_round(duration / ROUNDS))?;
+                    .block_on(workload.run_round(duration / CPU_ROUNDS))?;
             }
         }
         let to_row = |workload: &Workload| {
@@ -320,10 +322,13 @@ async fn measure_latency_during_writes(
     writes: &ArticleWriteLoad,
     duration: Duration,
 ) -> anyhow::Result<[ResultRow; 2]> {
-    let (rate, window) = (RequestRate::Steady(LOOKUPS_PER_SECOND), duration / ROUNDS);
+    let (rate, window) = (
+        RequestRate::Steady(LOOKUPS_PER_SECOND),
+        duration / LATENCY_ROUNDS,
+    );
     let writes_per_second = WRITTEN_ROWS_PER_SECOND / ROWS_PER_WRITE;
     let (mut alone, mut with_writes) = (Latencies::default(), Latencies::default());
-    for _ in 0..ROUNDS {
+    for _ in 0..LATENCY_ROUNDS {
         alone.add(&lookups.run(rate, window).await?.latencies);
         let (result, ()) = tokio::try_join!(
             lookups.run(rate, window),

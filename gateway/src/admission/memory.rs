@@ -2,9 +2,9 @@
 //! responses that clients have not read yet. A request that does not fit is refused.
 //!
 //! An HTTP/2 client that opens no flow-control window leaves its responses in this process, one for
-//! each of its calls. Their bytes are counted until they are handed to the connection. That happens
-//! in slices, so that a stalled connection holds little more than is counted. If there are too
-//! many, the oldest are dropped.
+//! each of its calls. Their bytes are counted until they are handed to the connection. A large
+//! response is handed over in copied slices, so that a stalled connection holds little more than is
+//! counted. If there are too many responses, the oldest are dropped.
 //!
 //! A call keeps its admission permit until its response is handed over, because a process that
 //! creates responses faster than it can send them runs too many calls. If a client does not read
@@ -118,6 +118,10 @@ const MIN_RETENTION_MICROS: u64 = 10_000_000;
 const MAX_PERMIT_MICROS: u64 = 100_000;
 /// The number of bytes that a connection receives at once.
 const SLICE_BYTES: usize = 64 << 10;
+/// A response of up to this size may be handed to its connection whole, which saves a copy.
+const MAX_WHOLE_BYTES: usize = 256 << 10;
+/// How many responses above [`SLICE_BYTES`] all connections together may hold whole.
+const MAX_WHOLE_RESPONSES: usize = 256;
 
 /// The size of a response that is not encoded yet. The handler attaches it.
 #[derive(Debug, Clone, Copy)]
@@ -128,6 +132,20 @@ pub(crate) struct ResponseSize(pub usize);
 pub(crate) struct PendingResponses {
     bytes: AtomicUsize,
     table: Mutex<PendingResponseTable>,
+    /// Each [`WholeResponse`] has a clone, so the reference count is their number plus one.
+    whole_responses: Arc<()>,
+}
+
+/// The bytes of a response, which count until the connection has sent or dropped all of them.
+struct WholeResponse {
+    data: Bytes,
+    _count: Arc<()>,
+}
+
+impl AsRef<[u8]> for WholeResponse {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
 }
 
 #[derive(Default)]
@@ -272,6 +290,7 @@ impl Drop for TrackedResponseBody {
 impl ResponseContent {
     fn next(
         &mut self,
+        whole_responses: &Arc<()>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.rest.is_empty() {
@@ -280,12 +299,24 @@ impl ResponseContent {
                 other => return Poll::Ready(other),
             };
             match frame.into_data() {
+                Ok(data) if data.len() <= SLICE_BYTES => {
+                    return Poll::Ready(Some(Ok(Frame::data(data))));
+                }
+                Ok(data)
+                    if data.len() <= MAX_WHOLE_BYTES
+                        && Arc::strong_count(whole_responses) <= MAX_WHOLE_RESPONSES =>
+                {
+                    let _count = Arc::clone(whole_responses);
+                    let data = Bytes::from_owner(WholeResponse { data, _count });
+                    return Poll::Ready(Some(Ok(Frame::data(data))));
+                }
                 Ok(data) => self.rest = data,
                 Err(frame) => return Poll::Ready(Some(Ok(frame))),
             }
         }
         let slice = self.rest.split_to(self.rest.len().min(SLICE_BYTES));
-        Poll::Ready(Some(Ok(Frame::data(slice))))
+        // The slice itself would keep the whole response in memory, even after it is dropped here.
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&slice)))))
     }
 }
 
@@ -297,8 +328,9 @@ impl HttpBody for TrackedResponseBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let whole_responses = &self.controller.pending_responses().whole_responses;
         match self.slot.0.lock().as_mut() {
-            Some(content) => content.next(context),
+            Some(content) => content.next(whole_responses, context),
             None => Poll::Ready(Some(Err(axum::Error::new(
                 "the client did not read the response in time, and the gateway dropped it to free memory",
             )))),

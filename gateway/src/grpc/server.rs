@@ -42,7 +42,7 @@ use tower::Service;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// How much all streams of a connection together may send before it is read.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// How much of a response HTTP/2 buffers before the socket accepts it. The rest stays where
+/// HTTP/2 takes no further part of a response while it has this much to send. The rest stays where
 /// admission control counts it.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of concurrent calls on one connection; client libraries delay further calls.

@@ -44,10 +44,10 @@ impl Clock for SteppedClock {
 }
 
 #[tokio::test]
-async fn response_is_sent_in_slices_and_counted_until_it_is_read() {
+async fn large_response_is_sent_in_slices_and_counted_until_it_is_read() {
     let controller =
         AdmissionController::new(Arc::<SteppedClock>::default(), RejectionMetrics::default());
-    let content = vec![7; SLICE_BYTES * 2 + 1];
+    let content = vec![7; MAX_WHOLE_BYTES + 1];
     let mut body = TrackedResponseBody::new(
         &controller,
         content.len(),
@@ -65,6 +65,42 @@ async fn response_is_sent_in_slices_and_counted_until_it_is_read() {
     assert!(body.is_end_stream());
     drop(body);
     assert_eq!((read, controller.pending_responses().bytes()), (content, 0));
+}
+
+#[tokio::test]
+async fn only_a_limited_number_of_unsent_responses_are_whole() {
+    let controller =
+        AdmissionController::new(Arc::<SteppedClock>::default(), RejectionMetrics::default());
+    let content = Bytes::from(vec![7; MAX_WHOLE_BYTES]);
+    let take_first_frame = async || {
+        let body = Body::from(content.clone());
+        let mut body = TrackedResponseBody::new(&controller, content.len(), None, body);
+        body.frame().await.unwrap().unwrap().into_data().unwrap()
+    };
+    let mut unsent = Vec::new();
+    for _ in 0..MAX_WHOLE_RESPONSES {
+        let data = take_first_frame().await;
+        assert_eq!(data.as_ptr_range(), content.as_ptr_range(), "not a copy");
+        unsent.push(data);
+    }
+    assert_eq!(take_first_frame().await.len(), SLICE_BYTES);
+    unsent.pop();
+    assert_eq!(take_first_frame().await.len(), MAX_WHOLE_BYTES);
+}
+
+#[tokio::test]
+async fn dropped_response_is_freed_while_its_connection_holds_a_slice() {
+    let controller =
+        AdmissionController::new(Arc::<SteppedClock>::default(), RejectionMetrics::default());
+    let content = Bytes::from(vec![7; MAX_WHOLE_BYTES + 1]);
+    let body = Body::from(content.clone());
+    let mut body = TrackedResponseBody::new(&controller, MAX_PENDING_RESPONSE_BYTES, None, body);
+    let unsent_slice = body.frame().await.unwrap().unwrap();
+    assert!(!content.is_unique(), "the response waits for its client");
+    let responses = controller.pending_responses();
+    assert!(responses.has_capacity(MIN_RETENTION_MICROS));
+    assert!(content.is_unique(), "only this test refers to the response");
+    drop(unsent_slice);
 }
 
 #[tokio::test]

@@ -397,8 +397,9 @@ fn copy_tile<const WIDTH: usize>(
     values: &mut [u8],
 ) {
     let (cells, _) = values.as_chunks_mut::<WIDTH>();
-    let tile_values = (0..rows.len()).map(|row| {
-        *tile[row * row_bytes + offset..]
+    // All chunks have the same length, so the compiler checks the bounds once for the column.
+    let tile_values = tile.chunks_exact(row_bytes).map(|row| {
+        *row[offset..]
             .first_chunk::<WIDTH>()
             .expect("a column lies within its row")
     });
