@@ -1,6 +1,5 @@
 //! Runs cargo commands in the root of the workspace.
 
-use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::Command;
 
@@ -8,26 +7,8 @@ use anyhow::{Context, Result, ensure};
 
 /// A command for the cargo that started this program, so that both use the same toolchain.
 pub fn cargo(root: &Path, arguments: &[&str]) -> Command {
-    with_arguments(Command::new(cargo_program()), root, arguments)
-}
-
-/// Like [`cargo`], at the lowest priority.
-pub fn background_cargo(root: &Path, arguments: &[&str]) -> Command {
-    with_arguments(background_command(cargo_program()), root, arguments)
-}
-
-/// A command that uses only the processor time that other processes leave.
-pub fn background_command(program: impl AsRef<OsStr>) -> Command {
-    let mut command = Command::new("nice");
-    command.args(["-n", "19"]).arg(program);
-    command
-}
-
-fn cargo_program() -> OsString {
-    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
-}
-
-fn with_arguments(mut command: Command, root: &Path, arguments: &[&str]) -> Command {
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = Command::new(program);
     command.current_dir(root).args(arguments);
     remove_package_variables(&mut command);
     command
@@ -106,6 +87,5 @@ fn describe(command: &Command) -> String {
         .get_args()
         .map(|argument| argument.to_string_lossy())
         .collect();
-    let program = command.get_program().display();
-    format!("{program} {}", arguments.join(" "))
+    format!("cargo {}", arguments.join(" "))
 }

@@ -1,17 +1,13 @@
-//! `check`: runs the fast checks, and then the tests, with clippy and rustdoc beside them. A failed
-//! step does not stop the others, so one run shows all problems.
-//!
-//! Nothing is written to the tree: cargo must not change the lock file, and build results go to the
-//! target directory.
+//! `check`: runs all checks, from the fastest to the slowest. A failed step does not stop the
+//! others, so one run shows all problems. Nothing is written to the tree: cargo must not change the
+//! lock file, and build results go to the target directory.
 
 use std::path::Path;
-use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::cargo::{self, CargoOutcome, background_cargo, cargo, workspace_arguments};
+use crate::cargo::{self, CargoOutcome, cargo, workspace_arguments};
 use crate::finding::{self, Finding};
 use crate::test_run::{self, TestScope};
 use crate::{deps, tidy};
@@ -66,10 +62,6 @@ const STEPS: &[Step] = &[
         run: run_fmt,
         needs: StepInput::Workspace,
     },
-];
-
-/// The steps that run beside the tests. Most tests wait more than they compute.
-const BACKGROUND_STEPS: &[Step] = &[
     Step {
         name: "clippy",
         run: run_clippy,
@@ -84,34 +76,18 @@ const BACKGROUND_STEPS: &[Step] = &[
 
 /// Runs every step; returns true if all passed.
 pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
-    let start = Instant::now();
-    let mut reports = run_steps(STEPS, root);
-    let is_skipped = |step: &StepReport| matches!(step.result, StepResult::NotRun { .. });
-    if !reports.iter().any(is_skipped) {
-        reports.extend(run_tests_and_background_steps(root, scope));
-    }
-    print!("{}", summary(&reports, start.elapsed()));
+    let mut steps = STEPS.to_vec();
+    steps.push(Step {
+        name: "tests",
+        run: match scope {
+            TestScope::Short => |root| run_tests(root, TestScope::Short),
+            TestScope::Full => |root| run_tests(root, TestScope::Full),
+        },
+        needs: StepInput::Workspace,
+    });
+    let reports = run_steps(&steps, root);
+    print!("{}", summary(&reports));
     Ok(reports.iter().all(|step| step.result == StepResult::Passed))
-}
-
-fn run_tests_and_background_steps(root: &Path, scope: TestScope) -> Vec<StepReport> {
-    let start = Instant::now();
-    // Cargo locks the target directory. So the build comes first, and the tests in the documentation
-    // wait for the background steps.
-    let build = test_run::build(root);
-    thread::scope(|threads| {
-        let background = threads.spawn(|| run_steps(BACKGROUND_STEPS, root));
-        let outcome = build.and_then(|build| test_run::run(root, &build, scope));
-        let outcome = outcome.inspect_err(|error| println!("tests: {error:#}"));
-        let tests = StepReport {
-            name: "tests",
-            result: from_success(outcome.unwrap_or(false)),
-            elapsed: start.elapsed(),
-        };
-        let mut reports = background.join().expect("the steps do not panic");
-        reports.push(tests);
-        reports
-    })
 }
 
 fn run_steps(steps: &[Step], root: &Path) -> Vec<StepReport> {
@@ -158,7 +134,7 @@ fn format_line(report: &StepReport) -> String {
 }
 
 /// Repeats the lines of all steps below the output of the tests, and adds the overall result.
-fn summary(reports: &[StepReport], total: Duration) -> String {
+fn summary(reports: &[StepReport]) -> String {
     let mut text = String::from("\n");
     for step in reports {
         text.push_str(&format_line(step));
@@ -169,6 +145,7 @@ fn summary(reports: &[StepReport], total: Duration) -> String {
         .filter(|step| step.result != StepResult::Passed)
         .map(|step| step.name)
         .collect();
+    let total: Duration = reports.iter().map(|step| step.elapsed).sum();
     let seconds = total.as_secs_f64();
     if failed.is_empty() {
         text.push_str(&format!("[check] passed in {seconds:.1} s\n"));
@@ -190,24 +167,30 @@ fn run_deps(root: &Path) -> Result<StepResult> {
 }
 
 fn run_fmt(root: &Path) -> Result<StepResult> {
-    run_quietly(&mut cargo(root, &["fmt", "--all", "--", "--check"]))
+    run_quietly(root, &["fmt", "--all", "--", "--check"], &[])
 }
 
 /// Continues after a crate that fails, so that one run shows as many problems as possible.
 fn run_clippy(root: &Path) -> Result<StepResult> {
     let options = ["--all-targets", "--keep-going", "--", "--deny", "warnings"];
     let arguments = [&["clippy"][..], &workspace_arguments(), &options].concat();
-    run_quietly(&mut background_cargo(root, &arguments))
+    run_quietly(root, &arguments, &[])
 }
 
 fn run_docs(root: &Path) -> Result<StepResult> {
     let options = ["--no-deps", "--keep-going"];
     let arguments = [&["doc"][..], &workspace_arguments(), &options].concat();
-    run_quietly(background_cargo(root, &arguments).env("RUSTDOCFLAGS", "--deny warnings"))
+    run_quietly(root, &arguments, &[("RUSTDOCFLAGS", "--deny warnings")])
 }
 
-fn run_quietly(command: &mut Command) -> Result<StepResult> {
-    Ok(match cargo::run_capturing_output(command)? {
+fn run_tests(root: &Path, scope: TestScope) -> Result<StepResult> {
+    Ok(from_success(test_run::run(root, scope)?))
+}
+
+fn run_quietly(root: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<StepResult> {
+    let mut command = cargo(root, arguments);
+    command.envs(variables.iter().copied());
+    Ok(match cargo::run_capturing_output(&mut command)? {
         CargoOutcome::Passed => StepResult::Passed,
         CargoOutcome::Failed(output) => {
             println!("{}", output.trim_end());
@@ -274,8 +257,11 @@ mod tests {
         let reports = run_steps(&steps, Path::new("."));
         let results: Vec<_> = reports.iter().map(|step| step.result.clone()).collect();
         assert_eq!(results, expected);
-        let text = summary(&reports, Duration::ZERO);
-        assert!(text.ends_with(closing), "{text}");
+        assert!(
+            summary(&reports).ends_with(closing),
+            "{}",
+            summary(&reports)
+        );
     }
 
     #[test]
@@ -305,21 +291,15 @@ mod tests {
             result,
             elapsed: Duration::from_millis(1_540),
         };
-        let text = summary(
-            &[report_with(StepResult::Passed)],
-            Duration::from_millis(1_540),
-        );
+        let text = summary(&[report_with(StepResult::Passed)]);
         assert_eq!(
             text,
             "\n[check] fmt    ok          1.5 s\n[check] passed in 1.5 s\n"
         );
-        let text = summary(
-            &[
-                report_with(StepResult::Passed),
-                report_with(StepResult::Failed),
-            ],
-            Duration::from_millis(3_080),
-        );
+        let text = summary(&[
+            report_with(StepResult::Passed),
+            report_with(StepResult::Failed),
+        ]);
         assert!(
             text.ends_with("[check] failed after 3.1 s: fmt\n"),
             "{text}"

@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     let root = workspace_root();
     let outcome = match command {
         "check" => check::run(&root, scope),
-        "test" => test_run::build(&root).and_then(|build| test_run::run(&root, &build, scope)),
+        "test" => test_run::run(&root, scope),
         "fix" => cargo::fix(&root).map(|()| true),
         "docs" => docs::run(&root).map(|()| true),
         "tidy" => tidy::run(&root).map(|findings| print_all("tidy", &findings)),

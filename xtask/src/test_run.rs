@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message};
 
-use crate::cargo::{background_command, cargo, remove_package_variables, workspace_arguments};
+use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
 use crate::test_lists::{
     BACKGROUND_PACKAGES, EXCLUSIVE_TESTS, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS,
     find_unused_entries, includes,
@@ -115,13 +115,14 @@ enum TestSlot {
 }
 
 /// The results of the build.
-pub struct TestBuild {
+struct TestBuild {
     binaries: Vec<TestBinary>,
     atoll: PathBuf,
 }
 
-/// Runs the tests. Returns true if all passed.
-pub fn run(root: &Path, build: &TestBuild, scope: TestScope) -> Result<bool> {
+/// Builds and runs all tests. Returns true if all passed.
+pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
+    let build = build(root)?;
     let mut tests = Vec::new();
     for binary in &build.binaries {
         tests.extend(binary.tests.iter().map(|test| (&*binary.name, &**test)));
@@ -165,7 +166,7 @@ pub fn run(root: &Path, build: &TestBuild, scope: TestScope) -> Result<bool> {
 }
 
 /// Builds the tests and returns the programs that contain them, with [`LARGE_PROGRAMS`] first.
-pub fn build(root: &Path) -> Result<TestBuild> {
+fn build(root: &Path) -> Result<TestBuild> {
     let arguments = [
         "test",
         "--no-run",
@@ -303,7 +304,11 @@ impl TestJob<'_> {
         let mut command = match slot {
             TestSlot::First => in_slot("0"),
             TestSlot::Second => in_slot("1"),
-            TestSlot::Background => background_command(executable),
+            TestSlot::Background => {
+                let mut command = Command::new("nice");
+                command.args(["-n", "19"]).arg(executable);
+                command
+            }
         };
         command.arg("--exact").args(&self.tests);
         command.current_dir(&self.binary.package_dir);
