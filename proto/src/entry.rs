@@ -195,39 +195,45 @@ impl EntryBuilder {
     /// Starts an entry without extras.
     #[must_use]
     pub fn new(header: EntryHeader) -> Self {
-        Self {
-            bytes: vec![0; HEADER_BYTES],
-            flags: 0,
-            records: 0,
-            header,
-        }
+        Self::with_capacity(header, None, 0)
     }
 
     /// Starts an entry with extras, whose meaning depends on the kind.
-    ///
-    /// # Panics
-    /// If they exceed an entry's size limit. The code that writes extras bounds them.
     #[must_use]
     pub fn with_extras(header: EntryHeader, extras: &[u8]) -> Self {
-        let mut builder = Self::new(header);
-        let length = u32::try_from(extras.len()).expect("extras are bounded");
-        builder.flags |= FLAG_EXTRAS;
-        builder.bytes.extend(length.to_le_bytes());
-        builder.bytes.extend_from_slice(extras);
-        builder.bytes.resize(align16(builder.bytes.len()), 0);
-        builder
+        Self::with_capacity(header, Some(extras), 0)
+    }
+
+    /// Starts an entry with space for exactly `record_bytes` of records. Recent entries stay in
+    /// memory, with any space that they do not use.
+    ///
+    /// # Panics
+    /// If the extras exceed an entry's size limit. The code that writes extras bounds them.
+    #[must_use]
+    pub fn with_capacity(header: EntryHeader, extras: Option<&[u8]>, record_bytes: usize) -> Self {
+        let records_offset = extras.map_or(HEADER_BYTES, |extras| {
+            align16(HEADER_BYTES + 4 + extras.len())
+        });
+        let mut bytes = Vec::with_capacity(records_offset + record_bytes);
+        bytes.resize(HEADER_BYTES, 0);
+        if let Some(extras) = extras {
+            let length = u32::try_from(extras.len()).expect("extras are bounded");
+            bytes.extend(length.to_le_bytes());
+            bytes.extend_from_slice(extras);
+            bytes.resize(records_offset, 0);
+        }
+        Self {
+            bytes,
+            flags: if extras.is_some() { FLAG_EXTRAS } else { 0 },
+            records: 0,
+            header,
+        }
     }
 
     /// Whether a record of `length` bytes fits into the entry.
     #[must_use]
     pub fn has_space_for(&self, length: usize) -> bool {
         self.bytes.len() + length <= ENTRY_BYTES && usize::from(self.records) < ROWS_PER_ENTRY
-    }
-
-    /// Allocates the space for records of this size. Recent entries stay in memory, with any space
-    /// that they do not use.
-    pub fn reserve(&mut self, record_bytes: usize) {
-        self.bytes.reserve_exact(record_bytes);
     }
 
     /// Adds a sealed record.

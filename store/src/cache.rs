@@ -16,8 +16,11 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The number of parts of the cache. Each has its own lock.
 const STRIPES: usize = 16;
-/// For fewer rows, the locks of a prefetch cost more than the cache misses.
-const MIN_PREFETCH_ROWS: usize = 4;
+/// How many rows ahead of the current one a record is prefetched, and before it the bucket that
+/// has its position. Some CPUs drop prefetches while many are pending, so those of a whole lookup
+/// cannot be issued at once.
+pub(crate) const RECORD_PREFETCH_DISTANCE: usize = 4;
+pub(crate) const BUCKET_PREFETCH_DISTANCE: usize = 10;
 /// The first of the hash bits that select a row's entry in `read_once`.
 const READ_ONCE_SHIFT: u32 = 24;
 
@@ -48,9 +51,25 @@ struct Stripe {
 /// Reads some rows of the cache; see [`RowCache::reader`].
 pub(crate) struct RowCacheReader<'a>([Option<RwLockReadGuard<'a, Ring>>; STRIPES]);
 
+/// Returns the rows to prefetch before the row at `index` is used: the one that is `distance` ahead,
+/// and at the start also all before it.
+pub(crate) fn to_prefetch<T>(rows: &[T], index: usize, distance: usize) -> &[T] {
+    let start = if index == 0 { 0 } else { index + distance };
+    let end = rows.len().min(index + distance + 1);
+    rows.get(start..end).unwrap_or_default()
+}
+
 impl RowCacheReader<'_> {
+    /// Asks the CPU to load the bucket of a row.
+    #[inline]
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
+        if let Some(ring) = &self.0[hash as usize % STRIPES] {
+            ring.prefetch_bucket(hash);
+        }
+    }
+
     /// Asks the CPU to load a record of this size, after its bucket.
-    pub(crate) fn prefetch(&self, hash: u64, length: usize) {
+    pub(crate) fn prefetch_record(&self, hash: u64, length: usize) {
         if let Some(ring) = &self.0[hash as usize % STRIPES] {
             ring.prefetch_record(hash, length);
         }
@@ -114,19 +133,13 @@ impl RowCache {
         }))
     }
 
-    /// Asks the CPU to load the buckets of rows that are about to be read or written. A read waits
-    /// for memory several times in a row, and the waits of prefetched rows overlap.
-    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
-        if hashes.len() < MIN_PREFETCH_ROWS {
-            return;
-        }
-        // The caller may hold other locks, so stripes that a writer holds are skipped.
-        let rings: [_; STRIPES] =
-            std::array::from_fn(|index| self.stripes.get(index)?.ring.try_read());
-        for hash in hashes {
-            if let Some(ring) = &rings[hash as usize % STRIPES] {
-                ring.prefetch_bucket(hash);
-            }
+    /// Asks the CPU to load the bucket of a row that is about to be written.
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
+        // The caller may hold other locks, so it must not wait for this one.
+        if let Some(stripe) = self.stripes.get(hash as usize % STRIPES)
+            && let Some(ring) = stripe.ring.try_read()
+        {
+            ring.prefetch_bucket(hash);
         }
     }
 

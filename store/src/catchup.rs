@@ -50,7 +50,7 @@ impl Store {
             if precedes_reset {
                 continue;
             }
-            let entries = committed_entries(tracked, shard)?;
+            let entries = committed_entries(tracked, shard, from)?;
             if let Ok(index) = entries.binary_search_by_key(&from, |entry| entry.position) {
                 let read_entries = read_consecutive(tracked, &entries[index..], max_bytes)?;
                 return Ok(if read_entries.is_empty() {
@@ -64,8 +64,13 @@ impl Store {
     }
 }
 
-/// The committed entries of a shard in a log segment, sorted by position.
-fn committed_entries(tracked: &Arc<TrackedSegment>, shard: ShardId) -> io::Result<Vec<HintEntry>> {
+/// The committed entries of a shard in a log segment, sorted by position. A hint file is read only
+/// if it may contain the position `wanted`.
+fn committed_entries(
+    tracked: &Arc<TrackedSegment>,
+    shard: ShardId,
+    wanted: Position,
+) -> io::Result<Vec<HintEntry>> {
     let (hint, mut entries) = {
         let lifecycle = tracked.lifecycle.lock();
         let of_shard = lifecycle
@@ -80,6 +85,7 @@ fn committed_entries(tracked: &Arc<TrackedSegment>, shard: ShardId) -> io::Resul
     };
     if let Some(hint) = hint
         && let Some(section) = hint.section(shard)
+        && (section.smallest_position..=section.largest_position).contains(&wanted)
     {
         entries = hint.entries(section)?;
     }

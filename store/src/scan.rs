@@ -115,11 +115,14 @@ impl Store {
     /// The segments of these locations. Their files stay readable as long as the result exists.
     fn pin(&self, locations: &[(u64, RecordLocation)]) -> BTreeMap<u32, Arc<TrackedSegment>> {
         let mut pinned = BTreeMap::new();
+        // Writes to the shard wait meanwhile, and searching the map for each row would be slow.
+        let mut is_pinned = Vec::new();
         for (_, location) in locations {
             let SegmentSlot(slot) = location.slot();
-            pinned
-                .entry(slot)
-                .or_insert_with(|| self.segments.get(location.slot()));
+            is_pinned.resize(is_pinned.len().max(slot as usize + 1), false);
+            if !std::mem::replace(&mut is_pinned[slot as usize], true) {
+                pinned.insert(slot, self.segments.get(location.slot()));
+            }
         }
         pinned
     }

@@ -94,6 +94,7 @@ pub(crate) struct SegmentTable {
     /// their segments stay. It waits for the locks of shards meanwhile, so nobody with the lock of
     /// a shard may remove a segment.
     removal: RwLock<()>,
+    size_bytes: AtomicU64,
 }
 
 /// The segments while none is added or removed. Nobody may wait for the lock of a shard with it.
@@ -139,6 +140,8 @@ impl SegmentTable {
             slots.push(None);
         }
         slots[free_index] = Some(Arc::clone(&tracked));
+        self.size_bytes
+            .fetch_add(tracked.segment.size_bytes(), Ordering::Relaxed);
         tracked
     }
 
@@ -155,10 +158,18 @@ impl SegmentTable {
     /// Empties a slot that no index entry points at any more.
     pub(crate) fn remove(&self, slot: SegmentSlot) -> Option<Arc<TrackedSegment>> {
         let _removal = self.removal.write();
-        self.slots.write()[slot.0 as usize].take()
+        let removed = self.slots.write()[slot.0 as usize].take()?;
+        self.size_bytes
+            .fetch_sub(removed.segment.size_bytes(), Ordering::Relaxed);
+        Some(removed)
     }
 
-    /// All segments, oldest first.
+    /// The size of all segments.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    /// All segments, oldest first. A disk has thousands, so this is too slow to call for a request.
     pub(crate) fn all(&self) -> Vec<Arc<TrackedSegment>> {
         let mut all: Vec<_> = self.slots.read().iter().flatten().map(Arc::clone).collect();
         all.sort_by_key(|tracked| tracked.segment.id);

@@ -26,6 +26,9 @@ use proto::{
     record,
 };
 
+/// The space for the outcome and the fingerprint of a write without rejected rows.
+const USUAL_EXTRAS_BYTES: usize = 48;
+
 impl Primary {
     pub(super) fn write(
         &mut self,
@@ -38,7 +41,7 @@ impl Primary {
         if self.reply_to_duplicate(core, &write, effects) {
             return Ok(());
         }
-        let mut extras = Vec::new();
+        let mut extras = Vec::with_capacity(USUAL_EXTRAS_BYTES);
         write.outcome.encode(&mut extras);
         write.fingerprint.encode(&mut extras);
         if let Err(error) = self.admit(core, ctx, &write, extras.len()) {
@@ -222,8 +225,8 @@ impl Primary {
                 last_write_time,
             )
         };
-        let mut builder = EntryBuilder::with_extras(header, extras);
-        builder.reserve(write.rows.iter().map(PreparedRow::bytes).sum());
+        let record_bytes = write.rows.iter().map(PreparedRow::bytes).sum();
+        let mut builder = EntryBuilder::with_capacity(header, Some(extras), record_bytes);
         for (index, row) in write.rows.into_iter().enumerate() {
             push_row(
                 &mut builder,

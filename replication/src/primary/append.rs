@@ -168,12 +168,9 @@ fn remote_entry(core: &ReplicaCore, remote: RemoteEntry) -> LogEntry {
         transport_position,
         ..local_header
     };
-    let mut builder = if extras.is_empty() {
-        EntryBuilder::new(header)
-    } else {
-        EntryBuilder::with_extras(header, &extras)
-    };
-    builder.reserve(rows.iter().map(|row| row.bytes.len()).sum());
+    let extras = (!extras.is_empty()).then_some(&extras[..]);
+    let record_bytes = rows.iter().map(|row| row.bytes.len()).sum();
+    let mut builder = EntryBuilder::with_capacity(header, extras, record_bytes);
     for mut row in rows {
         record::seal(&mut row.bytes, header.position);
         builder.push(&row.bytes);

@@ -98,6 +98,7 @@ impl Ring {
     }
 
     /// Asks the CPU to load the row's bucket and its read flags.
+    #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         let bucket = self.bucket(RecordId { hash, address: 0 });
         // A bucket may lie in two cache lines.

@@ -11,6 +11,7 @@ use crate::{
     segment::{SegmentDirectory, SegmentId},
     views::{ViewNumber, ViewTable},
 };
+use parking_lot::RwLock;
 use proto::{
     codec::{ByteReader, DecodeError},
     id::{ShardId, ViewId},
@@ -20,6 +21,7 @@ use std::{io, sync::Arc};
 /// The listing of a hint file, and the open file for reading the sections.
 pub(crate) struct HintFile {
     pub(crate) summary: SegmentSummary,
+    /// Sorted by shard.
     pub(crate) sections: Vec<HintShardSection>,
     pub(crate) truncations: Vec<HintTruncation>,
     views: Vec<ViewId>,
@@ -94,7 +96,10 @@ impl HintFile {
 
     /// The section of `shard`, if the segment contains data of it.
     pub(crate) fn section(&self, shard: ShardId) -> Option<&HintShardSection> {
-        self.sections.iter().find(|section| section.shard == shard)
+        let found = self
+            .sections
+            .binary_search_by_key(&shard, |section| section.shard);
+        found.ok().map(|index| &self.sections[index])
     }
 
     /// The committed entries of a shard, sorted by position.
@@ -116,7 +121,7 @@ impl HintFile {
         &self,
         section: &HintShardSection,
         slot: SegmentSlot,
-        views: &mut ViewTable,
+        views: &RwLock<ViewTable>,
     ) -> io::Result<Vec<HintRow>> {
         let offset = rows_offset(section);
         let bytes = self.read(
@@ -124,6 +129,8 @@ impl HintFile {
             section.row_count as usize * ROW_BYTES,
             section.rows_crc,
         )?;
+        // Every lookup needs this lock, so it is taken only after the disk was read.
+        let views = &mut *views.write();
         let mut reader = ByteReader::new(&bytes, "hint rows");
         let rows = (0..section.row_count).map(|_| {
             let row = codec::decode_row(section.shard, &mut reader)?;

@@ -8,6 +8,7 @@ use crate::{
     segment::{SegmentId, SegmentLogConfig, SegmentLogWriter},
     views::{ViewNumber, ViewTable},
 };
+use parking_lot::RwLock;
 use proptest::prelude::*;
 use proto::{id::ViewId, time::EventTime};
 use std::sync::Arc;
@@ -71,13 +72,14 @@ fn check_round_trip(mut content: HintContent) {
     let views: Vec<_> = (0..8).map(|n| ViewId(n * 10)).collect();
     let (_disk, file) = write_and_open(&content, &views);
     let file = file.unwrap();
-    let mut numbers = ViewTable::default();
+    let numbers = RwLock::new(ViewTable::default());
     views.iter().for_each(|view| {
-        numbers.assign_number(*view);
+        numbers.write().assign_number(*view);
     });
     let (mut rows, mut entries) = (Vec::new(), Vec::new());
     for section in &file.sections {
-        rows.extend(file.rows(section, SegmentSlot(0), &mut numbers).unwrap());
+        rows.extend(file.rows(section, SegmentSlot(0), &numbers).unwrap());
+        assert_eq!(file.section(section.shard), Some(section));
         entries.extend(file.entries(section).unwrap());
     }
     assert_eq!(rows, content.rows);
@@ -176,7 +178,7 @@ fn invalid_hint_file_with_correct_checksums_never_panics() {
             continue;
         };
         for section in &file.sections {
-            drop(file.rows(section, SegmentSlot(0), &mut ViewTable::default()));
+            drop(file.rows(section, SegmentSlot(0), &RwLock::default()));
             drop(file.entries(section));
         }
         drop(file.is_valid());

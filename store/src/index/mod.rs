@@ -29,6 +29,8 @@ pub(crate) struct RowIndex {
     depth: u32,
     tables: Vec<Table>,
     entry_count: usize,
+    /// The memory of the entries of all tables. Each commit asks for it, and there may be thousands.
+    entry_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl Default for RowIndex {
             depth: 0,
             tables: vec![Table::new(0)],
             entry_count: 0,
+            entry_bytes: 0,
         }
     }
 }
@@ -76,12 +79,7 @@ impl RowIndex {
 
     /// The memory that the index uses, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let tables: usize = self
-            .tables
-            .iter()
-            .map(|table| table.entries.allocation_size())
-            .sum();
-        tables + self.directory.len() * 4 + self.tables.len() * size_of::<Table>()
+        self.entry_bytes + self.directory.len() * 4 + self.tables.len() * size_of::<Table>()
     }
 
     /// All entries with this hash; nearly always one or none.
@@ -89,10 +87,9 @@ impl RowIndex {
         self.iter_hash(hash).copied().collect()
     }
 
-    /// Asks the CPU to load the entry that most likely has this hash.
+    /// Asks the CPU to load the entries that may have this hash.
     pub(crate) fn prefetch(&self, hash: u64) {
-        let mut candidates = self.tables[self.find_table(hash)].entries.iter_hash(hash);
-        if let Some(entry) = candidates.next() {
+        for entry in self.tables[self.find_table(hash)].entries.iter_hash(hash) {
             // An entry may lie in two cache lines. The next one begins where this one ends.
             prefetch_index(std::slice::from_ref(entry), 0);
             prefetch_index(std::slice::from_ref(entry), 1);
@@ -133,10 +130,15 @@ impl RowIndex {
             self.split(table_index);
             table_index = self.find_table(entry.hash);
         }
-        self.tables[table_index]
-            .entries
-            .insert_unique(entry.hash, entry, |entry| entry.hash);
+        self.insert_into(table_index, entry);
         self.entry_count += 1;
+    }
+
+    fn insert_into(&mut self, table_index: usize, entry: IndexEntry) {
+        let entries = &mut self.tables[table_index].entries;
+        let bytes_before = entries.allocation_size();
+        entries.insert_unique(entry.hash, entry, |entry| entry.hash);
+        self.entry_bytes += entries.allocation_size() - bytes_before;
     }
 
     /// Changes the location of a row. Returns `false` if the row is no longer at `from`.
@@ -215,6 +217,7 @@ impl RowIndex {
         let full = std::mem::replace(&mut self.tables[table_index], Table::new(depth));
         let upper_table = u32::try_from(self.tables.len()).expect("there are at most 2^28 tables");
         self.tables.push(Table::new(depth));
+        self.entry_bytes -= full.entries.allocation_size();
         for entry in full.entries {
             let is_upper = index_order(entry.hash) >> (64 - depth) & 1 == 1;
             let target_table = if is_upper {
@@ -222,9 +225,7 @@ impl RowIndex {
             } else {
                 table_index
             };
-            self.tables[target_table]
-                .entries
-                .insert_unique(entry.hash, entry, |entry| entry.hash);
+            self.insert_into(target_table, entry);
         }
         // The upper half of the table's directory entries now points at the new table.
         let bit = self.depth - depth;

@@ -99,6 +99,9 @@ fn every_row_is_found_and_walked_once_after_tables_split() {
             .len(),
         60_000
     );
+    let tables = index.tables.iter();
+    let allocated: usize = tables.map(|table| table.entries.allocation_size()).sum();
+    assert_eq!(index.entry_bytes, allocated);
     let per_row = index.bytes() / 60_000;
     assert!((25..60).contains(&per_row), "{per_row} bytes a row");
 }

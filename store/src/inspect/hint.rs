@@ -13,6 +13,7 @@ use crate::{
     index_entry::SegmentSlot,
     views::ViewTable,
 };
+use parking_lot::RwLock;
 use proto::id::ViewId;
 use std::{io, sync::Arc};
 
@@ -52,9 +53,9 @@ fn inspect_section(
     section: &HintShardSection,
     visit: ElementVisitor<'_>,
 ) -> io::Result<()> {
-    let mut views = ViewTable::default();
+    let views = RwLock::new(ViewTable::default());
     let (entries, entries_error) = split_corruption(hint.entries(section))?;
-    let (rows, rows_error) = split_corruption(hint.rows(section, SegmentSlot(0), &mut views))?;
+    let (rows, rows_error) = split_corruption(hint.rows(section, SegmentSlot(0), &views))?;
     let [entries_bytes, rows_bytes] = [
         u64::from(section.entry_count) * ENTRY_BYTES as u64,
         u64::from(section.row_count) * ROW_BYTES as u64,
@@ -74,7 +75,7 @@ fn inspect_section(
     for (entry, offset) in entries.iter().zip(offsets) {
         visit(entry_element(offset, entry));
     }
-    let views = views.views_by_number();
+    let views = views.into_inner().views_by_number();
     let offsets = (rows_offset(section)..).step_by(ROW_BYTES);
     for (row, offset) in rows.iter().zip(offsets) {
         visit(FileElement::valid(

@@ -12,7 +12,7 @@ mod staging;
 pub use staging::{RowState, StagedRow, StagingBuffer};
 
 use crate::{
-    cache::RecordId,
+    cache::{BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, to_prefetch},
     config::ROWS_PER_LOCK,
     disk::BatchRead,
     index::RowIndex,
@@ -30,11 +30,11 @@ use proto::{
 use smallvec::SmallVec;
 use std::{io, sync::Arc};
 
-/// The number of cached rows that are loaded into the CPU's cache together.
-const PREFETCH_ROWS: usize = 64;
+/// The number of rows that are read while the same locks are held.
+const ROWS_PER_GROUP: usize = 64;
 
-/// The number of rows whose buckets in the row cache are loaded while the index is searched.
-const PREFETCH_BUCKETS: usize = 1_024;
+/// The largest number of rows of one shard whose index entries are prefetched.
+const MAX_PREFETCHED_ENTRIES: usize = 1_024;
 
 /// A request for one row.
 #[derive(Debug, Clone, Copy)]
@@ -301,18 +301,19 @@ impl Store {
     ) -> (Vec<(usize, RecordCandidates)>, ReadCounts) {
         // The segments must stay until the rows are read.
         let _pin = self.segments.pin();
-        let hashes = requests.iter().map(|request| request.hash);
-        self.cache.prefetch_buckets(hashes.take(PREFETCH_BUCKETS));
         let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
-        for rows in indexed_rows.chunks(PREFETCH_ROWS) {
+        for rows in indexed_rows.chunks(ROWS_PER_GROUP) {
             let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
             let cache = self.cache.reader(rows.iter().map(hash_of));
-            for row in rows {
-                cache.prefetch(hash_of(row), row.location.length());
-            }
-            for row in rows {
+            for (index, row) in rows.iter().enumerate() {
+                for later in to_prefetch(rows, index, BUCKET_PREFETCH_DISTANCE) {
+                    cache.prefetch_bucket(hash_of(later));
+                }
+                for later in to_prefetch(rows, index, RECORD_PREFETCH_DISTANCE) {
+                    cache.prefetch_record(hash_of(later), later.location.length());
+                }
                 let request = &requests[row.request_index];
                 let tracked = segments.get(row.location.slot());
                 // Cached records were verified before.
@@ -350,7 +351,7 @@ impl Store {
     ) -> (Vec<IndexedRow>, Vec<(usize, RecordCandidates)>) {
         let targets = self.resolve_views(views);
         let order = order_by_shard(requests);
-        let mut shards = Vec::with_capacity(order.len().min(PREFETCH_ROWS));
+        let mut shards = Vec::with_capacity(order.len().min(ROWS_PER_GROUP));
         let shard_table = self.shards.read();
         for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
             let shard = shard_table.get(usize::from(same_shard[0].0.0));
@@ -364,13 +365,13 @@ impl Store {
         let mut indexed_rows = Vec::with_capacity(requests.len());
         let mut rows_with_candidates = Vec::new();
         // Taking a lock stalls the CPU until its pending memory reads finish. So the shards of about
-        // `PREFETCH_ROWS` rows are locked together, in ascending order. A writer locks only one shard.
-        let shards_per_group = (PREFETCH_ROWS * shards.len() / order.len().max(1)).max(1);
+        // `ROWS_PER_GROUP` rows are locked together, in ascending order. A writer locks only one shard.
+        let shards_per_group = (ROWS_PER_GROUP * shards.len() / order.len().max(1)).max(1);
         for group in shards.chunks(shards_per_group) {
-            let guards: SmallVec<[_; PREFETCH_ROWS]> =
+            let guards: SmallVec<[_; ROWS_PER_GROUP]> =
                 group.iter().map(|(shard, _)| shard.rows.read()).collect();
             for ((_, same_shard), rows) in group.iter().zip(&guards) {
-                for (_, request_index) in same_shard.iter().take(PREFETCH_BUCKETS) {
+                for (_, request_index) in same_shard.iter().take(MAX_PREFETCHED_ENTRIES) {
                     rows.index.prefetch(requests[*request_index].hash);
                 }
             }

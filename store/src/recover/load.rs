@@ -82,7 +82,7 @@ fn stored_rows(
         if let Some(hint) = hint
             && let Some(section) = hint.section(shard)
         {
-            rows.extend(hint.rows(section, tracked.slot, &mut store.views.write())?);
+            rows.extend(hint.rows(section, tracked.slot, &store.views)?);
         }
     }
     Ok(rows)

@@ -108,9 +108,9 @@ impl Store {
                 tracked.lifecycle.lock().hint.clone()?,
             ))
         });
-        let consumers = self.log_consumers.lock();
+        // The log thread needs this lock too, so it is not held for all segments.
         hinted
-            .filter(|(_, hint)| consumers.has_consumer(hint))
+            .filter(|(_, hint)| self.log_consumers.lock().has_consumer(hint))
             .collect()
     }
 }

@@ -63,6 +63,7 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
     let expected: Vec<ReadResult> = (380..400).map(found).collect();
     assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
     let (used, live) = store.used_and_live_bytes();
+    assert_eq!(used, after);
     assert!(
         live > 20 * 3_000 && live < 21 * 3_200,
         "{live} of {used} bytes live"
@@ -77,6 +78,7 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
         live,
         "the live bytes are the same after a restart"
     );
+    assert_eq!(store.used_bytes(), store_bytes(&disk));
     assert_eq!(
         recovered_store.shards[&SHARD].state.commit.position,
         Position(400)
@@ -360,6 +362,22 @@ fn log_consumers_retain_entries_until_they_advance_or_exceed_the_limit() {
     run_maintenance(&store, &mut writer);
     assert_eq!(store.take_dropped_consumers(), [LogConsumerId(2)]);
     assert!(store.retained_log_bytes() <= 200 << 10);
+}
+
+#[test]
+fn reading_the_log_takes_as_many_disk_reads_after_many_segments_as_after_none() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    store.retain_log(LogConsumerId(1), SHARD, Position(1));
+    write_rows(&mut writer, 400, 10);
+    run_maintenance(&store, &mut writer);
+    let count_reads = |position| {
+        let before = disk.read_count();
+        let outcome = store.read_log(SHARD, Position(position), 1).unwrap();
+        assert!(matches!(outcome, LogReadOutcome::Entries(_)));
+        disk.read_count() - before
+    };
+    assert_eq!(count_reads(300), count_reads(1));
 }
 
 #[test]

@@ -21,6 +21,12 @@ use xxhash_rust::xxh3::Xxh3;
 const PAGE_BYTES: usize = 1 << 20;
 /// The approximate limit on the records in one response. The checker requests the others again.
 const MAX_RECORDS_BYTES: usize = 4 << 20;
+/// The approximate number of rows in one scan. A scan locks the shard while it finds its rows, and
+/// the log thread may wait for this lock.
+#[cfg(not(test))]
+const ROWS_PER_SCAN: usize = 100_000;
+#[cfg(test)]
+const ROWS_PER_SCAN: usize = 20;
 
 /// The cached digests of a shard's hash ranges.
 #[derive(Default)]
@@ -66,7 +72,7 @@ impl DigestCache {
     }
 
     /// The hash ranges without cached digests.
-    fn missing_ranges(&self) -> HashRangeSet {
+    fn missing_ranges(&self) -> Vec<u8> {
         let ranges = (0..=u8::MAX).zip(&self.ranges);
         ranges
             .filter(|(_, digests)| digests.is_none())
@@ -93,10 +99,11 @@ impl LocalRows {
     pub(super) fn digests(&self, cache: &mut DigestCache) -> Result<ShardDigest, String> {
         let revision = self.catalog.revision();
         cache.drop_outdated(revision, &self.store.hash_range_writes(self.shard));
-        let missing_ranges = cache.missing_ranges();
-        if !missing_ranges.is_empty() {
+        let rows_per_range = self.store.row_count(self.shard).div_ceil(HASH_RANGES);
+        let ranges_per_scan = (ROWS_PER_SCAN / rows_per_range.max(1)).max(1);
+        for ranges in cache.missing_ranges().chunks(ranges_per_scan) {
             let views = self.catalog.views().map(|view| view.view.id).collect();
-            let scan = self.scan(views, missing_ranges)?;
+            let scan = self.scan(views, ranges.iter().copied().collect())?;
             let applied = scan.applied_position();
             let mut digests_by_range: BTreeMap<u8, BTreeMap<ResidencyId, RowSetDigest>> =
                 BTreeMap::new();
@@ -113,7 +120,7 @@ impl LocalRows {
                 }
                 true
             })?;
-            for hash_range in missing_ranges.iter() {
+            for &hash_range in ranges {
                 let digests = digests_by_range.remove(&hash_range).unwrap_or_default();
                 cache.ranges[usize::from(hash_range)] = Some(HashRangeDigests { applied, digests });
             }

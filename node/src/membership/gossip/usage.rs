@@ -77,7 +77,7 @@ fn measure_usage(store: &Store, table: &ShardStatusTable, clock: &dyn Clock) -> 
     // If the staleness of one shard is unknown, the maximum is unknown too.
     let staleness_base = complete_through.min().flatten();
     NodeUsage {
-        store_bytes: store.used_and_live_bytes().0,
+        store_bytes: store.used_bytes(),
         index_bytes: store.index_bytes(),
         staleness: staleness_base
             .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),

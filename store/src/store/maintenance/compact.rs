@@ -14,6 +14,9 @@ use std::{
 
 /// A segment is compacted if a smaller fraction of its bytes is live.
 pub(crate) const COMPACTION_LIVE_FRACTION: f64 = 0.8;
+/// The largest number of segments in one job. Planning visits all segments for each of them, and
+/// thousands have no live rows after a large view was dropped.
+const MAX_VICTIMS: usize = 32;
 
 /// The result of a compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -160,12 +163,12 @@ impl Store {
         };
         let mut candidates: Vec<(f64, Arc<TrackedSegment>)> = all
             .iter()
-            .filter(|tracked| !is_compacted(tracked) && self.is_deletable(tracked, &all))
             .filter_map(|tracked| {
                 let score = compaction_score(tracked, last_group)
                     .or_else(|| self.is_overdue(tracked).then_some(0.0));
                 Some((score?, Arc::clone(tracked)))
             })
+            .filter(|(_, tracked)| !is_compacted(tracked) && self.is_deletable(tracked))
             .collect();
         candidates.sort_by(|a, b| {
             b.0.total_cmp(&a.0)
@@ -180,7 +183,7 @@ impl Store {
             output: None,
         };
         let mut live_bytes = 0;
-        for (_, tracked) in candidates {
+        for (_, tracked) in candidates.into_iter().take(MAX_VICTIMS) {
             if live_bytes > 0 && live_bytes + tracked.live_bytes() > self.settings.segment_bytes {
                 break;
             }
@@ -210,7 +213,7 @@ impl Store {
             .expect("victims have a hint file");
         let oldest_dead = oldest_dead_positions(victim, segments);
         for section in &hint.sections {
-            let rows = hint.rows(section, victim.slot, &mut self.views.write())?;
+            let rows = hint.rows(section, victim.slot, &self.views)?;
             let Some(shard) = self.shard(section.shard) else {
                 continue;
             };

@@ -35,17 +35,15 @@ impl Store {
         let mut freed_bytes = 0;
         let mut retained = Vec::new();
         for (tracked, last_commit_group) in std::mem::take(&mut maintenance.compacted) {
-            let segments = self.segments.all();
             if tracked.live_rows() > 0 {
                 // A corrupt row stayed, or a row points at the segment again. The segment can be
                 // compacted again.
                 continue;
             }
-            if last_commit_group > synced || !self.is_deletable(&tracked, &segments) {
+            if last_commit_group > synced || !self.is_deletable(&tracked) {
                 retained.push((tracked, last_commit_group));
                 continue;
             }
-            drop(segments);
             freed_bytes += tracked.segment.size_bytes();
             let deletion = self.delete_segment(tracked);
             if let Err(error) = deletion {
@@ -88,11 +86,7 @@ impl Store {
     }
 
     /// Whether a segment could be deleted if it had no live rows.
-    pub(super) fn is_deletable(
-        &self,
-        tracked: &Arc<TrackedSegment>,
-        segments: &[Arc<TrackedSegment>],
-    ) -> bool {
+    pub(super) fn is_deletable(&self, tracked: &Arc<TrackedSegment>) -> bool {
         if tracked.is_base {
             return true;
         }
@@ -110,7 +104,9 @@ impl Store {
         drop(lifecycle);
         // If a restart has to read older segments again, it needs the truncations of this one.
         let is_oldest = || {
-            !segments
+            !self
+                .segments
+                .all()
                 .iter()
                 .any(|other| !other.is_base && other.segment.id < tracked.segment.id)
         };

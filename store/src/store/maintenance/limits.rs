@@ -60,7 +60,7 @@ impl Store {
             .saturating_add(spares);
         let total = self.progress.total_bytes.load(Ordering::Relaxed);
         let reserve = self.reserve_bytes(total.min(self.settings.max_bytes));
-        let space_for_store = free.saturating_add(self.used_and_live_bytes().0);
+        let space_for_store = free.saturating_add(self.used_bytes());
         let needed = match self.progress.needed_bytes.load(Ordering::Relaxed) {
             _ if space_for_store >= total / 2 => 0,
             needed if space_for_store < needed => needed,
@@ -77,18 +77,19 @@ impl Store {
         self.progress.index_bytes.load(Ordering::Relaxed)
     }
 
-    /// The size of all segment files, and the size of the live rows in them, in bytes.
+    /// The size of all segment files, in bytes.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.segments.size_bytes()
+    }
+
+    /// The size of all segment files, and the size of the live rows in them, in bytes. It visits
+    /// every segment.
     #[must_use]
     pub fn used_and_live_bytes(&self) -> (u64, u64) {
         let segments = self.segments.all();
         let live = segments.iter().map(|tracked| tracked.live_bytes()).sum();
-        (
-            segments
-                .iter()
-                .map(|tracked| tracked.segment.size_bytes())
-                .sum(),
-            live,
-        )
+        (self.used_bytes(), live)
     }
 
     /// The memory that the newest log entries use, in bytes.
@@ -114,8 +115,7 @@ impl Store {
     #[must_use]
     pub fn free_and_total_bytes(&self) -> (u64, u64) {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
-        let (used, _) = self.used_and_live_bytes();
-        let remaining_quota = self.settings.max_bytes.saturating_sub(used);
+        let remaining_quota = self.settings.max_bytes.saturating_sub(self.used_bytes());
         let free = self
             .progress
             .free_bytes

@@ -280,9 +280,7 @@ impl Store {
         };
         let rows = match cache.entry((tracked.slot, shard)) {
             Entry::Occupied(cached) => cached.into_mut(),
-            Entry::Vacant(entry) => {
-                entry.insert(hint.rows(section, tracked.slot, &mut self.views.write())?)
-            }
+            Entry::Vacant(entry) => entry.insert(hint.rows(section, tracked.slot, &self.views)?),
         };
         Ok(rows.iter().find(|row| row.location == location).copied())
     }
