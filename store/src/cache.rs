@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The number of parts of the cache. Each has its own lock.
 const STRIPES: usize = 16;
+/// For fewer rows, the locks of a prefetch cost more than the cache misses.
+const MIN_PREFETCH_ROWS: usize = 4;
 /// How many rows ahead of the current one a record is prefetched, and before it the bucket that
 /// has its position. Some CPUs drop prefetches while many are pending, so those of a whole lookup
 /// cannot be issued at once.
@@ -133,13 +135,18 @@ impl RowCache {
         }))
     }
 
-    /// Asks the CPU to load the bucket of a row that is about to be written.
-    pub(crate) fn prefetch_bucket(&self, hash: u64) {
-        // The caller may hold other locks, so it must not wait for this one.
-        if let Some(stripe) = self.stripes.get(hash as usize % STRIPES)
-            && let Some(ring) = stripe.ring.try_read()
-        {
-            ring.prefetch_bucket(hash);
+    /// Asks the CPU to load the buckets of rows that are about to be written.
+    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
+        if hashes.len() < MIN_PREFETCH_ROWS {
+            return;
+        }
+        // The caller may hold other locks, so stripes that a writer holds are skipped.
+        let rings: [_; STRIPES] =
+            std::array::from_fn(|index| self.stripes.get(index)?.ring.try_read());
+        for hash in hashes {
+            if let Some(ring) = &rings[hash as usize % STRIPES] {
+                ring.prefetch_bucket(hash);
+            }
         }
     }
 

@@ -40,9 +40,9 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     check_about(requirement("row_cache"), 1e9 * 272.0 * 0.2);
     check_about(requirement("rows_disk"), 1e9 * 272.0 / 0.8);
     check_about(requirement("log_disk"), 50e3 * 2.0 * 352.0 * 600.0);
-    // 272 µs per lookup, 2.38 times that if rows are on other nodes, and cores that are 50 % busy.
-    check_about(requirement("lookup_cores"), 20e3 * 272e-6 * 2.38 / 0.5);
-    check_about(requirement("write_cores"), 50e3 * 2.0 * 19.6e-6 / 0.5);
+    // 197 µs per lookup, 2.72 times that if rows are on other nodes, and cores that are 50 % busy.
+    check_about(requirement("lookup_cores"), 20e3 * 197e-6 * 2.72 / 0.5);
+    check_about(requirement("write_cores"), 50e3 * 2.0 * 15.5e-6 / 0.5);
     check_about(requirement("region_network"), 50e3 / 3.0 * 2.0 * 352.0);
     assert!(needs.iter().all(|need| need.name != "nodes"));
 }

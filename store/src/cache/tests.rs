@@ -25,6 +25,18 @@ fn read(cache: &RowCache, id: RecordId) -> Option<Vec<u8>> {
     reader.read(id).map(<[u8]>::to_vec)
 }
 
+#[test]
+fn each_row_is_prefetched_once_and_the_distance_ahead() {
+    for (row_count, distance) in [(0, 4), (1, 4), (4, 4), (5, 4), (64, 4), (64, 10)] {
+        let rows: Vec<usize> = (0..row_count).collect();
+        let mut prefetched = Vec::new();
+        for index in 0..row_count {
+            prefetched.extend_from_slice(to_prefetch(&rows, index, distance));
+            assert_eq!(prefetched, rows[..row_count.min(index + distance + 1)]);
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 enum Op {
     Write(u64, usize),

@@ -2,7 +2,7 @@
 
 use super::StoreWriter;
 use crate::{
-    cache::{BUCKET_PREFETCH_DISTANCE, RecordId},
+    cache::RecordId,
     config::ROWS_PER_LOCK,
     error::CommitError,
     hint::HintRow,
@@ -78,10 +78,6 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
         .iter()
         .map(|entry| committed_rows(store, entry))
         .collect();
-    // Most entries have a few rows. Their buckets are loaded while the index is updated.
-    for row in rows.iter().flatten().take(BUCKET_PREFETCH_DISTANCE) {
-        store.cache.prefetch_bucket(row.row.hash);
-    }
     let mut guard = shard.rows.write();
     let before = guard.index.bytes() as u64;
     let has_key = |row: &HintRow, key: &[u8], location: RecordLocation| {
@@ -108,10 +104,10 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
 fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRow<'_>]) {
     store.advance_largest_hlc(entry.header.hlc);
-    for (index, (committed_row, row)) in rows.iter().zip(&entry.rows).enumerate() {
-        if let Some(later) = rows.get(index + BUCKET_PREFETCH_DISTANCE) {
-            store.cache.prefetch_bucket(later.row.hash);
-        }
+    store
+        .cache
+        .prefetch_buckets(rows.iter().map(|row| row.row.hash));
+    for (committed_row, row) in rows.iter().zip(&entry.rows) {
         let id = RecordId::new(
             row.hash,
             entry.segment.segment.id,
