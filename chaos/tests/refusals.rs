@@ -19,7 +19,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use test_harness::process::CommandOutput;
+use test_harness::process::{CommandOutput, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DEFINITIONS: &str = "
@@ -85,18 +85,53 @@ fn start_refused_node(folder: &Path, config: &str) -> CommandOutput {
 }
 
 #[test]
-fn second_init_is_refused_and_the_cluster_keeps_serving() {
+fn second_init_changes_nothing_and_is_refused_with_other_settings() {
     let cluster = single_node_cluster();
     let folder = tempfile::tempdir().unwrap();
     let address = cluster.nodes()[0].peer_address();
     let cluster_id = cluster.fetch_state().unwrap().cluster_id;
-    let output = init(folder.path(), &build_cluster_config(&SINGLE_NODE), &address);
-    check_refusal(
-        &output,
-        &["belongs to cluster", &cluster_id, "initialized only once"],
+    let config = build_cluster_config(&SINGLE_NODE);
+    let repeated = init(folder.path(), &config, &address)
+        .into_stdout()
+        .unwrap();
+    assert!(
+        repeated.contains(&format!("({cluster_id}) exists already")),
+        "{repeated}"
     );
+    for (from, to, difference) in [
+        ("\"chaos\"", "\"other\"", "is named \"chaos\""),
+        ("shards = 4", "shards = 8", "has 4 shards"),
+        ("[cluster]", "[cluster]\nsecure = true", "secure = false"),
+        ("copies = 1", "copies = 2", "no region eu with copies = 2"),
+    ] {
+        check_refusal(
+            &init(folder.path(), &config.replace(from, to), &address),
+            &[&cluster_id, difference, "initialized only once"],
+        );
+    }
     assert_eq!(cluster.fetch_state().unwrap().cluster_id, cluster_id);
     cluster.apply_definitions(0, DEFINITIONS).unwrap();
+}
+
+#[test]
+fn init_is_refused_if_a_seed_belongs_to_a_cluster_that_the_node_cannot_join() {
+    let cluster = single_node_cluster();
+    let seed = cluster.nodes()[0].peer_address();
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = NodeProcess::new(1, NodeHost::loopback(), folder.path()).unwrap();
+    let rename = |config: String| config.replace("\"chaos\"", "\"other\"");
+    let config = rename(build_node_config(&node, std::slice::from_ref(&seed)));
+    node.spawn(&atoll(), &config).unwrap();
+    wait_for("the seed to refuse the node", || {
+        let reason = node.not_ready_reason().unwrap()?;
+        reason.contains("the cluster is named").then_some(())
+    });
+    let config = rename(build_cluster_config(&SINGLE_NODE));
+    let cluster_id = cluster.fetch_state().unwrap().cluster_id;
+    check_refusal(
+        &init(folder.path(), &config, &node.peer_address()),
+        &[&seed, "belongs to cluster", &cluster_id],
+    );
 }
 
 #[test]

@@ -11,7 +11,8 @@ cluster="$(dirname "$0")/cluster.toml"
 for node in eu-2 eu-3; do
     [ -s "$join_dir/$node" ] && continue
     until [ -s "$first_token" ]; do
-        atoll init --config "$cluster" --at "$peer" || sleep 1
+        atoll init --config "$cluster" --at "$peer" || true
+        [ -s "$first_token" ] || sleep 1
     done
     ATOLL_TOKEN="$(cat "$first_token")"
     export ATOLL_TOKEN

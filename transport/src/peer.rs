@@ -17,7 +17,7 @@ pub use context::{ClusterMembership, LocalNode, NonMember, PeerCallError, PeerHa
 pub use frame::{Hello, PeerHandlerError, TrafficClass};
 pub use mesh::Mesh;
 pub use server::serve;
-pub use single_call::{SingleCallError, call_address};
+pub use single_call::{ClusterProbeOutcome, SingleCallError, call_address, probe_cluster};
 
 #[cfg(test)]
 mod tests;

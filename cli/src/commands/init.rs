@@ -3,7 +3,7 @@
 use crate::output::Output;
 use clap::Args;
 use node::{
-    InitOptions,
+    InitError, InitOptions,
     config::{self, ClusterConfig},
 };
 use serde_json::json;
@@ -33,16 +33,28 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
         config,
         restore: None,
     };
-    let initialized_cluster = node::init(
+    let result = node::init(
         &TcpNetwork,
         &SystemEntropy,
         &arguments.at,
         &options,
         INIT_TIMEOUT,
     )
-    .await?;
+    .await;
+    let initialized_cluster = match result {
+        // A secure cluster tells its settings only to callers with a token.
+        Err(error @ InitError::Secured { .. }) if options.config.cluster.secure != Some(false) => {
+            let text = || format!("{error}; nothing was changed, and no settings were compared");
+            return Ok(output.print_result(text, || json!({ "created": false }))?);
+        }
+        result => result?,
+    };
     let name = &options.config.cluster.name;
     let text = || {
+        if initialized_cluster.has_existed {
+            let id = initialized_cluster.cluster;
+            return format!("cluster {name} ({id}) exists already; nothing was changed");
+        }
         let mut text = format!(
             "initialized cluster {name} ({}) on node {}; to join, start the other nodes with cluster.seeds = [\"{}\"]",
             initialized_cluster.cluster, initialized_cluster.node, arguments.at
@@ -57,6 +69,7 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
     };
     let json = || {
         json!({
+            "created": !initialized_cluster.has_existed,
             "cluster": initialized_cluster.cluster.to_string(),
             "name": name,
             "node": initialized_cluster.node.to_string(),

@@ -238,11 +238,11 @@ fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_toke
     nodes
         .atoll(node, node, "atoll_0000000000000000_00", &["status"])
         .expect_failure(1, &["token"]);
-    // Nodes also refuse plain-text commands at the peer address, so `atoll init` fails on a node of
-    // a secured cluster.
+    // Nodes also refuse plain-text commands at the peer address, so `atoll init` cannot make a
+    // secured cluster an open one.
     let cluster = nodes.write_file(
         "again.toml",
-        "[cluster]\nname = \"lab\"\n[[region]]\nname = \"eu\"\n",
+        "[cluster]\nname = \"lab\"\nsecure = false\n[[region]]\nname = \"eu\"\n",
     );
     let peer_address = format!("127.0.0.1:{}", port + 2);
     let command = atoll()
@@ -250,6 +250,27 @@ fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_toke
         .arg(cluster)
         .output();
     CommandOutput::from(command.unwrap()).expect_failure(1, &["a secure cluster"]);
+}
+
+#[test]
+fn init_can_be_repeated_but_creates_no_cluster_beside_a_secure_one() {
+    let mut nodes = SecuredTestNodes::new();
+    let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
+    let repeated = nodes.init(first).expect_success();
+    assert!(repeated.contains("nothing was changed"), "{repeated}");
+    assert_eq!(
+        nodes.read_secret(first, "first-admin-token").trim(),
+        admin_token
+    );
+    // This is a node whose volume was emptied, and that never had a join token.
+    let empty = nodes.add_node("eu-1", &voter(&[nodes.port(first)], None));
+    nodes.wait_for_not_ready_reason(empty, "belongs to a secure cluster");
+    nodes
+        .init(empty)
+        .expect_failure(1, &["its seed", "a secure cluster", "join_token_file"]);
+    assert!(!nodes.data_path(empty, "cluster-id").exists());
+    let log = nodes.read_log(empty);
+    assert!(log.contains("no seed lets this node join yet"), "{log}");
 }
 
 #[test]

@@ -174,16 +174,21 @@ impl SecuredTestNodes {
         fs::read_to_string(self.secret_path(node, name)).unwrap()
     }
 
-    /// Creates a cluster at a node and returns the cluster's first token.
-    pub fn init_cluster(&self, node: usize) -> String {
+    /// Runs `atoll init` against a node.
+    pub fn init(&self, node: usize) -> CommandOutput {
         let cluster = self.write_file("cluster.toml", CLUSTER);
         let peer_address = format!("127.0.0.1:{}", self.port(node) + 2);
+        let command = atoll()
+            .args(["init", "--at", &peer_address, "--config"])
+            .arg(&cluster)
+            .output();
+        command.unwrap().into()
+    }
+
+    /// Creates a cluster at a node and returns the cluster's first token.
+    pub fn init_cluster(&self, node: usize) -> String {
         wait_for("the cluster to be created", || {
-            let command = atoll()
-                .args(["init", "--at", &peer_address, "--config"])
-                .arg(&cluster)
-                .output();
-            command.unwrap().status.success().then_some(())
+            (self.init(node).status == Some(0)).then_some(())
         });
         self.read_secret(node, "first-admin-token")
             .trim()

@@ -7,7 +7,11 @@ use crate::config::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use data_plane::peer::methods::{PeerCall, PeerCallHandler};
+use data_plane::{
+    metadata::group::MetadataGroup,
+    peer::methods::{PeerCall, PeerCallHandler},
+};
+use futures::future::join_all;
 use proto::{
     id::{ClusterId, NodeId, ProcessRunId},
     shard::{ShardHashAlgorithm, Sharding},
@@ -17,18 +21,24 @@ use raft::registry::{
 };
 use serde::{Deserialize, Serialize};
 use std::{io, path::PathBuf, time::Duration};
-use tokio::sync::{
-    mpsc::{self, error::TrySendError},
-    oneshot,
+use tokio::{
+    sync::{
+        mpsc::{self, error::TrySendError},
+        oneshot,
+    },
+    time::timeout,
 };
 use transport::{
     components::Entropy,
     network::Network,
     peer::{
-        ClusterMembership, LocalNode, PeerCallError, PeerHandlerError, SingleCallError,
-        call_address,
+        ClusterMembership, ClusterProbeOutcome, LocalNode, PeerCallError, PeerHandlerError,
+        SingleCallError, call_address, probe_cluster,
     },
 };
+
+/// How long a seed may take to say whether it belongs to a cluster.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster to initialize.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -51,6 +61,9 @@ pub struct InitializedCluster {
     /// The file on that node with the first access token, if the cluster is secured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_token: Option<PathBuf>,
+    /// Whether the node belonged to this cluster before the call, which then changed nothing.
+    #[serde(default)]
+    pub has_existed: bool,
 }
 
 /// Why a cluster was not initialized.
@@ -85,7 +98,8 @@ pub enum InitError {
     Unknown { address: String },
 }
 
-/// Initializes a cluster at the empty node with the peer address `address`.
+/// Initializes a cluster at the empty node with the peer address `address`. If that node belongs to
+/// an open cluster with these settings, the call succeeds and changes nothing.
 pub async fn init(
     network: &dyn Network,
     entropy: &dyn Entropy,
@@ -118,11 +132,16 @@ pub async fn init(
                 reason: format!("its response cannot be read: {error}"),
             })
         }
-        // Only a node that requires TLS refuses the connection itself.
         Err(SingleCallError::Unreachable(error))
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
-            Err(InitError::Secured { address })
+            match probe(network, &me, &address).await {
+                Some(ClusterProbeOutcome::SecureCluster) => Err(InitError::Secured { address }),
+                Some(_) | None => Err(InitError::Refused {
+                    address,
+                    reason: error.to_string(),
+                }),
+            }
         }
         Err(SingleCallError::Unreachable(error)) => Err(InitError::Unreachable {
             address,
@@ -136,6 +155,45 @@ pub async fn init(
         }
         Err(SingleCallError::Call(_)) => Err(InitError::Unknown { address }),
     }
+}
+
+/// Returns `None` if no node answers at the address.
+async fn probe(
+    network: &dyn Network,
+    me: &LocalNode,
+    address: &str,
+) -> Option<ClusterProbeOutcome> {
+    let outcome = timeout(PROBE_TIMEOUT, probe_cluster(network, me, address)).await;
+    outcome.ok()?.ok()
+}
+
+/// Checks that no seed belongs to a cluster, which a new one would compete with. Seeds that do not
+/// answer pass: they may be started after the cluster is initialized.
+pub async fn check_seeds(
+    settings: &NodeConfig,
+    network: &dyn Network,
+    me: &LocalNode,
+) -> Result<(), String> {
+    let seeds = &settings.cluster.seeds;
+    let outcomes = join_all(seeds.iter().map(|seed| probe(network, me, seed))).await;
+    for (seed, outcome) in seeds.iter().zip(outcomes) {
+        let finding = match outcome {
+            None | Some(ClusterProbeOutcome::NoCluster) => continue,
+            Some(ClusterProbeOutcome::OpenCluster(cluster)) => format!(
+                "belongs to cluster {cluster}, which this node tries to join; `atoll health` says what it waits for"
+            ),
+            Some(ClusterProbeOutcome::SecureCluster) => {
+                "belongs to a secure cluster; to join it, put a token in cluster.join_token_file (`atoll token create \
+                 --role join`) and restart this node"
+                    .into()
+            }
+            Some(ClusterProbeOutcome::Refused(reason)) => format!("may belong to a cluster: {reason}"),
+        };
+        return Err(format!(
+            "its seed {seed} {finding}. For a separate cluster, remove that seed from cluster.seeds"
+        ));
+    }
+    Ok(())
 }
 
 /// A request to initialize a cluster at this node.
@@ -183,12 +241,73 @@ impl InitHandler {
     fn closed_error(&self) -> PeerHandlerError {
         let reason = match self.me.cluster.cluster() {
             Some(cluster) => format!(
-                "it already belongs to cluster {cluster}; a cluster can be initialized only once, at a node with an empty data directory"
+                "it already belongs to cluster {cluster} and is still starting; try again when it is ready"
             ),
             None => "the node is stopping".into(),
         };
         PeerHandlerError(reason)
     }
+}
+
+/// Handles `atoll init` at a node that belongs to a cluster, so that a set-up job may run again.
+pub struct RepeatedInitHandler {
+    pub global: MetadataGroup<Registry>,
+    pub node: NodeId,
+    /// The node's address for clients.
+    pub gateway: String,
+}
+
+#[async_trait]
+impl PeerCallHandler for RepeatedInitHandler {
+    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let options: InitOptions = serde_json::from_slice(&payload)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
+        let cluster = InitializedCluster {
+            cluster: check_repetition(&self.global.latest(), &options).map_err(PeerHandlerError)?,
+            node: self.node,
+            gateway: self.gateway.clone(),
+            first_token: None,
+            has_existed: true,
+        };
+        let json = serde_json::to_vec(&cluster).expect("a cluster's description is plain data");
+        Ok(json.into())
+    }
+}
+
+/// Returns the id of the cluster if `options` agree with its name and with the settings that cannot
+/// change. The cluster may have got further regions since.
+fn check_repetition(registry: &Registry, options: &InitOptions) -> Result<ClusterId, String> {
+    let existing = registry.cluster_settings.as_ref();
+    let existing = existing.expect("the handler is registered once the node has the registry");
+    let (cluster, regions) = (&options.config.cluster, &options.config.regions);
+    let is_secure = registry.access.authority.is_some();
+    let other_region = regions.iter().find(|section| {
+        let region = registry.region(section.name.as_str());
+        region.is_none_or(|region| region.settings.copies != section.copies)
+    });
+    let difference = if options.restore.is_some() {
+        String::new()
+    } else if cluster.name != existing.name {
+        format!(", which is named {:?}", existing.name)
+    } else if cluster.shards != existing.sharding.shards {
+        format!(", which has {} shards", existing.sharding.shards)
+    } else if cluster.secure.is_some_and(|secure| secure != is_secure) {
+        format!(", which has secure = {is_secure}")
+    } else if let Some(RegionSection { name, copies, .. }) = other_region {
+        format!(", which has no region {name} with copies = {copies}")
+    } else {
+        return Ok(existing.id);
+    };
+    Err(format!(
+        "it already belongs to cluster {}{difference}; a cluster can be initialized only once, at a node with an empty data directory",
+        existing.id
+    ))
+}
+
+/// The node's address for clients, with `https://` in front if it uses TLS.
+pub fn gateway_address(settings: &NodeConfig) -> String {
+    let scheme = settings.tls.as_ref().map_or("", |_| "https://");
+    format!("{scheme}{}", settings.grpc_address())
 }
 
 /// Checks whether this node can initialize a cluster with these settings. The error says what to
@@ -439,6 +558,6 @@ mod tests {
         assert!(during.contains("belongs to cluster"), "{during}");
         drop(received);
         let after = call().await;
-        assert!(after.contains("initialized only once"), "{after}");
+        assert!(after.contains("still starting"), "{after}");
     }
 }

@@ -99,8 +99,14 @@ impl MetadataStartup<'_> {
         self.settings.node.roles.contains(&NodeRole::Voter)
     }
 
+    /// Sets the reason that `/readyz` gives, and logs it if it is a new one.
     fn report_waiting(&self, reason: String) {
-        self.readiness.send_replace(Readiness::NotReady(reason));
+        let previous = self
+            .readiness
+            .send_replace(Readiness::NotReady(reason.clone()));
+        if !matches!(previous, Readiness::NotReady(previous) if previous == reason) {
+            tracing::info!(%reason, "the node waits");
+        }
     }
 
     /// Starts the global group. `regions` is the number of regions in the cluster, if it is known:

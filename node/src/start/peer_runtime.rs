@@ -6,7 +6,7 @@ use crate::{
     admin::replica_positions::PositionCollector,
     membership::{
         address_exchange::AddressExchange,
-        cluster_init::{InitHandler, InitRequest},
+        cluster_init::{self, InitHandler, InitRequest, RepeatedInitHandler},
         cluster_join::JoinHandler,
         enrollment::{
             self, AuthorityKeyHandler, CertificateIssuer, EnrollmentHandler, RenewalHandler,
@@ -169,6 +169,12 @@ pub(super) fn register_membership_handlers(
         region_directory: region_directory.clone(),
     };
     peers.register(PeerCall::Join, Arc::new(handler));
+    let handler = RepeatedInitHandler {
+        global: global.clone(),
+        node: me.node,
+        gateway: cluster_init::gateway_address(settings),
+    };
+    peers.register(PeerCall::Init, Arc::new(handler));
     peers.register(
         PeerCall::ExchangeDirectory,
         Arc::new(DirectoryHandler(region_directory.clone())),

@@ -38,7 +38,7 @@ const NON_MEMBER_FRAME_BYTES: usize = 256 << 10;
 /// How long a caller has for its handshake and its first frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The response to a connection without TLS in a secure cluster.
-const TLS_REQUIRED: &str = "the node belongs to a secure cluster and requires TLS; a node joins with a token in cluster.join_token_file (`atoll token create --role join`)";
+pub(super) const TLS_REQUIRED: &str = "the node belongs to a secure cluster and requires TLS; a node joins with a token in cluster.join_token_file (`atoll token create --role join`)";
 
 /// Accepts connections until the future is dropped. `max_handshakes` is the maximum number of
 /// connections whose caller is not known to be a member of the cluster.

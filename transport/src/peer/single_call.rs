@@ -3,16 +3,17 @@
 
 use super::{
     context::{LocalNode, PeerCallError},
-    frame::{Frame, FrameKind, PeerHandlerError, TrafficClass},
+    frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, PING_INTERVAL, read_frame, split_connection,
         write_frame,
     },
     peer_channel::{check_hello_response, exchange_hellos},
+    server::TLS_REQUIRED,
 };
-use crate::network::Network;
+use crate::{network::Network, security::PeerSecurity};
 use bytes::Bytes;
-use proto::id::NodeId;
+use proto::id::{ClusterId, NodeId};
 use std::{io, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -41,6 +42,42 @@ pub async fn call_address(
     )
     .await;
     result.unwrap_or(Err(SingleCallError::Call(PeerCallError::Deadline)))
+}
+
+/// What a node tells a caller without credentials about its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClusterProbeOutcome {
+    NoCluster,
+    OpenCluster(ClusterId),
+    /// The node requires TLS, and says no more.
+    SecureCluster,
+    /// The node refused for this reason, for example because it runs another release.
+    Refused(String),
+}
+
+/// Asks the node at `address` whether it belongs to a cluster.
+pub async fn probe_cluster(
+    network: &dyn Network,
+    local_node: &LocalNode,
+    address: &str,
+) -> io::Result<ClusterProbeOutcome> {
+    let (mut reader, mut writer) = split_connection(network.connect(address).await?);
+    let hello = Hello {
+        cluster: ClusterId(0),
+        ..local_node.hello(NodeId(0), TrafficClass::Metadata)
+    };
+    let frame = exchange_hellos(&mut reader, &mut writer, &hello, &PeerSecurity::default()).await?;
+    if frame.kind != FrameKind::Hello {
+        return Ok(match &*String::from_utf8_lossy(&frame.payload) {
+            TLS_REQUIRED => ClusterProbeOutcome::SecureCluster,
+            reason => ClusterProbeOutcome::Refused(reason.to_owned()),
+        });
+    }
+    let response = Hello::decode(&frame.payload).map_err(io::Error::other)?;
+    Ok(match response.cluster {
+        ClusterId(0) => ClusterProbeOutcome::NoCluster,
+        cluster => ClusterProbeOutcome::OpenCluster(cluster),
+    })
 }
 
 async fn call(

@@ -142,7 +142,7 @@ impl MetadataStartup<'_> {
         group: &mut StartedGlobalGroup,
         startup: &mut GroupStartup<'_>,
     ) -> Result<StartedGlobalGroup, MetadataError> {
-        let result = match cluster_init::check_can_init(self.settings, &options.config) {
+        let result = match self.check_init_request(&options.config).await {
             Ok(()) => self.init_cluster(&options, group, startup).await,
             Err(reason) => Err(MetadataError::Refused {
                 operation: "initialize the cluster",
@@ -164,6 +164,18 @@ impl MetadataStartup<'_> {
                 Err(error)
             }
         }
+    }
+
+    async fn check_init_request(&self, config: &ClusterConfig) -> Result<(), String> {
+        cluster_init::check_can_init(self.settings, config)?;
+        // After an interrupted initialization, this node may be a seed that looks like a member.
+        let authority = security::load_authority(self.storage);
+        if authority.map_err(|error| error.to_string())?.is_some()
+            && self.me.security.has_certificate()
+        {
+            return Ok(());
+        }
+        cluster_init::check_seeds(self.settings, &*self.components.network, self.me).await
     }
 
     /// Initializes the cluster, or completes an interrupted initialization.
@@ -227,12 +239,12 @@ impl MetadataStartup<'_> {
             // This fails only if the process has no working directory any more.
             std::path::absolute(&file).unwrap_or(file)
         });
-        let scheme = self.settings.tls.as_ref().map_or("", |_| "https://");
         let cluster = InitializedCluster {
             cluster: founding.id,
             node: self.me.node,
-            gateway: format!("{scheme}{}", self.settings.grpc_address()),
+            gateway: cluster_init::gateway_address(self.settings),
             first_token,
+            has_existed: false,
         };
         Ok((global, cluster))
     }
@@ -281,7 +293,7 @@ impl MetadataStartup<'_> {
             match find_groups_through_seeds(self.settings, self.components, self.me).await {
                 Ok(join_response) => return join_response,
                 Err(reason) => self.report_waiting(format!(
-                    "{NO_CLUSTER_MESSAGE}; no seed lets this node join yet: {reason}"
+                    "no seed lets this node join yet: {reason}; only if there is no cluster yet, run `atoll init`"
                 )),
             }
             sleep(CHECK_INTERVAL).await;
