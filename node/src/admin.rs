@@ -84,6 +84,8 @@ pub struct AdminHandler {
     pub other_regions: OtherRegions,
     /// Measured clock offsets to other nodes.
     pub clock_offsets: ClockOffsets,
+    /// The connections to the other nodes.
+    pub mesh: Arc<transport::peer::Mesh>,
     /// Collects log positions of replicas.
     pub position_collector: PositionCollector,
     /// Drains, evacuates and removes whole regions.

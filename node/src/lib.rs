@@ -13,5 +13,8 @@ mod start_error;
 
 pub use config::single;
 pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
-pub use start::{running_node::RunningNode, start, start_single};
-pub use start_error::StartError;
+pub use start::{
+    running_node::{NodeFailure, RunningNode},
+    start, start_single,
+};
+pub use start_error::{NodeRemovedError, StartError};

@@ -6,3 +6,4 @@ pub mod cluster_join;
 pub mod enrollment;
 pub mod gossip;
 pub mod node_registration;
+pub mod node_removal;

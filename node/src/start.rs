@@ -17,7 +17,7 @@ use crate::{
         node_registration,
     },
     start::running_node::RunningNode,
-    start_error::{StartError, io},
+    start_error::{NodeRemovedError, StartError, io},
 };
 use bound_listeners::{ClientListeners, PreJoinServers};
 use data_plane::{
@@ -29,6 +29,7 @@ use data_plane::{
     },
 };
 use futures::future::BoxFuture;
+use gateway::Readiness;
 use metadata_startup::MetadataStartup;
 use peer_runtime::PeerRuntime;
 use proto::{
@@ -116,6 +117,9 @@ async fn run(
     check_settings(settings)?;
     let mut background = BackgroundTasks::default();
     let (storage, files) = open_data_directory(settings, components)?;
+    if storage.is_removed()? {
+        return stay_removed(settings, components, &*storage).await;
+    }
 
     // 2. Bind the addresses, and wait until the node belongs to a cluster.
     let (peering, groups, client_listeners, gossip_socket) = join_cluster(
@@ -206,10 +210,29 @@ async fn run(
         registration_failure,
         is_stopping: runtime.is_stopping,
         node,
+        removed_nodes: runtime.mesh.local_node().security.removed_nodes().clone(),
         background,
         groups: cluster.groups,
         storage,
     })
+}
+
+/// Answers health checks with the reason, and nothing else, until the process is stopped. A process
+/// that ended would be started again and again by supervisors such as Kubernetes.
+async fn stay_removed(
+    settings: &NodeConfig,
+    components: &Components,
+    storage: &dyn NodeStorage,
+) -> Result<RunningNode, StartError> {
+    storage.record_removal()?;
+    let reason = NodeRemovedError(storage.node()).to_string();
+    tracing::warn!("{reason}");
+    let listeners = bound_listeners::bind(settings, components, storage).await?;
+    let servers = PreJoinServers::start(&listeners, components);
+    servers.readiness.send_replace(Readiness::NotReady(reason));
+    // Other nodes may still have this one among their seeds, and must not wait for its answer.
+    drop(listeners.peer);
+    std::future::pending().await
 }
 
 fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
@@ -340,9 +363,15 @@ async fn join_cluster(
         me: &peering.me,
         readiness: &pre_join_servers.readiness,
     };
-    let groups = startup
-        .start_groups(&peering.groups, &mut init_requests, background)
-        .await?;
+    let node = peering.me.node;
+    let groups = tokio::select! {
+        biased;
+        () = peering.me.security.removed_nodes().wait_for(node) => {
+            storage.record_removal()?;
+            return Err(NodeRemovedError(node).into());
+        }
+        groups = startup.start_groups(&peering.groups, &mut init_requests, background) => groups?,
+    };
     drop(init_requests);
     let registry = groups.global.latest();
     cluster_init::check_name(settings, &registry).map_err(StartError::Setting)?;

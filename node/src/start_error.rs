@@ -1,6 +1,7 @@
 //! The error of a node's start, which the modules that `start` connects also return.
 
 use data_plane::metadata::MetadataError;
+use proto::id::NodeId;
 use transport::{data_dir::DataDirError, security::CredentialsError};
 
 /// Why a node did not start.
@@ -22,6 +23,9 @@ pub enum StartError {
     /// The metadata groups did not start.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
+    /// Another node said that this one was removed. It has deleted its secrets.
+    #[error(transparent)]
+    Removed(#[from] NodeRemovedError),
     /// A setting is not valid.
     #[error("{0}")]
     Setting(String),
@@ -35,6 +39,13 @@ pub enum StartError {
     #[error("could not recover the shards: {0}")]
     Recover(String),
 }
+
+/// This node was removed from its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {0} was removed from its cluster; to let this machine join as a new node, stop the process and empty its data directory"
+)]
+pub struct NodeRemovedError(pub NodeId);
 
 /// Converts the error of a file or network operation. `operation` is a verb phrase.
 pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError {

@@ -5,6 +5,8 @@
 //! LOCK  format  node-id  cluster-id  clock  meta/  raft/  store/  snapshots/  cache/  secrets/  audit/
 //! ```
 //!
+//! The directory of a node that was removed from its cluster has a file `removed` and no secrets.
+//!
 //! The id of the store is in `store/`, together with the rows. Directories of earlier releases have
 //! it in a file `store-id`, which is read once more and then deleted.
 
@@ -24,6 +26,8 @@ const FORMAT: u32 = 1;
 const LEGACY_STORE_ID_FILE: &str = "store-id";
 /// The folder of files that only the node's user may read.
 const SECRETS: &str = "secrets";
+/// The file with the node's id that exists once the node was removed from its cluster.
+const REMOVED_FILE: &str = "removed";
 
 /// A data directory that is locked by this process until the value is dropped.
 #[derive(Debug)]
@@ -181,6 +185,27 @@ impl DataDir {
             path,
             source,
         })
+    }
+
+    /// Records that the node was removed, and then deletes its secrets. A repeated call completes
+    /// an interrupted one.
+    pub fn record_removal(&self) -> Result<(), DataDirError> {
+        read_or_write(&self.join(REMOVED_FILE), self.node)?;
+        let path = self.join(SECRETS);
+        let deleted = fs::remove_dir_all(&path).and_then(|()| File::open(&self.path)?.sync_all());
+        match deleted {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io {
+                operation: "delete",
+                path,
+                source,
+            }),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Whether the node was removed from its cluster.
+    pub fn is_removed(&self) -> Result<bool, DataDirError> {
+        Ok(read_id(&self.join(REMOVED_FILE))? == Some(self.node))
     }
 
     /// Binds the node to `cluster` permanently.

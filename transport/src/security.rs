@@ -12,6 +12,7 @@ mod previous_certificate;
 
 mod link_tls;
 mod peer_tls;
+mod removed_nodes;
 mod tls_error;
 
 mod gossip_socket;
@@ -31,6 +32,7 @@ pub use node_identity::{
 };
 pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;
+pub use removed_nodes::RemovedNodeSet;
 pub use tls_listener::{ServerTlsError, ServerTlsIdentity, SharedTlsAcceptor, TlsListener};
 
 #[cfg(test)]
@@ -38,6 +40,7 @@ pub(crate) use node_identity::generate_key_pair;
 
 use proto::id::{ClusterId, NodeId};
 use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::CertificateDer;
 
 /// The secret with a cluster's first token. The node that initialized the cluster has it until an
 /// administrator removes it.
@@ -65,6 +68,15 @@ fn cluster_name(cluster: ClusterId) -> String {
 /// The name that only one node has.
 fn node_name(cluster: ClusterId, node: NodeId) -> String {
     format!("{node}.{cluster}{SUFFIX}")
+}
+
+/// The node that a certificate from the authority identifies.
+pub(crate) fn certified_node(certificate: &CertificateDer<'_>) -> Option<NodeId> {
+    let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let mut names = certificate
+        .valid_dns_names()
+        .filter(|name| is_atoll_name(name));
+    names.find_map(|name| name.split_once('.')?.0.parse().ok())
 }
 
 /// Whether a name is reserved for the nodes of a cluster.

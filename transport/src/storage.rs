@@ -48,6 +48,11 @@ pub trait NodeStorage: Send + Sync {
     /// Writes or replaces a secret. Other users of the machine cannot read it.
     fn write_secret(&self, name: &str, text: &str) -> Result<(), DataDirError>;
 
+    /// Records permanently that the node was removed from its cluster, and deletes all secrets.
+    fn record_removal(&self) -> Result<(), DataDirError>;
+
+    fn is_removed(&self) -> Result<bool, DataDirError>;
+
     /// The directory of the audit log, or `None` in the simulator.
     fn audit_log_directory(&self) -> Option<PathBuf>;
 
@@ -97,6 +102,14 @@ impl NodeStorage for DataDir {
 
     fn write_secret(&self, name: &str, text: &str) -> Result<(), DataDirError> {
         Self::write_secret(self, name, text)
+    }
+
+    fn record_removal(&self) -> Result<(), DataDirError> {
+        Self::record_removal(self)
+    }
+
+    fn is_removed(&self) -> Result<bool, DataDirError> {
+        Self::is_removed(self)
     }
 
     fn audit_log_directory(&self) -> Option<PathBuf> {

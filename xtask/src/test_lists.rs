@@ -23,6 +23,7 @@ pub const LONG_TESTS: TestList = &[
         &[
             "certificate_is_renewed",
             "each_node_joins_with_its_own_token",
+            "removed_node_deletes_its_secrets",
             "restore::",
             "secure_region_recovers",
         ],

@@ -4,7 +4,7 @@ use super::exit_status::UsageError;
 use anyhow::anyhow;
 use clap::Args;
 use node::{
-    RunningNode, StartError,
+    NodeFailure, NodeRemovedError, RunningNode, StartError,
     config::{self, ConfigError, NodeConfig},
     single,
 };
@@ -68,7 +68,10 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         _ = tokio::signal::ctrl_c() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
-    let mut node = started?;
+    let mut node = match started {
+        Err(StartError::Removed(removal)) => return exit_after_removal(removal),
+        started => started?,
+    };
     println!(
         "atoll: gRPC at {}, HTTP at {}, data in {}",
         node.grpc,
@@ -91,8 +94,15 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     node.stop().await;
     match error {
         None => Ok(()),
-        Some(error) => Err(anyhow!("the node stopped by itself: {error}")),
+        Some(NodeFailure::Removed(removal)) => exit_after_removal(removal),
+        Some(NodeFailure::Fault(error)) => Err(anyhow!("the node stopped by itself: {error}")),
     }
+}
+
+/// An operator wanted this end, so the exit status is 0, and systemd does not restart the node.
+fn exit_after_removal(removal: NodeRemovedError) -> anyhow::Result<()> {
+    eprintln!("atoll: {removal}");
+    Ok(())
 }
 
 async fn start(

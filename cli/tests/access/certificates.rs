@@ -274,6 +274,80 @@ fn init_can_be_repeated_but_creates_no_cluster_beside_a_secure_one() {
 }
 
 #[test]
+fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
+    let mut nodes = SecuredTestNodes::new();
+    let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
+    let join_token = nodes.create_join_token(first, &admin_token);
+    let second = nodes.add_node("eu-1", &voter(&[nodes.port(first)], Some(&join_token)));
+    nodes.write_settings(first, &voter(&[nodes.port(second)], None));
+    nodes.wait_until_fully_replicated(second, &admin_token);
+    let secrets = [
+        "authority.key",
+        "authority.pem",
+        "identity.json",
+        "node.key",
+    ]
+    .map(|name| (name, nodes.read_secret(first, name)));
+    let id = read_node_id(&nodes, first).to_string();
+    let run = |nodes: &SecuredTestNodes, arguments: &[&str]| {
+        nodes.atoll(second, second, &admin_token, arguments)
+    };
+
+    // The first node is the only voter, so it has the only copy of the authority's key.
+    let drain = ["node", "drain", "eu-0", "--fewer-copies", "--wait", "1m"];
+    wait_for("the drain", || {
+        (run(&nodes, &drain).status == Some(0)).then_some(())
+    });
+    run(&nodes, &["node", "remove", "eu-0"]).expect_failure(1, &["certificate authority"]);
+    run(&nodes, &["node", "drain", "eu-0", "--cancel"]).expect_success();
+    let join_token = nodes.create_join_token(first, &admin_token);
+    nodes.add_node("eu-2", &voter(&[nodes.port(second)], Some(&join_token)));
+    wait_for("the key at another voter", || {
+        let key = nodes.secret_path(second, "authority.key");
+        key.exists().then_some(())
+    });
+    wait_for("the second drain", || {
+        (run(&nodes, &drain).status == Some(0)).then_some(())
+    });
+    wait_for("the removal", || {
+        (run(&nodes, &["node", "remove", "eu-0"]).status == Some(0)).then_some(())
+    });
+    assert_eq!(nodes.read_secret(second, "authority.key"), secrets[0].1);
+    let log = nodes.wait_for_exit(first);
+    assert_eq!(nodes.exit_code(first), Some(0), "{log}");
+    assert!(log.contains("was removed from its cluster"), "{log}");
+    assert!(!nodes.data_path(first, "secrets").exists());
+    wait_for("the registry to record the removal for all regions", || {
+        let history = run(&nodes, &["registry", "history"]).stdout;
+        history
+            .contains(&format!("node {id} was removed"))
+            .then_some(())
+    });
+
+    // A supervisor starts it again.
+    nodes.start_process(first);
+    nodes.wait_for_not_ready_reason(first, "empty its data directory");
+    nodes.kill(first);
+
+    // Somebody starts an earlier copy of its volume, without the store that was retired.
+    fs::remove_file(nodes.data_path(first, "removed")).unwrap();
+    fs::remove_dir_all(nodes.data_path(first, "store")).unwrap();
+    fs::create_dir(nodes.data_path(first, "secrets")).unwrap();
+    for (name, text) in &secrets {
+        fs::write(nodes.secret_path(first, name), text).unwrap();
+    }
+    nodes.start_process(first);
+    let log = nodes.wait_for_exit(first);
+    assert_eq!(nodes.exit_code(first), Some(0), "{log}");
+    assert!(!nodes.data_path(first, "secrets").exists());
+    let members = run(&nodes, &["node", "list"]).expect_success();
+    assert!(
+        members.contains("eu-1") && !members.contains(&id),
+        "{members}"
+    );
+}
+
+#[test]
 fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");

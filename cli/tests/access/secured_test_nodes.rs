@@ -155,6 +155,11 @@ impl SecuredTestNodes {
         fs::read_to_string(self.nodes[node].dir.join("log")).unwrap()
     }
 
+    /// The exit status of a node's process, if it has ended.
+    pub fn exit_code(&mut self, node: usize) -> Option<i32> {
+        self.nodes[node].process.as_mut()?.exit_status()?.code()
+    }
+
     pub fn port(&self, node: usize) -> u16 {
         self.nodes[node].port
     }

@@ -64,6 +64,8 @@ pub enum PeerCall {
     ForwardWrite = 30,
     /// Fetches rows that the caller's region cannot read.
     FetchFromOtherRegion = 31,
+    /// Succeeds if the callee has the certificate authority's key.
+    ProbeAuthority = 40,
 }
 
 /// Messages, which have no response and may be lost.
@@ -102,6 +104,7 @@ impl PeerCall {
             Self::Enroll,
             Self::Renew,
             Self::Authority,
+            Self::ProbeAuthority,
             Self::ReplicationStatus,
             Self::RegionCopies,
             Self::Sources,
@@ -137,6 +140,7 @@ impl PeerCall {
             | Self::Restore
             | Self::Renew
             | Self::Authority
+            | Self::ProbeAuthority
             | Self::ReplicationStatus
             | Self::RegionCopies
             | Self::Sources

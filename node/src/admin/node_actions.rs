@@ -189,7 +189,7 @@ impl RegionSnapshot<'_> {
             ));
         }
         steps.push(if is_alive {
-            format!("{name} is no longer a member of the region; its process exits by itself")
+            format!("{name} is no longer a member of the region; its process deletes its secrets and exits by itself")
         } else {
             format!("{name} is no longer a member of the region")
         });

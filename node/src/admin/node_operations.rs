@@ -6,10 +6,11 @@ use super::{
     AdminHandler,
     node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
 };
+use crate::membership::enrollment::has_authority_key;
 use data_plane::metadata::registry_client::idempotency_key;
 use gateway::{error::ApiError, grpc::to_status};
 use proto::{
-    id::Revision,
+    id::{NodeId, Revision},
     reason::{ErrorReason, RequestError},
 };
 use raft::{
@@ -128,6 +129,9 @@ impl AdminHandler {
             steps,
             notes,
         } = region.plan(node, action).map_err(to_grpc_status)?;
+        if action == NodeAction::Remove && region.alive.contains(&node) {
+            self.check_authority_remains(node).await?;
+        }
         let revision = match mode {
             ExecutionMode::DryRun => placement.revision,
             ExecutionMode::Execute => {
@@ -147,6 +151,23 @@ impl AdminHandler {
             dry_run: mode == ExecutionMode::DryRun,
             regional_revision: revision.0,
         })
+    }
+
+    /// A removed node deletes its secrets. They must not include the last copy of the authority's
+    /// key, without which no certificate can be renewed.
+    async fn check_authority_remains(&self, node: NodeId) -> Result<(), Status> {
+        let mut voters = self.global.group().voters();
+        voters.remove(&node);
+        if !self.mesh.local_node().security.has_certificate()
+            || has_authority_key(&self.mesh, &voters).await
+        {
+            return Ok(());
+        }
+        let message = "no other voter of the global group answers that it has the key of the certificate authority, and \
+             a removed node deletes its copy; let the cluster have three voters, which fetch the key within \
+             seconds, and try again";
+        let error = RequestError::for_field(ErrorReason::StillNeeded, "node", message);
+        Err(to_grpc_status(error))
     }
 
     async fn propose(

@@ -10,15 +10,18 @@ mod renewal;
 
 pub use client::{certificate_request, load_credentials, request_credentials};
 
+use crate::start_error::NodeRemovedError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use data_plane::{
     metadata::{group::MetadataGroup, region_directory::RegionDirectory},
     peer::methods::{PeerCall, PeerCallHandler},
 };
+use futures::future::join_all;
 use parking_lot::RwLock;
 use proto::id::{ClusterId, NodeId};
 use raft::{
+    group::PeerAddress,
     placement::Placement,
     registry::{
         Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
@@ -26,7 +29,7 @@ use raft::{
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use transport::{
     components::Clock,
     peer::{LocalNode, Mesh, PeerHandlerError, TrafficClass},
@@ -41,6 +44,9 @@ use transport::{
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the binding of a join token to a node waits for a quorum.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a node may take to say whether it has the authority's key.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const NO_KEY: &str = "this node does not have the authority's key";
 
 /// The request of a node that joins.
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,6 +100,8 @@ pub struct EnrollmentHandler(pub CertificateIssuer);
 pub struct RenewalHandler(pub CertificateIssuer);
 /// Sends the authority's key to voters.
 pub struct AuthorityKeyHandler(pub CertificateIssuer);
+/// Tells members whether this node has the authority's key.
+pub struct AuthorityProbeHandler(pub SigningAuthority);
 
 #[async_trait]
 impl PeerCallHandler for EnrollmentHandler {
@@ -146,11 +154,27 @@ impl PeerCallHandler for AuthorityKeyHandler {
             ));
         }
         let authority = self.0.signing.authority();
-        let authority = authority.ok_or_else(|| {
-            PeerHandlerError("this node does not have the authority's key".into())
-        })?;
+        let authority = authority.ok_or_else(|| PeerHandlerError(NO_KEY.into()))?;
         Ok(authority.key_pem().into_bytes().into())
     }
+}
+
+#[async_trait]
+impl PeerCallHandler for AuthorityProbeHandler {
+    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
+        let response = self.0.authority().map(|_| Bytes::new());
+        response.ok_or_else(|| PeerHandlerError(NO_KEY.into()))
+    }
+}
+
+/// Whether one of `nodes` answers that it has the authority's key.
+pub async fn has_authority_key(mesh: &Mesh, nodes: &BTreeMap<NodeId, PeerAddress>) -> bool {
+    let calls = nodes.iter().map(|(node, peer)| {
+        mesh.suggest_address(*node, &peer.address);
+        let (class, call) = (TrafficClass::Metadata, PeerCall::ProbeAuthority as u8);
+        mesh.call(*node, class, call, Bytes::new(), PROBE_TIMEOUT)
+    });
+    join_all(calls).await.iter().any(Result::is_ok)
 }
 
 fn parse<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Result<T, PeerHandlerError> {
@@ -177,6 +201,9 @@ impl CertificateIssuer {
         authority: &CertificateAuthority,
         request: &CertificateRequest,
     ) -> Result<NodeCredentials, String> {
+        if self.has_removal_record(request.node) {
+            return Err(NodeRemovedError(request.node).to_string());
+        }
         let cluster = self
             .me
             .cluster
@@ -202,7 +229,17 @@ impl CertificateIssuer {
                 "this node cannot sign certificates".into(),
             ));
         }
-        let others = voters.iter().filter(|(node, _)| **node != self.me.node);
+        self.call_in_turn(&voters, call, payload).await
+    }
+
+    /// Calls the other nodes among `nodes` until one succeeds.
+    async fn call_in_turn(
+        &self,
+        nodes: &BTreeMap<NodeId, PeerAddress>,
+        call: PeerCall,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerHandlerError> {
+        let others = nodes.iter().filter(|(node, _)| **node != self.me.node);
         let mut last_error =
             PeerHandlerError("this node knows no other node that can sign certificates yet".into());
         for (node, peer) in others {
@@ -253,13 +290,21 @@ impl CertificateIssuer {
             )
     }
 
-    /// Whether a node was removed from the cluster. If the members of some region are unknown, the
-    /// node may be one of them, so it does not count as removed.
+    /// Whether a node was removed from the cluster. Earlier releases recorded no removals, so a node
+    /// also counts as removed if the members of all regions are known and it is none of them.
     fn is_removed(&self, node: NodeId) -> bool {
+        if self.has_removal_record(node) {
+            return true;
+        }
         let is_in_this_region = self.regional.latest().nodes.contains_key(&node);
         self.region_directory.is_complete()
             && !is_in_this_region
             && self.region_directory.find_remote_node(node).is_none()
+    }
+
+    fn has_removal_record(&self, node: NodeId) -> bool {
+        self.regional.latest().removed_nodes.contains(&node)
+            || self.global.latest().access.removed_nodes.contains(&node)
     }
 
     /// Checks the join token of a node, and binds the token to that node in the registry.

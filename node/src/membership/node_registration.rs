@@ -91,6 +91,11 @@ pub async fn maintain_registration(
                     failure.send_replace(Some(refusal.to_string()));
                     return;
                 }
+                // The node stops once it has lost its votes, see `node_removal`.
+                PlacementOutcome::Refused {
+                    refusal: PlacementError::NodeRemoved(_),
+                    ..
+                } => return,
                 PlacementOutcome::Refused { refusal, .. } => {
                     tracing::info!(%refusal, "the registration of this node was refused; retrying");
                     sleep(RETRY_INTERVAL).await;

@@ -116,6 +116,7 @@ pub(super) fn prepare<'a>(
         consistency_checker,
         row_explainer,
         region_directory: region_directory.clone(),
+        mesh: Arc::clone(&runtime.mesh),
         position_collector: runtime.positions.clone(),
         lag_collector: register_lag_handler(runtime, global, components),
         audit_log,

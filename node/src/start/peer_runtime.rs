@@ -9,10 +9,11 @@ use crate::{
         cluster_init::{self, InitHandler, InitRequest, RepeatedInitHandler},
         cluster_join::JoinHandler,
         enrollment::{
-            self, AuthorityKeyHandler, CertificateIssuer, EnrollmentHandler, RenewalHandler,
-            SigningAuthority,
+            self, AuthorityKeyHandler, AuthorityProbeHandler, CertificateIssuer, EnrollmentHandler,
+            RenewalHandler, SigningAuthority,
         },
         node_registration,
+        node_removal::RemovalEnforcer,
     },
     start_error::StartError,
 };
@@ -184,6 +185,13 @@ pub(super) fn register_membership_handlers(
             .clone()
             .run_exchange(Arc::clone(&peering.mesh)),
     );
+    let removals = RemovalEnforcer {
+        global: global.clone(),
+        regional: regional.clone(),
+        removed_nodes: me.security.removed_nodes().clone(),
+        clock: Arc::clone(&components.clock),
+    };
+    background.spawn(removals.run());
     let mesh = Arc::clone(&peering.mesh);
     background.spawn(node_registration::update_mesh_addresses(
         regional.clone(),
@@ -255,6 +263,8 @@ fn start_enrollment(
         PeerCall::Authority,
         Arc::new(AuthorityKeyHandler(issuer.clone())),
     );
+    let handler = AuthorityProbeHandler(issuer.signing.clone());
+    peers.register(PeerCall::ProbeAuthority, Arc::new(handler));
     background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));
     Ok(())
 }

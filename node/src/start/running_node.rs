@@ -1,5 +1,6 @@
 //! A running node, and how it stops.
 
+use crate::start_error::NodeRemovedError;
 use data_plane::{
     background_tasks::{BackgroundTasks, STOP_TIMEOUT},
     metadata::MetadataGroups,
@@ -14,7 +15,7 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
-use transport::storage::NodeStorage;
+use transport::{security::RemovedNodeSet, storage::NodeStorage};
 
 /// How long a stop waits until other nodes are primaries of this node's shards. This covers a few
 /// rounds of the controller and the group's log, including an election.
@@ -25,6 +26,16 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stop waits until other nodes lead the metadata groups. Their voters accept another
 /// leader after the lease of the present one.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a node has to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeFailure {
+    /// An operator removed the node. [`RunningNode::stop`] deletes its secrets.
+    #[error(transparent)]
+    Removed(NodeRemovedError),
+    #[error("{0}")]
+    Fault(String),
+}
 
 /// A running node.
 pub struct RunningNode {
@@ -40,6 +51,7 @@ pub struct RunningNode {
     pub(crate) registration_failure: watch::Receiver<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
     pub(crate) node: NodeId,
+    pub(crate) removed_nodes: RemovedNodeSet,
     pub(crate) background: BackgroundTasks,
     pub(crate) groups: MetadataGroups,
     pub(crate) storage: Arc<dyn NodeStorage>,
@@ -55,8 +67,17 @@ impl RunningNode {
         }
     }
 
-    /// Waits until the node has to stop because of a failure, and returns the reason.
-    pub async fn wait_for_failure(&mut self) -> String {
+    /// Waits until the node has to stop, and returns the reason.
+    pub async fn wait_for_failure(&mut self) -> NodeFailure {
+        let (removed_nodes, node) = (self.removed_nodes.clone(), self.node);
+        tokio::select! {
+            biased;
+            () = removed_nodes.wait_for(node) => NodeFailure::Removed(NodeRemovedError(node)),
+            reason = self.wait_for_fault() => NodeFailure::Fault(reason),
+        }
+    }
+
+    async fn wait_for_fault(&mut self) -> String {
         let shards_failure = async {
             let end = self.shards_end.wait_for(Option::is_some).await;
             end.ok()
@@ -155,6 +176,12 @@ impl RunningNode {
         let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
         self.groups.regional.stop().await;
         self.groups.global.stop().await;
+        // No task can write a secret any more.
+        if self.removed_nodes.contains(self.node)
+            && let Err(error) = self.storage.record_removal()
+        {
+            tracing::error!(%error, "this node was removed but could not delete its secrets; delete its data directory");
+        }
         drop(self.storage);
     }
 }

@@ -27,6 +27,7 @@ impl Placement {
             | PlacementCommand::Register(_)
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
+            | PlacementCommand::Unregister { .. }
             | PlacementCommand::ChangeMany { .. }
             | PlacementCommand::SaveCheckpoints { .. }
             | PlacementCommand::ChangeSource { .. } => None,
@@ -99,6 +100,9 @@ impl Placement {
         match command {
             PlacementCommand::Once { command, .. } => self.execute(*command),
             PlacementCommand::SetPolicy(policy) => self.set_policy(policy),
+            PlacementCommand::Register(member) if self.removed_nodes.contains(&member.node) => {
+                Err(PlacementError::NodeRemoved(member.node))
+            }
             PlacementCommand::Register(member) => self.register_node(member),
             PlacementCommand::Drain {
                 node,
@@ -109,7 +113,12 @@ impl Placement {
                 (member.draining, member.fewer_copies) = (draining, draining && fewer_copies);
                 Ok(())
             }
-            PlacementCommand::Remove { node } => self.remove_node(node),
+            PlacementCommand::Remove { node } => {
+                self.remove_node(node)?;
+                self.removed_nodes.insert(node);
+                Ok(())
+            }
+            PlacementCommand::Unregister { node } => self.remove_node(node),
             PlacementCommand::Change {
                 shard,
                 expected,

@@ -32,8 +32,12 @@ pub enum PlacementCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         fewer_copies: bool,
     },
-    /// Removes a node permanently; refused while a shard needs it.
+    /// Removes a node permanently; refused while a shard needs it. Since version 4.
+    #[serde(rename = "remove_permanently")]
     Remove { node: NodeId },
+    /// The removal in logs of earlier versions, after which the node could register again.
+    #[serde(rename = "remove")]
+    Unregister { node: NodeId },
     /// Changes one shard, if its configuration is still the one that the proposer saw.
     Change {
         shard: ShardId,
@@ -200,6 +204,8 @@ pub enum PlacementError {
     NoSuchShard(ShardId),
     #[error("node {0} is not registered")]
     NotAMember(NodeId),
+    #[error("node {0} was removed; empty its data directory, so that it joins as a new node")]
+    NodeRemoved(NodeId),
     /// The store was retired: its data may be older than acknowledged writes.
     #[error("store {0} is retired; empty its directory, so that it joins as a new one")]
     StoreRetired(StoreId),
@@ -240,5 +246,5 @@ pub enum PlacementError {
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 3;
+    const VERSION: u8 = 4;
 }

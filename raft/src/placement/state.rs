@@ -28,6 +28,8 @@ pub struct Placement {
     /// accepted their loss.
     pub retired_stores: BTreeSet<StoreId>,
     pub shards: BTreeMap<ShardId, Arc<ShardConfig>>,
+    /// The nodes that operators removed. They can never register again.
+    pub removed_nodes: BTreeSet<NodeId>,
     /// The sources that the region reads, or has read.
     pub sources: BTreeMap<SourceId, Arc<SourceState>>,
     /// The newest changes that operators made, by the revision that each one created. At most

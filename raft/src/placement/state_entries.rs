@@ -22,6 +22,8 @@ struct PlacementHeader {
     revision: Revision,
     policy: Option<PlacementPolicy>,
     retired: BTreeSet<StoreId>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    removed_nodes: BTreeSet<NodeId>,
 }
 
 impl StateMachine for Placement {
@@ -43,6 +45,7 @@ impl StateMachine for Placement {
                 revision: next.revision,
                 policy: next.policy,
                 retired: next.retired_stores.clone(),
+                removed_nodes: next.removed_nodes.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
         }
@@ -86,6 +89,7 @@ impl StateMachine for Placement {
             revision: head.revision,
             policy: head.policy,
             retired_stores: head.retired,
+            removed_nodes: head.removed_nodes,
             nodes: decode_family::<_, Arc<RegisteredNode>>(entries, "node", |id| Some(NodeId(id)))?,
             shards: decode_family::<_, Arc<ShardConfig>>(entries, "shard", |id| {
                 u16::try_from(id).ok().map(ShardId)

@@ -14,7 +14,12 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+    sync::Arc,
+};
 
 /// How long an expired token stays listed.
 const EXPIRED_TOKEN_RETENTION_MILLIS: u64 = 30 * 24 * 3_600_000;
@@ -27,6 +32,9 @@ pub struct AccessControl {
     /// nodes authenticate by certificates, and callers by tokens. A cluster without one is open.
     pub authority: Option<Arc<str>>,
     pub tokens: BTreeMap<TokenId, Arc<AccessToken>>,
+    /// The nodes that operators removed from any region. No node accepts them again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed_nodes: BTreeSet<NodeId>,
 }
 
 /// The credentials that a secured cluster is created with.
@@ -310,6 +318,12 @@ impl AccessControl {
     ) -> Result<Vec<String>, RequestError> {
         let refuse =
             |message: String| RequestError::for_field(ErrorReason::Forbidden, "token", message);
+        if self.removed_nodes.contains(&node.node) {
+            return Err(refuse(format!(
+                "node {} was removed; empty its data directory, so that it joins as a new node",
+                node.node
+            )));
+        }
         let has_other_key =
             |joined: &JoinedNode| joined.node == node.node && joined.public_key != node.public_key;
         let mut joined = self.tokens.values().filter_map(|token| token.joined_node());
@@ -348,6 +362,11 @@ impl AccessControl {
             used_by: Some(node),
         };
         Ok(vec![summary])
+    }
+
+    pub(super) fn record_removal(&mut self, node: NodeId) -> Vec<String> {
+        let is_new = self.removed_nodes.insert(node);
+        Vec::from_iter(is_new.then(|| format!("node {node} was removed")))
     }
 
     fn remove_expired_tokens(&mut self, at_millis: u64) {

@@ -191,6 +191,7 @@ impl Registry {
                 backup_id,
                 loaded_parts,
             } => self.record_restore_progress(&backup_id, loaded_parts),
+            RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)
             }

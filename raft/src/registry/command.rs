@@ -118,6 +118,8 @@ pub enum RegistryRequest {
     RevokeToken { id: TokenId },
     /// Records which node used a join token.
     UseJoinToken { id: TokenId, node: JoinedNode },
+    /// Records that a region has removed a node, so that all regions refuse it. Since version 6.
+    RecordNodeRemoval { node: NodeId },
     /// Starts an operation on a region for an operator. Since version 4.
     StartRegionOperation {
         region: RegionId,
@@ -175,6 +177,7 @@ impl RegistryRequest {
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. }
             | Self::UseJoinToken { .. }
+            | Self::RecordNodeRemoval { .. }
             | Self::StartRegionOperation { .. }
             | Self::CompleteRegionOperation { .. }
             | Self::SetQuota { .. }
@@ -221,5 +224,5 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 5;
+    const VERSION: u8 = 6;
 }

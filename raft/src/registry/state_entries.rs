@@ -12,10 +12,11 @@ use crate::state_machine::{
     decode_entry, decode_family, encode_entry, entry_key,
 };
 use proto::id::{
-    EntityId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, SourceId, TokenId, ViewId,
+    EntityId, NodeId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, SourceId, TokenId,
+    ViewId,
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 const HEAD: &str = "head";
 
@@ -32,6 +33,8 @@ struct RegistryHeader {
     authority: Option<Arc<str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restore_progress: Option<Arc<RestoreProgress>>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    removed_nodes: BTreeSet<NodeId>,
 }
 
 impl StateMachine for Registry {
@@ -58,6 +61,7 @@ impl StateMachine for Registry {
                 next_ids: next.next_ids.clone(),
                 authority: next.access.authority.clone(),
                 restore_progress: next.restore_progress.clone(),
+                removed_nodes: next.access.removed_nodes.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
         }
@@ -134,6 +138,7 @@ impl StateMachine for Registry {
             services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
             access: AccessControl {
                 authority: head.authority,
+                removed_nodes: head.removed_nodes,
                 tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
             },
             restore_progress: head.restore_progress,

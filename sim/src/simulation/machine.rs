@@ -61,6 +61,7 @@ struct MachineIdentity {
     store: Option<StoreId>,
     cluster: Option<ClusterId>,
     secrets: BTreeMap<String, String>,
+    is_removed: bool,
     /// Whether the disk of this machine was lost completely.
     is_wiped: bool,
 }
@@ -229,6 +230,17 @@ impl NodeStorage for SimulatedMachine {
         let (name, text) = (name.to_owned(), text.to_owned());
         self.identity().secrets.insert(name, text);
         Ok(())
+    }
+
+    fn record_removal(&self) -> Result<(), DataDirError> {
+        let mut identity = self.identity();
+        identity.is_removed = true;
+        identity.secrets.clear();
+        Ok(())
+    }
+
+    fn is_removed(&self) -> Result<bool, DataDirError> {
+        Ok(self.identity().is_removed)
     }
 
     fn audit_log_directory(&self) -> Option<PathBuf> {

@@ -155,7 +155,7 @@ async fn run_until_crash(
     started: Result<RunningNode, StartError>,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let stop_error: Box<dyn std::error::Error> = match started {
-        Ok(mut running) => NodeStoppedError(running.wait_for_failure().await.clone()).into(),
+        Ok(mut running) => NodeStoppedError(running.wait_for_failure().await.to_string()).into(),
         Err(error) => error.into(),
     };
     if machine.is_failing() {

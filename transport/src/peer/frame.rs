@@ -5,7 +5,7 @@
 //! ```
 //! The first frame in each direction is a hello. A node rejects a caller of another cluster or with
 //! another wire version, and a caller that wants to reach another node. The rejection has the
-//! reason.
+//! reason. A caller that was removed from the cluster is told so, and stops.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proto::{
@@ -54,13 +54,15 @@ pub(super) enum FrameKind {
     Failure = 5,
     Ping = 6,
     Pong = 7,
+    /// A hello in response to a caller that was removed from the cluster. The connection ends.
+    Removed = 8,
 }
 
 impl FrameKind {
     fn from_number(number: u8) -> Option<Self> {
-        use FrameKind::{Call, Failure, Hello, Message, Ping, Pong, Rejected, Response};
+        use FrameKind::{Call, Failure, Hello, Message, Ping, Pong, Rejected, Removed, Response};
         let all = [
-            Hello, Rejected, Message, Call, Response, Failure, Ping, Pong,
+            Hello, Rejected, Message, Call, Response, Failure, Ping, Pong, Removed,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }

@@ -207,7 +207,7 @@ async fn run_connection(
     let frame = exchange_hellos(&mut reader, &mut writer, hello, security)
         .await
         .map_err(connect_error)?;
-    let peer = check_hello_response(&frame, hello, &proof).map_err(connect_error)?;
+    let peer = check_hello_response(&frame, hello, &proof, security).map_err(connect_error)?;
     shared.handler.connected(peer, hello.class);
     let connection_error = |error| ConnectionLost {
         error,
@@ -239,35 +239,41 @@ pub(super) async fn exchange_hellos(
     }
 }
 
+/// Returns the node that has responded. If it says that this node was removed, `security` records
+/// that.
 pub(super) fn check_hello_response(
     frame: &Frame,
     hello: &Hello,
     proof: &PeerProof,
+    security: &PeerSecurity,
 ) -> io::Result<NodeId> {
     let refused = |text: String| io::Error::new(io::ErrorKind::PermissionDenied, text);
-    match frame.kind {
-        FrameKind::Hello => {
-            let other =
-                Hello::decode(&frame.payload).map_err(|error| refused(error.to_string()))?;
-            let is_expected = hello.target == NodeId(0) || hello.target == other.node;
-            if is_expected && !proof.proves_node(other.node) {
-                Err(refused(format!(
-                    "the other node claims to be node {}, but it presents the certificate of another node",
-                    other.node
-                )))
-            } else if is_expected {
-                Ok(other.node)
-            } else {
-                Err(refused(format!(
-                    "the address belongs to node {}",
-                    other.node
-                )))
-            }
-        }
-        _ => Err(refused(
+    if !matches!(frame.kind, FrameKind::Hello | FrameKind::Removed) {
+        return Err(refused(
             String::from_utf8_lossy(&frame.payload).into_owned(),
-        )),
+        ));
     }
+    let response = Hello::decode(&frame.payload).map_err(|error| refused(error.to_string()))?;
+    let other = response.node;
+    if hello.target != NodeId(0) && hello.target != other {
+        return Err(refused(format!("the address belongs to node {other}")));
+    }
+    if !proof.proves_node(other) {
+        return Err(refused(format!(
+            "the other node claims to be node {other}, but it presents the certificate of another node"
+        )));
+    }
+    if security.removed_nodes().contains(other) {
+        return Err(refused(format!(
+            "node {other} was removed from the cluster"
+        )));
+    }
+    // This comes last: only a member is believed, because this node then deletes its secrets.
+    if frame.kind == FrameKind::Removed {
+        security.removed_nodes().insert(hello.node);
+        return Err(refused("this node was removed from the cluster".into()));
+    }
+    Ok(other)
 }
 
 async fn receive_responses(
@@ -282,7 +288,11 @@ async fn receive_responses(
                 String::from_utf8_lossy(&frame.payload).into_owned(),
             ))),
             FrameKind::Pong | FrameKind::Ping => continue,
-            FrameKind::Hello | FrameKind::Rejected | FrameKind::Message | FrameKind::Call => {
+            FrameKind::Hello
+            | FrameKind::Rejected
+            | FrameKind::Removed
+            | FrameKind::Message
+            | FrameKind::Call => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "the other node sent no response where one was expected",

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     network::{Connection, Listener, accept_next},
-    security::{AcceptedPeerConnection, PeerProof},
+    security::{AcceptedPeerConnection, PeerProof, RemovedNodeSet},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use net::connection_limits::ConnectionTasks;
@@ -87,6 +87,7 @@ struct PeerSession {
     writer: ConnectionWriter,
     node: NodeId,
     peer: ConnectingPeer,
+    removed_nodes: RemovedNodeSet,
 }
 
 /// Returns `None` if the connection was rejected.
@@ -113,14 +114,23 @@ async fn complete_handshake(
             return Ok(None);
         }
     };
-    let mut frame = Frame::without_payload(FrameKind::Hello);
+    let removed_nodes = local_node.security.removed_nodes().clone();
+    // A caller that claims to be no member may name any node, but not with any certificate.
+    let is_removed = removed_nodes.contains(proof.certified_node().unwrap_or(hello.node));
+    let kind = if is_removed {
+        FrameKind::Removed
+    } else {
+        FrameKind::Hello
+    };
+    let mut frame = Frame::without_payload(kind);
     frame.payload = local_node.hello(hello.node, hello.class).encode();
     write_frame(&mut writer, &frame).await?;
-    Ok(Some(PeerSession {
+    Ok((!is_removed).then_some(PeerSession {
         reader,
         writer,
         node: hello.node,
         peer,
+        removed_nodes,
     }))
 }
 
@@ -130,6 +140,7 @@ impl PeerSession {
         tokio::select! {
             written = write_queued_frames(self.writer, &mut queue) => written,
             read = handle_frames(&mut self.reader, self.node, self.peer, &responses, &handler) => read,
+            () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
         }
     }
 }
@@ -256,7 +267,11 @@ async fn handle_frames(
                 let _ = responses.try_send(Frame::without_payload(FrameKind::Pong));
             }
             FrameKind::Pong => {}
-            FrameKind::Hello | FrameKind::Rejected | FrameKind::Response | FrameKind::Failure => {
+            FrameKind::Hello
+            | FrameKind::Rejected
+            | FrameKind::Removed
+            | FrameKind::Response
+            | FrameKind::Failure => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "a message or call was expected",

@@ -96,7 +96,7 @@ async fn call(
     let security = &local_node.security;
     let hello_response = exchange_hellos(&mut reader, &mut writer, &hello, security).await;
     let hello_frame = hello_response.map_err(unreachable)?;
-    let node = check_hello_response(&hello_frame, &hello, &proof).map_err(unreachable)?;
+    let node = check_hello_response(&hello_frame, &hello, &proof, security).map_err(unreachable)?;
     let broken = |_| SingleCallError::Call(PeerCallError::ConnectionLost);
     let frame = Frame {
         kind: FrameKind::Call,
@@ -124,7 +124,11 @@ async fn receive_response(reader: &mut ConnectionReader) -> Result<Bytes, PeerCa
                 return Err(PeerCallError::Failed(PeerHandlerError(text)));
             }
             FrameKind::Ping | FrameKind::Pong => {}
-            FrameKind::Hello | FrameKind::Rejected | FrameKind::Message | FrameKind::Call => {
+            FrameKind::Hello
+            | FrameKind::Rejected
+            | FrameKind::Removed
+            | FrameKind::Message
+            | FrameKind::Call => {
                 return Err(PeerCallError::ConnectionLost);
             }
         }

@@ -5,6 +5,7 @@
 
 use super::{
     node_identity::NodeIdentity,
+    removed_nodes::RemovedNodeSet,
     tls_error::{OwnCertificate, explain_tls_error},
 };
 use crate::network::Connection;
@@ -43,9 +44,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first byte of every TLS connection. No plain connection between nodes starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// The TLS state of this node's connections. Clones share it.
+/// The TLS state of this node's connections, and the nodes that it refuses. Clones share both.
 #[derive(Clone, Default)]
-pub struct PeerSecurity(Arc<RwLock<PeerSecurityState>>);
+pub struct PeerSecurity {
+    state: Arc<RwLock<PeerSecurityState>>,
+    removed_nodes: RemovedNodeSet,
+}
 
 impl fmt::Debug for PeerSecurity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -90,6 +94,15 @@ pub enum PeerProof {
 }
 
 impl PeerProof {
+    /// The node whose certificate the other side presented.
+    #[must_use]
+    pub fn certified_node(&self) -> Option<NodeId> {
+        match self {
+            Self::NotRequired | Self::Missing => None,
+            Self::Certificate(_, certificate) => super::certified_node(certificate),
+        }
+    }
+
     /// Whether the other side may claim to be `node`.
     #[must_use]
     pub fn proves_node(&self, node: NodeId) -> bool {
@@ -148,16 +161,21 @@ impl TimeProvider for CertificateClock {
 }
 
 impl PeerSecurity {
+    #[must_use]
+    pub const fn removed_nodes(&self) -> &RemovedNodeSet {
+        &self.removed_nodes
+    }
+
     /// Whether this node has a certificate.
     #[must_use]
     pub fn has_certificate(&self) -> bool {
-        matches!(&*self.0.read(), PeerSecurityState::Member(..))
+        matches!(&*self.state.read(), PeerSecurityState::Member(..))
     }
 
     /// When this node's certificate expires, in milliseconds since 1970; `None` if it has none.
     #[must_use]
     pub fn certificate_expiry_millis(&self) -> Option<u64> {
-        match &*self.0.read() {
+        match &*self.state.read() {
             PeerSecurityState::Insecure | PeerSecurityState::Trusting(_) => None,
             PeerSecurityState::Member(_, _, expiry) => Some(expiry.at_millis),
         }
@@ -165,7 +183,7 @@ impl PeerSecurity {
 
     /// Explains a TLS error of a connection to another node, if it is one.
     pub fn explain_error(&self, error: io::Error) -> io::Error {
-        let own_certificate = match &*self.0.read() {
+        let own_certificate = match &*self.state.read() {
             PeerSecurityState::Member(_, _, expiry)
                 if expiry.clock.now().wall_millis() < expiry.at_millis =>
             {
@@ -182,7 +200,7 @@ impl PeerSecurity {
     /// yet.
     #[must_use]
     pub fn needs_certificate(&self) -> bool {
-        matches!(&*self.0.read(), PeerSecurityState::Trusting(_))
+        matches!(&*self.state.read(), PeerSecurityState::Trusting(_))
     }
 
     /// Trusts certificates that `authority` signed for `cluster`. The node itself has no
@@ -194,7 +212,7 @@ impl PeerSecurity {
         clock: &Arc<dyn Clock>,
     ) -> Result<(), CredentialsError> {
         let config = client_config_builder(authority, clock)?.with_no_client_auth();
-        *self.0.write() = PeerSecurityState::Trusting(OutboundTls::new(cluster, config)?);
+        *self.state.write() = PeerSecurityState::Trusting(OutboundTls::new(cluster, config)?);
         Ok(())
     }
 
@@ -242,12 +260,12 @@ impl PeerSecurity {
             clock: Arc::clone(clock),
         };
         let outbound = OutboundTls::new(credentials.cluster, outbound)?;
-        *self.0.write() = PeerSecurityState::Member(outbound, acceptor, expiry);
+        *self.state.write() = PeerSecurityState::Member(outbound, acceptor, expiry);
         Ok(())
     }
 
     pub(super) fn link_identity(&self) -> LinkTlsIdentity {
-        match &*self.0.read() {
+        match &*self.state.read() {
             PeerSecurityState::Insecure | PeerSecurityState::Trusting(_) => LinkTlsIdentity::None,
             PeerSecurityState::Member(outbound, acceptor, _) => LinkTlsIdentity::Certificate {
                 server: Arc::clone(acceptor.config()),
@@ -262,7 +280,7 @@ impl PeerSecurity {
         &self,
         mut connection: Box<dyn Connection>,
     ) -> io::Result<AcceptedPeerConnection> {
-        let state = self.0.read().clone();
+        let state = self.state.read().clone();
         let (outbound, acceptor) = match state {
             PeerSecurityState::Insecure => {
                 return Ok(AcceptedPeerConnection::Secured(
@@ -296,7 +314,7 @@ impl PeerSecurity {
         &self,
         connection: Box<dyn Connection>,
     ) -> io::Result<(Box<dyn Connection>, PeerProof)> {
-        let state = self.0.read().clone();
+        let state = self.state.read().clone();
         let outbound = match state {
             PeerSecurityState::Insecure => return Ok((connection, PeerProof::NotRequired)),
             PeerSecurityState::Trusting(outbound) | PeerSecurityState::Member(outbound, _, _) => {

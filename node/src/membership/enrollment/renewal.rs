@@ -6,6 +6,7 @@ use crate::config::NodeConfig;
 use bytes::Bytes;
 use data_plane::peer::methods::PeerCall;
 use proto::id::NodeId;
+use raft::group::PeerAddress;
 use std::{
     sync::{Arc, Weak},
     time::Duration,
@@ -79,8 +80,30 @@ impl CertificateIssuer {
     /// Fetches the authority's key from another voter. Refuses the key if it did not sign this
     /// node's credentials.
     async fn fetch_authority(&self, storage: &dyn NodeStorage, identity: &NodeIdentity) {
+        // A voter that is drained may lose its vote before any other one has fetched the key.
+        let mut signers = self.global.voters();
+        let others = self.region_directory.others().into_iter();
+        let own_region = self
+            .region_directory
+            .members_of(self.region_directory.region());
+        for region in others.chain(own_region) {
+            let draining = region
+                .members
+                .values()
+                .filter(|member| member.can_vote && member.draining);
+            signers.extend(draining.map(|member| {
+                let address = member.addresses.peer.clone();
+                (
+                    member.node,
+                    PeerAddress {
+                        address,
+                        location: member.zone.clone(),
+                    },
+                )
+            }));
+        }
         let response = self
-            .forward_to_voters(NodeId(0), PeerCall::Authority, Bytes::new())
+            .call_in_turn(&signers, PeerCall::Authority, Bytes::new())
             .await;
         let fetched = response.map_err(|error| error.0).and_then(|pem| {
             let pem = String::from_utf8_lossy(&pem);

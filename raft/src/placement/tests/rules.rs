@@ -287,6 +287,37 @@ fn node_is_removed_only_if_no_shard_needs_it() {
 }
 
 #[test]
+fn removed_node_cannot_register_again_with_another_store_or_none() {
+    use crate::state_machine::StateMachine as _;
+    let mut placement = placement_with_shard(2, 1);
+    apply_successfully(&mut placement, PlacementCommand::Remove { node: NodeId(3) });
+    let changes = Placement::default().changes_to(&placement).into_iter();
+    let entries = changes.map(|(key, value)| (key, value.unwrap())).collect();
+    let reloaded = Placement::from_entries(&entries).unwrap();
+    for store in [Some(StoreId(503)), None] {
+        let mut node = registered_node(3, 503, 303, "z3");
+        node.store = store;
+        check_refused(
+            &reloaded,
+            PlacementCommand::Register(node),
+            PlacementError::NodeRemoved(NodeId(3)),
+        );
+    }
+}
+
+#[test]
+fn removal_in_the_log_of_an_earlier_version_has_its_earlier_effect() {
+    use crate::state_machine::VersionedCommand as _;
+    let mut placement = placement_with_shard(2, 1);
+    let node = serde_json::to_string(&NodeId(3)).unwrap();
+    let stored = format!("\u{3}{{\"remove\":{{\"node\":{node}}}}}");
+    apply_successfully(&mut placement, PlacementCommand::decode(&stored).unwrap());
+    assert!(!placement.nodes.contains_key(&NodeId(3)));
+    let registration = PlacementCommand::Register(registered_node(3, 503, 303, "z3"));
+    apply_successfully(&mut placement, registration);
+}
+
+#[test]
 fn repeated_request_of_an_operator_is_carried_out_once() {
     let mut placement = placement_with_shard(2, 1);
     let key = IdempotencyKey {

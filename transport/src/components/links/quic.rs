@@ -3,12 +3,12 @@
 //!
 //! In a secure cluster both ends present certificates from the cluster's authority. In an insecure
 //! one each node presents a temporary certificate that it generated itself, and nothing is
-//! verified.
+//! verified. A connection with the certificate of a removed node is refused, or closed.
 
 use super::{Connection, LinkEndpoint, LinkNetwork};
 use crate::{
     network::{PAUSE_AFTER_ERROR, log_listener_error},
-    security::{LinkTlsConfig, PeerSecurity},
+    security::{LinkTlsConfig, PeerSecurity, RemovedNodeSet, certified_node},
 };
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -19,6 +19,7 @@ use quinn::{
     udp::{RecvMeta, Transmit},
 };
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
+use rustls::pki_types::CertificateDer;
 use std::{
     collections::BTreeMap,
     future::Future as _,
@@ -54,6 +55,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_STREAMS: u32 = 256;
 /// Opened streams that may wait to be accepted.
 const MAX_WAITING_STREAMS: usize = 64;
+/// The code with which a connection is closed because of the other end's certificate.
+const REFUSED: VarInt = VarInt::from_u32(1);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct QuicLinkNetwork;
@@ -118,6 +121,9 @@ impl LinkEndpoint for QuicLinkEndpoint {
         let connection = timeout(CONNECT_TIMEOUT, connecting)
             .await?
             .map_err(io::Error::other)?;
+        if configs.is_secured() {
+            close_on_removal(&connection, self.security.removed_nodes())?;
+        }
         let (send, receive) = connection.open_bi().await?;
         let mut connections = self.connections.lock();
         connections.retain(|_, other| other.close_reason().is_none());
@@ -149,7 +155,7 @@ async fn accept_all(
                 tokio::spawn(accept_streams(
                     incoming,
                     Arc::new(server),
-                    is_secure,
+                    is_secure.then(|| security.removed_nodes().clone()),
                     streams,
                 ));
             }
@@ -161,10 +167,11 @@ async fn accept_all(
     }
 }
 
+/// `removed_nodes` is `None` in an insecure cluster, whose certificates identify no node.
 async fn accept_streams(
     incoming: Incoming,
     server: Arc<ServerConfig>,
-    is_secure: bool,
+    removed_nodes: Option<RemovedNodeSet>,
     streams: mpsc::Sender<(QuicStream, SocketAddr)>,
 ) {
     let from = incoming.remote_address();
@@ -179,11 +186,10 @@ async fn accept_streams(
         }
         Err(_) => return,
     };
-    if is_secure && connection.peer_identity().is_none() {
-        connection.close(
-            VarInt::from_u32(1),
-            b"a certificate from the cluster's authority is required",
-        );
+    if let Some(removed_nodes) = removed_nodes
+        && let Err(error) = close_on_removal(&connection, &removed_nodes)
+    {
+        tracing::debug!(%from, %error, "a link was refused");
         return;
     }
     while let Ok((send, receive)) = connection.accept_bi().await {
@@ -195,6 +201,35 @@ async fn accept_streams(
             return;
         }
     }
+}
+
+/// Closes a connection of a secure cluster as soon as the node at its other end is removed. Fails
+/// if that node is removed already or has presented no certificate.
+fn close_on_removal(
+    connection: &quinn::Connection,
+    removed_nodes: &RemovedNodeSet,
+) -> io::Result<()> {
+    const REMOVED: &str = "the node was removed from the cluster";
+    let refuse = |reason: &str| {
+        connection.close(REFUSED, reason.as_bytes());
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+    };
+    let identity = connection.peer_identity();
+    let chain = identity.and_then(|identity| identity.downcast::<Vec<CertificateDer<'_>>>().ok());
+    let Some(node) = chain.and_then(|chain| certified_node(chain.first()?)) else {
+        return refuse("a certificate from the cluster's authority is required");
+    };
+    if removed_nodes.contains(node) {
+        return refuse(REMOVED);
+    }
+    let (connection, removed_nodes) = (connection.clone(), removed_nodes.clone());
+    tokio::spawn(async move {
+        tokio::select! {
+            () = removed_nodes.wait_for(node) => connection.close(REFUSED, REMOVED.as_bytes()),
+            _ = connection.closed() => {}
+        }
+    });
+    Ok(())
 }
 
 fn transport_config() -> Arc<TransportConfig> {

@@ -312,3 +312,84 @@ async fn nodes_with_and_without_tls_refuse_each_other_with_the_reason() {
         "{result:?}"
     );
 }
+
+#[tokio::test]
+async fn removed_node_is_refused_with_its_certificate_and_learns_it() {
+    let authority = CertificateAuthority::generate().unwrap();
+    let identity = |node| issue_identity(&authority, CLUSTER, node, now());
+    let callee = node_with_identity(CLUSTER, 2, &identity(2));
+    callee.security.removed_nodes().insert(NodeId(1));
+    // The second caller claims to be another node, which wants to join.
+    for (cluster, node) in [(CLUSTER, 1), (0, 7)] {
+        let caller = node_with_identity(cluster, node, &identity(1));
+        let reason = refusal(caller.clone(), callee.clone(), AUTHENTICATED_JOIN).await;
+        assert_eq!(reason, "this node was removed from the cluster");
+        assert!(caller.security.removed_nodes().contains(NodeId(node)));
+    }
+}
+
+#[tokio::test]
+async fn removed_node_is_not_called_and_cannot_remove_its_caller() {
+    let authority = CertificateAuthority::generate().unwrap();
+    let [caller, callee] = [1, 2].map(|node| {
+        node_with_identity(
+            CLUSTER,
+            node,
+            &issue_identity(&authority, CLUSTER, node, now()),
+        )
+    });
+    caller.security.removed_nodes().insert(NodeId(2));
+    callee.security.removed_nodes().insert(NodeId(1));
+    let reason = refusal(caller.clone(), callee, 1).await;
+    assert_eq!(reason, "node 0000000000000002 was removed from the cluster");
+    assert!(!caller.security.removed_nodes().contains(NodeId(1)));
+}
+
+#[tokio::test]
+async fn removal_closes_an_open_connection_also_without_tls() {
+    let (caller, callee) = (local_node(CLUSTER, 1), local_node(CLUSTER, 2));
+    let (events, _events) = mpsc::unbounded_channel();
+    let (address, _server) = start_server(callee.clone(), events.clone()).await;
+    let mesh = mesh(caller.clone(), &address, events);
+    let call = || mesh.call(NodeId(2), TrafficClass::Request, 1, Bytes::new(), TIMEOUT);
+    call().await.unwrap();
+    callee.security.removed_nodes().insert(NodeId(1));
+    let removal = caller.security.removed_nodes().wait_for(NodeId(1));
+    tokio::time::timeout(TIMEOUT, removal).await.unwrap();
+    call().await.unwrap_err();
+}
+
+#[tokio::test]
+async fn links_with_a_removed_node_are_closed_and_refused_in_both_directions() {
+    use crate::components::{LinkNetwork as _, QuicLinkNetwork};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let authority = CertificateAuthority::generate().unwrap();
+    let open = async |node| {
+        let identity = issue_identity(&authority, CLUSTER, node, now());
+        let security = node_with_identity(CLUSTER, node, &identity).security;
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        drop(socket);
+        let endpoint = QuicLinkNetwork.open(address, &security).await.unwrap();
+        (endpoint, address.to_string(), security)
+    };
+    let (member, member_address, security) = open(1).await;
+    let (removed, removed_address, _) = open(2).await;
+    let mut stream = removed.connect(&member_address).await.unwrap();
+    stream.write_u8(7).await.unwrap();
+    let (mut accepted, _) = member.accept().await.unwrap();
+    assert_eq!(accepted.read_u8().await.unwrap(), 7);
+    security.removed_nodes().insert(NodeId(2));
+    let closed = tokio::time::timeout(TIMEOUT, stream.read_u8()).await;
+    let error = format!("{:?}", closed.unwrap().unwrap_err());
+    assert!(error.contains("was removed"), "{error}");
+    let reconnect = async {
+        let mut stream = removed.connect(&member_address).await?;
+        stream.write_u8(8).await?;
+        stream.read_u8().await
+    };
+    let refused = tokio::time::timeout(TIMEOUT, reconnect).await;
+    refused.unwrap().unwrap_err();
+    let error = member.connect(&removed_address).await.err().unwrap();
+    assert_eq!(error.to_string(), "the node was removed from the cluster");
+}
