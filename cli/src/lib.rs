@@ -6,4 +6,5 @@ pub mod demo;
 pub mod feast_import;
 pub mod inspect;
 pub mod output;
+pub mod panic_hook;
 pub mod sizing;

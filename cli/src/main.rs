@@ -10,6 +10,7 @@ use tracing_subscriber::{EnvFilter, fmt::writer::MakeWriterExt as _};
 use transport::components::{RecentLog, runtime_builder};
 
 fn main() -> ExitCode {
+    cli::panic_hook::install();
     let cli = parse_command_line();
     init_logging(matches!(cli.command, Command::Serve(_)));
     let result = match runtime_builder().build() {

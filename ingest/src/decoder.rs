@@ -13,6 +13,7 @@ use crate::{
 };
 use proto::{
     cell_list::CellListBuilder,
+    panic_guard::catch_decoder_panic,
     reason::{ErrorReason, RequestError},
     source::{RecordFormat, TombstoneHandling},
     time::EventTime,
@@ -102,13 +103,15 @@ impl RecordDecoder {
         now: EventTime,
         cells: &mut CellListBuilder,
     ) -> IngestOutcome {
-        let outcome = match record.value {
+        // The next record discards the cells that a panic leaves in the builder.
+        let outcome = catch_decoder_panic(|| match record.value {
             None => self.apply_tombstone(record, now),
             Some(value) => self
                 .reader
                 .read_value(record, value)
                 .and_then(|contents| self.apply_contents(record, &contents, now, cells)),
-        };
+        });
+        let outcome = outcome.unwrap_or_else(|panic| Err(invalid(panic.to_string()).into()));
         outcome.unwrap_or_else(|error| match error {
             RecordError::Refused(error) => IngestOutcome::Refuse(shorten_message(error)),
             RecordError::SchemaNeeded(reference) => IngestOutcome::SchemaNeeded(reference),

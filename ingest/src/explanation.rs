@@ -10,6 +10,7 @@ use proto::{
     id::FeatureId,
     key::EntityKey,
     name::EVENT_TIME,
+    panic_guard::catch_decoder_panic,
     time::EventTime,
     value::TypedValue,
 };
@@ -36,6 +37,20 @@ impl RecordDecoder {
     /// Decodes a record, and shows how. The outcome is that of [`Self::decode`].
     #[must_use]
     pub fn explain(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
+        catch_decoder_panic(|| self.build_explanation(record, now)).unwrap_or_else(|panic| {
+            let outcome = IngestOutcome::Refuse(crate::invalid(panic.to_string()));
+            RecordExplanation {
+                format: "unknown".to_owned(),
+                value: Json::Null,
+                result: self.describe_outcome(&outcome),
+                outcome,
+                is_change_event: false,
+                found_features: None,
+            }
+        })
+    }
+
+    fn build_explanation(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
         let outcome = self.decode(record, now, &mut CellListBuilder::new(1, 1));
         let contents = record
             .value

@@ -28,6 +28,9 @@ mod mapping_report;
 
 pub mod registry;
 
+#[cfg(test)]
+mod injected_panics;
+
 pub use decoder::RecordDecoder;
 pub use explanation::RecordExplanation;
 pub use field_shape::FieldProblem;

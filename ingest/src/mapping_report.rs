@@ -58,6 +58,22 @@ impl RecordDecoder {
         registered: Option<&RegisteredSchema>,
         sample: &[RecordExplanation],
     ) -> MappingReport {
+        let report =
+            proto::panic_guard::catch_decoder_panic(|| self.build_report(registered, sample));
+        report.unwrap_or_else(|panic| MappingReport {
+            format: "unknown".to_owned(),
+            fields: Vec::new(),
+            warnings: vec![format!(
+                "the fields were not compared with the schema: {panic}"
+            )],
+        })
+    }
+
+    fn build_report(
+        &self,
+        registered: Option<&RegisteredSchema>,
+        sample: &[RecordExplanation],
+    ) -> MappingReport {
         let mut parsed = registered.map(RecordSchema::from_registered);
         if let Some(RecordSchema::Protobuf(schema)) = &mut parsed {
             let paths = self.mapping.paths().filter(|path| !path.is_in_key);

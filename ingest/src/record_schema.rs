@@ -9,6 +9,7 @@ use crate::{
     protobuf::ProtobufSchema,
     registry::{RegisteredSchema, SchemaKind},
 };
+use proto::panic_guard::catch_decoder_panic;
 use serde_json::Value as Json;
 use std::fmt;
 
@@ -54,16 +55,28 @@ pub enum RecordSchema {
 impl RecordSchema {
     /// Parses a schema that is not from a registry. Protobuf is the only kind that is not JSON.
     pub fn parse_fixed(text: &str) -> Result<Self, String> {
-        if text.trim_start().starts_with(['{', '[', '"']) {
-            AvroSchema::parse(text, []).map(Self::Avro)
-        } else {
-            ProtobufSchema::parse(text, []).map(Self::Protobuf)
-        }
+        let parsed = catch_decoder_panic(|| {
+            #[cfg(test)]
+            crate::injected_panics::panic_at(text.as_bytes());
+            if text.trim_start().starts_with(['{', '[', '"']) {
+                AvroSchema::parse(text, []).map(Self::Avro)
+            } else {
+                ProtobufSchema::parse(text, []).map(Self::Protobuf)
+            }
+        });
+        parsed.map_err(|panic| panic.to_string())?
     }
 
     /// Parses a registered schema.
     #[must_use]
     pub fn from_registered(schema: &RegisteredSchema) -> Self {
+        catch_decoder_panic(|| Self::parse_registered(schema))
+            .unwrap_or_else(|panic| Self::Invalid(panic.to_string()))
+    }
+
+    fn parse_registered(schema: &RegisteredSchema) -> Self {
+        #[cfg(test)]
+        crate::injected_panics::panic_at(schema.text.as_bytes());
         let imports = || {
             let imports = schema.imports.iter();
             imports.map(|import| (import.name.as_str(), import.text.as_str()))
@@ -175,6 +188,8 @@ pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
 }
 
 pub fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error> {
+    #[cfg(test)]
+    crate::injected_panics::panic_at(bytes);
     // One check of the whole text is faster than the parser's checks of each string.
     let value: FieldValue<'_> = match std::str::from_utf8(bytes) {
         Ok(text) => serde_json::from_str(text)?,

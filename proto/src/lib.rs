@@ -8,6 +8,7 @@
 pub mod id;
 pub mod limits;
 pub mod name;
+pub mod panic_guard;
 pub mod reason;
 pub mod suggestion;
 

@@ -53,6 +53,16 @@ impl<T: DeserializeOwned> FromRequest<Arc<Gateway>> for JsonBody<T> {
 
 /// Parses a body.
 pub fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, ApiError> {
+    guard(|| parse_json(bytes))
+}
+
+/// Runs a decoder of a body, and refuses the body if the decoder panics.
+fn guard<T>(decode: impl FnOnce() -> Result<T, ApiError>) -> Result<T, ApiError> {
+    proto::panic_guard::catch_decoder_panic(decode)
+        .map_err(|panic| ApiError::new(ErrorReason::InvalidRequest, panic.to_string()))?
+}
+
+fn parse_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, ApiError> {
     serde_json::from_slice(bytes).map_err(|error| {
         // serde_json allows 127 levels; the most deeply nested valid body needs four.
         let problem = if error.to_string().starts_with("recursion limit") {
@@ -122,9 +132,11 @@ pub fn parse_row(row: &RawValue, path: impl FnOnce() -> String) -> Result<RowJso
     if commas > ROW_BYTES + MAX_NAMES {
         return Ok(RowJson::TooLarge);
     }
-    serde_json::from_str(row.get())
-        .map(RowJson::Object)
-        .map_err(|error| wrong_element(&path(), &error))
+    guard(|| {
+        serde_json::from_str(row.get())
+            .map(RowJson::Object)
+            .map_err(|error| wrong_element(&path(), &error))
+    })
 }
 
 /// A row of a body.
@@ -260,6 +272,20 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for ObjectVisitor<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn body_that_makes_its_decoder_panic_is_refused() {
+        #[derive(Debug)]
+        struct PanickingBody;
+        impl<'de> Deserialize<'de> for PanickingBody {
+            fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+                panic!("injected panic")
+            }
+        }
+        let error = parse::<PanickingBody>(b"{}").unwrap_err();
+        assert_eq!(error.reason, ErrorReason::InvalidRequest);
+        assert!(error.message.contains("injected panic"), "{error:?}");
+    }
 
     #[test]
     fn errors_name_line_and_column() {

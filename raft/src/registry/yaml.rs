@@ -63,6 +63,17 @@ impl From<DefinitionError> for RequestError {
 
 /// Parses all documents of one file.
 pub fn parse_yaml(name: &str, text: &str) -> Result<Vec<DefinitionFile>, DefinitionError> {
+    let parsed = proto::panic_guard::catch_decoder_panic(|| parse_documents(name, text));
+    parsed.map_err(|panic| DefinitionError {
+        file: name.to_owned(),
+        line: START.0,
+        column: START.1,
+        field: String::new(),
+        message: panic.to_string(),
+    })?
+}
+
+fn parse_documents(name: &str, text: &str) -> Result<Vec<DefinitionFile>, DefinitionError> {
     let error = |(line, column), field, message| DefinitionError {
         file: name.to_owned(),
         line,
