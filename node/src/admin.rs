@@ -234,6 +234,8 @@ impl AdminService for AdminHandler {
         request: Request<v1::VerifyRequest>,
     ) -> Result<Response<v1::VerifyResponse>, Status> {
         let is_full = request.get_ref().full;
+        let scope = if is_full { "full check" } else { "check" };
+        AuditNote::from_request(&request).write(scope.to_owned());
         Ok(Response::new(
             self.consistency_checker.check_all_shards(is_full).await,
         ))
@@ -300,6 +302,8 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::BackUpPartRequest>,
     ) -> Result<Response<Self::BackUpPartStream>, Status> {
+        let v1::BackUpPartRequest { shard, residency } = request.get_ref();
+        AuditNote::from_request(&request).write(format!("shard {shard}, residency {residency}"));
         let pages = self.backup_part(request.into_inner()).await;
         pages.map(Response::new).map_err(to_status)
     }

@@ -137,7 +137,7 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/Shards", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/ListRegions", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/Lag", InCluster(See)),
-    grpc_endpoint("/atoll.v1.AdminService/Verify", InCluster(Administer)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/Verify", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/Explain", InProject(Read)),
     audited_grpc_endpoint("/atoll.v1.AdminService/Recover", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/DrainNode", InCluster(Administer)),
@@ -159,7 +159,7 @@ const ENDPOINTS: &[Endpoint] = &[
         "/atoll.v1.AdminService/BackUpRegistry",
         InCluster(Administer),
     ),
-    grpc_endpoint("/atoll.v1.AdminService/BackUpPart", InCluster(Administer)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/BackUpPart", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginRestore", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/RestoreRows", InCluster(Administer)),
     grpc_endpoint(
