@@ -8,6 +8,7 @@
 use super::rejects_file::RejectCounts;
 use proto::{limits::REQUEST_ID_WINDOW, request::RequestId};
 use serde::{Deserialize, Serialize};
+use std::io::Write as _;
 use std::{
     fs::{self, File},
     io::{self, Read},
@@ -129,14 +130,23 @@ impl LoadState {
         Ok(Some(state).filter(|state| state.identity == *identity))
     }
 
-    /// Replaces the file atomically, so that a crash leaves either the old state or the new one.
+    /// Replaces the file atomically, so that a crash or a power loss leaves either the old state or
+    /// the new one.
     pub fn write(&self, path: &Path) -> Result<(), LoadStateError> {
         let text = serde_json::to_vec(self).expect("a state is plain data");
         let mut new_path = path.as_os_str().to_owned();
         new_path.push(".new");
-        fs::write(&new_path, text)
-            .and_then(|()| fs::rename(&new_path, path))
-            .map_err(|cause| io_error(path, cause))
+        let replace = || {
+            let mut file = File::create(&new_path)?;
+            file.write_all(&text)?;
+            file.sync_all()?;
+            fs::rename(&new_path, path)?;
+            let folder = path
+                .parent()
+                .filter(|folder| !folder.as_os_str().is_empty());
+            File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        };
+        replace().map_err(|cause| io_error(path, cause))
     }
 
     /// Records a batch that is about to be sent.
