@@ -3,9 +3,9 @@
 //! store's own tools use.
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use object_store::{
-    ObjectStore, ObjectStoreExt as _, WriteMultipart,
+    MultipartUpload, ObjectStore, ObjectStoreExt as _,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
     gcp::GoogleCloudStorageBuilder,
@@ -177,15 +177,9 @@ impl ObjectLocation {
             return put.map(drop).map_err(|error| self.store_error(error));
         }
         let upload = self.store.put_multipart(&self.path).await;
-        let upload = upload.map_err(|error| self.store_error(error))?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
-        for start in (0..bytes.len()).step_by(PART_BYTES) {
-            let capacity = upload.wait_for_capacity(PARTS_IN_FLIGHT).await;
-            capacity.map_err(|error| self.store_error(error))?;
-            upload.put(bytes.slice(start..bytes.len().min(start + PART_BYTES)));
-        }
-        let result = upload.finish().await;
-        result.map(drop).map_err(|error| self.store_error(error))
+        let mut upload = upload.map_err(|error| self.store_error(error))?;
+        let result = upload_or_abort(&mut *upload, bytes).await;
+        result.map_err(|error| self.store_error(error))
     }
 
     /// Reads the object into memory, or returns `None` if it does not exist. Meant for small
@@ -274,6 +268,33 @@ fn is_without_tls(endpoint: &str) -> bool {
     endpoint.starts_with("http://")
 }
 
+/// Uploads all parts, or aborts the upload: the bucket would keep its parts, and charge for them.
+async fn upload_or_abort(
+    upload: &mut dyn MultipartUpload,
+    bytes: Bytes,
+) -> object_store::Result<()> {
+    let result = upload_parts(upload, bytes).await;
+    if result.is_err()
+        && let Err(error) = upload.abort().await
+    {
+        tracing::warn!(%error, "a failed upload could not be aborted; its parts stay until a lifecycle rule of the bucket deletes them");
+    }
+    result
+}
+
+async fn upload_parts(upload: &mut dyn MultipartUpload, bytes: Bytes) -> object_store::Result<()> {
+    let mut parts = FuturesUnordered::new();
+    for start in (0..bytes.len()).step_by(PART_BYTES) {
+        if parts.len() >= PARTS_IN_FLIGHT {
+            parts.try_next().await?;
+        }
+        let part = bytes.slice(start..bytes.len().min(start + PART_BYTES));
+        parts.push(upload.put_part(part.into()));
+    }
+    while parts.try_next().await?.is_some() {}
+    upload.complete().await.map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -285,5 +306,52 @@ mod tests {
             assert!(message.contains("write s3://BUCKET/PATH"), "{message}");
         }
         assert_eq!(local_path("file:///a/b"), Some(PathBuf::from("/a/b")));
+    }
+
+    /// An upload to memory in which one part fails.
+    #[derive(Debug)]
+    struct FailingUpload {
+        inner: Box<dyn MultipartUpload>,
+        parts: usize,
+        failing_part: usize,
+        is_aborted: bool,
+    }
+
+    #[async_trait::async_trait]
+    impl MultipartUpload for FailingUpload {
+        fn put_part(&mut self, data: object_store::PutPayload) -> object_store::UploadPart {
+            self.parts += 1;
+            if self.parts != self.failing_part {
+                return self.inner.put_part(data);
+            }
+            let (store, source) = ("test", "the part failed".into());
+            Box::pin(async move { Err(object_store::Error::Generic { store, source }) })
+        }
+
+        async fn complete(&mut self) -> object_store::Result<object_store::PutResult> {
+            self.inner.complete().await
+        }
+
+        async fn abort(&mut self) -> object_store::Result<()> {
+            self.is_aborted = true;
+            self.inner.abort().await
+        }
+    }
+
+    #[tokio::test]
+    async fn upload_is_aborted_if_its_first_or_last_part_fails() {
+        let (store, path) = (object_store::memory::InMemory::new(), ObjectPath::from("a"));
+        let bytes = Bytes::from(vec![7; PARTS_IN_FLIGHT * PART_BYTES + 1]);
+        for (failing_part, fails) in [(1, true), (5, true), (6, false)] {
+            let mut upload = FailingUpload {
+                inner: store.put_multipart(&path).await.unwrap(),
+                parts: 0,
+                failing_part,
+                is_aborted: false,
+            };
+            let result = upload_or_abort(&mut upload, bytes.clone()).await;
+            assert_eq!((result.is_err(), upload.is_aborted), (fails, fails));
+        }
+        assert_eq!(store.head(&path).await.unwrap().size, bytes.len() as u64);
     }
 }
