@@ -82,5 +82,33 @@ pub(crate) fn certified_node(certificate: &CertificateDer<'_>) -> Option<NodeId>
 /// Whether a name is reserved for the nodes of a cluster.
 fn is_atoll_name(name: &str) -> bool {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
-    name.ends_with(SUFFIX) || name == "atoll"
+    let label = name
+        .strip_suffix(SUFFIX)
+        .and_then(|rest| rest.rsplit('.').next());
+    // Other names may have the suffix too, such as that of a pod in a Kubernetes Service `atoll`.
+    label.is_some_and(|label| {
+        let cluster = label.parse::<ClusterId>();
+        label.contains('*') || cluster.is_ok_and(|cluster| cluster.to_string() == label)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_with_a_cluster_id_are_reserved() {
+        let cluster = ClusterId(0xab);
+        for name in [
+            cluster_name(cluster),
+            node_name(cluster, NodeId(7)).to_uppercase() + ".",
+            format!("*.{cluster}.atoll"),
+            "*.atoll".to_owned(),
+        ] {
+            assert!(is_atoll_name(&name), "{name}");
+        }
+        for name in ["atoll", "eu-0.atoll", "db.atoll", "eu-0.atoll.svc"] {
+            assert!(!is_atoll_name(name), "{name}");
+        }
+    }
 }
