@@ -7,6 +7,7 @@ mod region {
     mod address_changes;
     mod alerts;
     mod clocks;
+    mod cut_off;
     mod disk_losses;
     mod full_disk;
     mod leaders;

@@ -4,3 +4,4 @@ pub mod encoding;
 pub mod message_header;
 pub mod methods;
 pub mod raft_groups;
+pub mod reachability;

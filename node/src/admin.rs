@@ -551,6 +551,7 @@ impl AdminHandler {
             ],
             alive: self.present_members(placement),
             nearly_full: self.nearly_full_members(),
+            usages: self.liveness.usages(),
             region_notes: self.region_operation_notes(),
             blocked_streams,
             remote_nodes: self.remote_node_names(),

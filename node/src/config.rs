@@ -21,9 +21,9 @@ pub use cluster::{ClusterConfig, ClusterSection, RegionConfigFile, RegionSection
 pub use credentials::{BrokerConfigError, CredentialFileError, broker_config};
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use node::{
-    AdvertiseSection, ClusterJoinSection, CredentialsSection, FeastCompat, FeastSection,
-    ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password, RemoteReadCacheSection,
-    SchemaRegistrySection, SourceBrokersSection, StoreSection, TlsSection,
+    AdvertiseSection, ClusterJoinSection, CredentialsSection, CutOffReadiness, FeastCompat,
+    FeastSection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password,
+    RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection, StoreSection, TlsSection,
 };
 pub use raft::registry::region::{Durability, LinkTransport};
 pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};

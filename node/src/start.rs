@@ -184,7 +184,7 @@ async fn run(
     );
 
     // 7. Serve clients and administrators.
-    let readiness = runtime.watch_readiness(&cluster.global, &mut background);
+    let readiness = runtime.watch_readiness(settings, &cluster, &mut background);
     let (gateway, admin) = gateway_startup::prepare(
         environment,
         &cluster,
@@ -396,8 +396,12 @@ async fn start_gossip(
     let (settings, components) = (environment.settings, environment.components);
     let authentication = load_gossip_authentication(storage)?;
     let listen = settings.listen.gossip;
-    let (store, table) = (Arc::clone(&runtime.store), runtime.table.clone());
-    let clock = Arc::clone(&components.clock);
+    let meter = usage::UsageMeter {
+        store: Arc::clone(&runtime.store),
+        table: runtime.table.clone(),
+        region: runtime.region.clone(),
+        clocks: runtime.clocks.clone(),
+    };
     let dependencies = gossip::GossipDependencies {
         me,
         cluster,
@@ -405,8 +409,8 @@ async fn start_gossip(
         region: runtime.region.clone(),
         authentication,
         datagrams: Arc::clone(&components.datagrams),
-        clock: Arc::clone(&clock),
-        measure_usage: usage::new_usage_meter(store, table, clock),
+        clock: Arc::clone(&components.clock),
+        measure_usage: meter.into_function(),
     };
     // The address was bound before the node knew whether the cluster is secured.
     let socket = match &dependencies.authentication {

@@ -239,6 +239,7 @@ impl ClusterLayout {
                 zone: directory_name.clone(),
                 roles,
                 data_dir: data_dir.join(directory_name),
+                when_cut_off: node::config::CutOffReadiness::default(),
             },
             listen: ListenSection::with_ports_from(self.first_port(member)),
             advertise: AdvertiseSection::default(),

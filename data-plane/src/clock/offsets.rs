@@ -4,6 +4,8 @@
 //! The other node reads its clock at some point between the request and the response. The middle of
 //! the round trip is the best estimate, with an error of at most half the round trip. So the sample
 //! with the shortest round trip counts.
+//!
+//! The same calls show which nodes this one can reach.
 
 use super::monitored_clock::MonitoredClock;
 use crate::{
@@ -11,6 +13,7 @@ use crate::{
     peer::{
         encoding::{decode_unversioned, encode_unversioned},
         methods::{PeerCall, PeerCallHandler},
+        reachability::{ProbeOutcome, ReachabilityMap},
     },
 };
 use async_trait::async_trait;
@@ -18,7 +21,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::NodeId;
-use raft::placement::Placement;
+use raft::placement::{Placement, RegisteredNode};
 use replication::{
     MonotonicMicros,
     clock_monitor::{ClockState, PeerClock, WallClockBase},
@@ -39,6 +42,9 @@ use transport::{
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often each node is sampled while this node does not trust its own clock.
 const FAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often each node is sampled while none answers, so that a node soon notices that it is cut
+/// off, and that it no longer is.
+const UNANSWERED_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may take to answer. A slower response would be too inaccurate.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of samples stored for each node. They cover one minute, so a change of a node's clock
@@ -118,6 +124,7 @@ impl ClockSample {
 pub struct ClockOffsets {
     clock: Arc<MonitoredClock>,
     samples: Arc<Mutex<BTreeMap<NodeId, VecDeque<ClockSample>>>>,
+    reachability: Arc<Mutex<ReachabilityMap>>,
 }
 
 impl ClockOffsets {
@@ -127,6 +134,7 @@ impl ClockOffsets {
         Self {
             clock,
             samples: Arc::default(),
+            reachability: Arc::default(),
         }
     }
 
@@ -134,6 +142,12 @@ impl ClockOffsets {
     #[must_use]
     pub const fn clock(&self) -> &Arc<MonitoredClock> {
         &self.clock
+    }
+
+    /// Which nodes answered the recent calls.
+    #[must_use]
+    pub fn reachability(&self) -> ReachabilityMap {
+        self.reachability.lock().clone()
     }
 
     fn record_sample(&self, node: NodeId, sample: Option<ClockSample>) {
@@ -192,12 +206,18 @@ impl ClockOffsets {
                 .filter(|node| *node != me)
                 .collect();
             self.retain_nodes(&others);
+            self.reachability.lock().retain_members(&members);
             // A node that is not registered yet does not know whether there are others.
             let is_registered = members.nodes.contains_key(&me);
             let peer_count = others.len().max(usize::from(!is_registered));
-            let samples = others.into_iter().map(|node| self.sample(&mesh, node));
+            let samples = others
+                .iter()
+                .map(|node| self.sample(&mesh, &members.nodes[node]));
             let peers: Vec<PeerClock> = join_all(samples).await.into_iter().flatten().collect();
             let interval = match self.clock.compare(&peers, peer_count) {
+                ClockState::Trusted if peers.is_empty() && !others.is_empty() => {
+                    UNANSWERED_SAMPLE_INTERVAL
+                }
                 ClockState::Trusted => SAMPLE_INTERVAL,
                 ClockState::Comparing | ClockState::Wrong { .. } => FAST_SAMPLE_INTERVAL,
             };
@@ -208,7 +228,8 @@ impl ClockOffsets {
         }
     }
 
-    async fn sample(&self, mesh: &Mesh, node: NodeId) -> Option<PeerClock> {
+    async fn sample(&self, mesh: &Mesh, member: &RegisteredNode) -> Option<PeerClock> {
+        let node = member.node;
         let sent_at = self.clock.machine_reading();
         let call = PeerCall::Clock as u8;
         let response = mesh.call(
@@ -229,6 +250,13 @@ impl ClockOffsets {
             ))
         });
         self.record_sample(node, sample);
+        let outcome = match sample {
+            Some(_) => ProbeOutcome::Answer,
+            None if mesh.was_refused(node, TrafficClass::Metadata) => ProbeOutcome::Refusal,
+            None => ProbeOutcome::Silence,
+        };
+        let now_micros = self.clock.machine_reading().monotonic_micros();
+        self.reachability.lock().record(member, outcome, now_micros);
         sample.map(|sample| sample.peer_clock(sent_at))
     }
 }

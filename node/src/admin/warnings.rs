@@ -1,9 +1,13 @@
 //! Writes the warnings of `atoll status` on unavailable functions and on data that could still be
 //! lost. Pure.
 
+use crate::membership::gossip::node_info::NodeUsage;
 use proto::id::{NodeId, ReplicaId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The limit on pairs of nodes that are named. A broken switch can separate hundreds.
+const MAX_NAMED_PAIRS: usize = 8;
 
 /// The state that the warnings are derived from.
 pub struct WarningInputs<'a> {
@@ -16,6 +20,8 @@ pub struct WarningInputs<'a> {
     pub alive: BTreeSet<NodeId>,
     /// The nodes whose disks have no space for writes.
     pub nearly_full: BTreeSet<NodeId>,
+    /// What the nodes that are alive report about themselves.
+    pub usages: BTreeMap<NodeId, NodeUsage>,
     /// Notes on the regions on which an operator started an operation.
     pub region_notes: Vec<String>,
     /// Why replication streams between regions make no progress.
@@ -53,6 +59,7 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     inputs.warn_of_wrong_clocks(&mut output);
     output.extend(inputs.blocked_streams.iter().cloned());
     inputs.warn_of_unreachable_members(&mut output);
+    inputs.warn_of_separated_pairs(&mut output);
     inputs.warn_of_missing_replicas(&mut output);
     inputs.warn_of_answering_node(&mut output);
     output
@@ -212,6 +219,31 @@ impl WarningInputs<'_> {
         }
     }
 
+    /// Names the nodes that are both alive, but of which one does not answer the other.
+    fn warn_of_separated_pairs(&self, output: &mut Vec<String>) {
+        let mut pairs = BTreeSet::new();
+        for (node, usage) in self.usages.iter().filter(|(node, _)| self.is_alive(**node)) {
+            let unreachable = usage.unreachable_nodes.iter();
+            let running = unreachable.filter(|other| self.usages.contains_key(other));
+            pairs.extend(running.map(|other| {
+                let mut names = [self.node_name(*node), self.node_name(*other)];
+                names.sort();
+                names
+            }));
+        }
+        output.extend(pairs.iter().take(MAX_NAMED_PAIRS).map(|[one, other]| {
+            format!(
+                "{one} and {other} cannot reach each other, although both run: writes through one to shards of the other fail; check the network and the firewalls between their peer addresses"
+            )
+        }));
+        if pairs.len() > MAX_NAMED_PAIRS {
+            let count = pairs.len();
+            output.push(format!(
+                "in all, {count} pairs of nodes cannot reach each other"
+            ));
+        }
+    }
+
     fn warn_of_missing_replicas(&self, output: &mut Vec<String>) {
         let mut sole_replicas: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
         for config in self.shards().filter(|config| config.in_sync.len() == 1) {
@@ -322,9 +354,12 @@ mod tests {
         }]
     }
 
-    #[track_caller]
-    fn check(placement: &Placement, groups: Vec<GroupHealth>, alive: &[u64], expected: &[&str]) {
-        let inputs = WarningInputs {
+    fn inputs<'a>(
+        placement: &'a Placement,
+        groups: Vec<GroupHealth>,
+        alive: &[u64],
+    ) -> WarningInputs<'a> {
+        WarningInputs {
             region: "eu",
             placement,
             groups,
@@ -335,14 +370,39 @@ mod tests {
                 .copied()
                 .filter(|node| node.0 == FULL_NODE)
                 .collect(),
+            usages: alive
+                .iter()
+                .map(|node| (NodeId(*node), NodeUsage::default()))
+                .collect(),
             region_notes: Vec::new(),
             blocked_streams: Vec::new(),
             remote_nodes: BTreeMap::from([(NodeId(70), "us/us-1".into())]),
             wrong_clocks: BTreeSet::new(),
             unreadable_shards: 0,
             corrupt_rows: 0,
-        };
-        assert_eq!(warnings(&inputs), expected);
+        }
+    }
+
+    #[track_caller]
+    fn check(placement: &Placement, groups: Vec<GroupHealth>, alive: &[u64], expected: &[&str]) {
+        assert_eq!(warnings(&inputs(placement, groups, alive)), expected);
+    }
+
+    #[test]
+    fn running_nodes_that_cannot_reach_each_other_are_named_once() {
+        let placement = placement(3, &[&[1, 2], &[2, 1]], &[]);
+        let mut inputs = inputs(&placement, Vec::new(), &[1, 2]);
+        for (node, unreachable) in [(1, [2, 3]), (2, [1, 3])] {
+            let usage = inputs.usages.get_mut(&NodeId(node)).unwrap();
+            usage.unreachable_nodes = unreachable.map(NodeId).into();
+        }
+        assert_eq!(
+            warnings(&inputs),
+            [
+                "eu-3 is not reachable",
+                "eu-1 and eu-2 cannot reach each other, although both run: writes through one to shards of the other fail; check the network and the firewalls between their peer addresses",
+            ]
+        );
     }
 
     #[test]

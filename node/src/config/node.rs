@@ -185,6 +185,21 @@ pub struct NodeSection {
     pub roles: Vec<NodeRole>,
     /// The folder of all its data.
     pub data_dir: PathBuf,
+    /// What `/readyz` reports while the node reaches no other node of its region.
+    #[serde(default)]
+    pub when_cut_off: CutOffReadiness,
+}
+
+/// See [`NodeSection::when_cut_off`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CutOffReadiness {
+    /// The node is not ready, so that load balancers use other nodes.
+    #[default]
+    NotReady,
+    /// The node stays ready. Its values may be stale, and its writes fail.
+    Ready,
 }
 
 fn default_zone() -> String {

@@ -2,8 +2,9 @@
 //! without a settings file.
 
 use super::{
-    AdvertiseSection, ClusterConfig, ClusterJoinSection, FeastSection, ListenSection, LogSection,
-    NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection, StoreSection,
+    AdvertiseSection, ClusterConfig, ClusterJoinSection, CutOffReadiness, FeastSection,
+    ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection,
+    StoreSection,
 };
 use proto::name::Name;
 use std::path::Path;
@@ -24,6 +25,7 @@ pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
             zone: "local".into(),
             roles: vec![NodeRole::Node, NodeRole::Gateway, NodeRole::Voter],
             data_dir: data_dir.to_owned(),
+            when_cut_off: CutOffReadiness::default(),
         },
         listen: ListenSection::with_ports_from(port),
         advertise: AdvertiseSection::default(),

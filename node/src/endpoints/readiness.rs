@@ -1,9 +1,10 @@
 //! Decides whether this process is ready for traffic, and if not, what it waits for.
 
+use crate::config::CutOffReadiness;
 use data_plane::{
     background_tasks::BackgroundTasks,
-    clock::monitored_clock::MonitoredClock,
-    metadata::region_view::RegionView,
+    clock::offsets::ClockOffsets,
+    metadata::{group::MetadataGroup, region_view::RegionView},
     shard::{ReplicaStatusMap, ShardStatusTable},
 };
 use gateway::Readiness;
@@ -35,14 +36,18 @@ pub struct ReadinessSources {
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     /// Whether this process is about to stop.
     pub is_stopping: watch::Receiver<bool>,
-    pub clock: Arc<MonitoredClock>,
+    /// The node's clock, and which other nodes it reaches.
+    pub clocks: ClockOffsets,
+    /// The region's Raft group.
+    pub regional: MetadataGroup<Placement>,
+    pub when_cut_off: CutOffReadiness,
 }
 
 /// Starts to update the node's readiness. The node is ready once the region's group has registered
 /// this run of the process, every shard of the region is placed, and the node can read every shard
 /// whose in-sync set it is in. Replicas that are still catching up do not count, as other nodes
-/// answer for them. The node is not ready while the cluster is restored from a backup, nor while
-/// the node's clock is wrong.
+/// answer for them. The node is not ready while the cluster is restored from a backup, while the
+/// node's clock is wrong, or while it is cut off from its region.
 pub fn watch(
     sources: ReadinessSources,
     background: &mut BackgroundTasks,
@@ -101,7 +106,7 @@ impl ReadinessSources {
         if *self.is_stopping.borrow() {
             return Readiness::NotReady("the node is stopping".into());
         }
-        if let Some(fault) = self.clock.fault() {
+        if let Some(fault) = self.clocks.clock().fault() {
             return Readiness::NotReady(fault);
         }
         let catalog = Arc::clone(&self.catalogs.borrow());
@@ -121,6 +126,11 @@ impl ReadinessSources {
                           start more of its voters, and list their addresses in cluster.seeds if they have changed";
             return Readiness::NotReady(reason.into());
         }
+        if self.when_cut_off == CutOffReadiness::NotReady && self.is_cut_off(&placement) {
+            let reason = "this node reaches no other node of its region, so its values may be stale and its writes fail; \
+                          check the network and the other nodes, or set node.when_cut_off = \"ready\" to serve stale values";
+            return Readiness::NotReady(reason.into());
+        }
         let missing = (0..policy.shards)
             .filter(|shard| !placement.shards.contains_key(&ShardId(*shard)))
             .count();
@@ -136,6 +146,13 @@ impl ReadinessSources {
                 Readiness::NotReady(format!("{count} shards of this node are not readable yet"))
             }
         }
+    }
+
+    /// The only voter of a region is never cut off, because no primary is replaced without it.
+    fn is_cut_off(&self, placement: &Placement) -> bool {
+        let me = self.region.node_id();
+        self.clocks.reachability().is_cut_off(placement, me)
+            && !self.regional.voters().keys().eq([&me])
     }
 }
 

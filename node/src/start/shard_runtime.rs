@@ -3,6 +3,7 @@
 use super::{JoinedCluster, NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime};
 use crate::{
     admin::replica_positions::PositionCollector,
+    config::NodeConfig,
     controllers::placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
     endpoints::readiness::{self, ReadinessSources},
     start_error::{StartError, io},
@@ -241,16 +242,19 @@ impl ShardRuntime {
     /// Watches whether this process is ready for traffic.
     pub(super) fn watch_readiness(
         &self,
-        global: &RegistryClient,
+        settings: &NodeConfig,
+        cluster: &JoinedCluster,
         background: &mut BackgroundTasks,
     ) -> watch::Receiver<Readiness> {
         let sources = ReadinessSources {
             region: self.region.clone(),
             process_run: self.mesh.local_node().process_run,
             table: self.table.clone(),
-            catalogs: global.catalogs(),
+            catalogs: cluster.global.catalogs(),
             is_stopping: self.is_stopping.subscribe(),
-            clock: Arc::clone(self.clocks.clock()),
+            clocks: self.clocks.clone(),
+            regional: cluster.groups.regional.clone(),
+            when_cut_off: settings.node.when_cut_off,
         };
         readiness::watch(sources, background)
     }

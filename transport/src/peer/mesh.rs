@@ -95,6 +95,15 @@ impl Mesh {
         channel.call(number, method, payload, timeout).await
     }
 
+    /// After a failed call: whether the node's machine refused the last connection. Then the network
+    /// works, and no process listens at the node's address.
+    #[must_use]
+    pub fn was_refused(&self, node: NodeId, class: TrafficClass) -> bool {
+        let channels = self.channels.lock();
+        let channel = channels.get(&(node, class));
+        channel.is_some_and(PeerChannel::was_refused)
+    }
+
     fn with_channel<T>(
         &self,
         node: NodeId,

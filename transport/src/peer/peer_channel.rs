@@ -12,7 +12,15 @@ use crate::security::{PeerProof, PeerSecurity};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::id::NodeId;
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -33,6 +41,8 @@ pub(super) struct PeerChannel {
     pending_calls: Arc<PendingCalls>,
     /// The address of the connection, or the one that is being tried.
     address: Arc<Mutex<String>>,
+    /// Whether the last connection that ended or failed was refused.
+    was_refused: Arc<AtomicBool>,
 }
 
 impl PeerChannel {
@@ -48,6 +58,7 @@ impl PeerChannel {
             queue,
             pending_calls: Arc::default(),
             address: Arc::new(Mutex::new(address)),
+            was_refused: Arc::default(),
         };
         let (address, pending_calls) = (&channel.address, &channel.pending_calls);
         shared.runtime.clone().spawn(maintain(
@@ -57,6 +68,7 @@ impl PeerChannel {
             class,
             frames,
             Arc::clone(pending_calls),
+            Arc::clone(&channel.was_refused),
         ));
         channel
     }
@@ -64,6 +76,10 @@ impl PeerChannel {
     /// Whether the channel is connected to `address`, or is trying to.
     pub(super) fn uses(&self, address: &str) -> bool {
         *self.address.lock() == address
+    }
+
+    pub(super) fn was_refused(&self) -> bool {
+        self.was_refused.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -133,6 +149,7 @@ async fn maintain(
     class: TrafficClass,
     mut frames: mpsc::Receiver<Frame>,
     pending_calls: Arc<PendingCalls>,
+    was_refused: Arc<AtomicBool>,
 ) {
     let mut pause = MIN_RETRY_PAUSE;
     while !frames.is_closed() || !frames.is_empty() {
@@ -142,6 +159,8 @@ async fn maintain(
         match run_connection(&shared, &address, &hello, &mut frames, &pending_calls).await {
             Ok(()) => return,
             Err(ConnectionLost { error, was_open }) => {
+                let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+                was_refused.store(is_refused, Ordering::Relaxed);
                 if error.kind() == io::ErrorKind::PermissionDenied {
                     tracing::warn!(%address, %node, ?class, %error, "a connection to another node was refused, by that node or by this one; the error gives the reason");
                 }

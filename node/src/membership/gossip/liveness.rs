@@ -4,7 +4,7 @@
 //! It may be out of date, so correctness must not depend on it. Use it only to choose between
 //! correct options, such as which replica to try first or which node to show as reachable.
 
-use super::node_info::NodeInfo;
+use super::node_info::{NodeInfo, NodeUsage};
 use proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +66,16 @@ impl Liveness {
             .iter()
             .filter(|(_, liveness)| liveness.is_alive && liveness.info.usage.is_nearly_full);
         full.map(|(node, _)| *node).collect()
+    }
+
+    /// The usage of the nodes that are alive, including this one.
+    #[must_use]
+    pub fn usages(&self) -> BTreeMap<NodeId, NodeUsage> {
+        let livenesses = self.0.borrow();
+        let alive = livenesses.iter().filter(|(_, liveness)| liveness.is_alive);
+        alive
+            .map(|(node, liveness)| (*node, liveness.info.usage.clone()))
+            .collect()
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.

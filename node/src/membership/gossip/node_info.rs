@@ -1,13 +1,13 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
-use proto::id::ProcessRunId;
+use proto::id::{NodeId, ProcessRunId};
 use raft::placement::RegisteredNode;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The value of a true boolean in gossip. All other values mean false.
 const TRUE: &str = "yes";
 
-/// How much disk and memory a node uses, and how stale its data may be.
+/// How much disk and memory a node uses, how stale its data may be, and whom it cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeUsage {
     /// The size of the store's files.
@@ -19,6 +19,8 @@ pub struct NodeUsage {
     pub staleness: Option<Duration>,
     /// Whether the disk is too full for new writes.
     pub is_nearly_full: bool,
+    /// The members that do not answer the node's own calls.
+    pub unreachable_nodes: BTreeSet<NodeId>,
 }
 
 /// The information that a node publishes about itself.
@@ -84,7 +86,7 @@ impl NodeInfo {
     pub fn from_pairs<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
         let string = |name: &str| value(name).unwrap_or_default().to_owned();
         let number = |name: &str| value(name).and_then(|text| text.parse().ok());
-        let roles = value("roles").unwrap_or_default().split(',');
+        let list = |name: &str| value(name).unwrap_or_default().split(',');
         Self {
             name: string("name"),
             process_run: value("boot")
@@ -94,7 +96,7 @@ impl NodeInfo {
             grpc: string("grpc"),
             http: string("http"),
             zone: string("zone"),
-            roles: roles
+            roles: list("roles")
                 .filter(|role| !role.is_empty())
                 .map(str::to_owned)
                 .collect(),
@@ -104,6 +106,9 @@ impl NodeInfo {
                 index_bytes: number("index_bytes").unwrap_or(0),
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
+                unreachable_nodes: list("unreachable")
+                    .filter_map(|node| node.parse().ok())
+                    .collect(),
             },
         }
     }
@@ -112,16 +117,18 @@ impl NodeInfo {
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
     #[must_use]
-    pub fn to_pairs(&self) -> [(&'static str, String); 4] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 5] {
         let staleness = self
             .staleness
             .map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
+        let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
             ("store_bytes", self.store_bytes.to_string()),
             ("index_bytes", self.index_bytes.to_string()),
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
+            ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
         ]
     }
 }
@@ -163,6 +170,7 @@ mod tests {
                 index_bytes: 9,
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
+                unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
             },
         };
         assert_eq!(read(&node_info.to_pairs().into_iter().collect()), node_info);
@@ -172,6 +180,7 @@ mod tests {
         assert_eq!(read(&pairs), node_info);
         pairs.remove("store_bytes");
         pairs.remove("nearly_full");
+        pairs.remove("unreachable");
         pairs.insert("index_bytes".into(), "many".into());
         node_info.usage = NodeUsage::default();
         assert_eq!(read(&pairs), node_info);

@@ -131,6 +131,7 @@ impl GossipingNode {
                 index_bytes: 5,
                 staleness: Some(Duration::from_millis(8)),
                 is_nearly_full: number == 3,
+                ..NodeUsage::default()
             }),
         };
         let socket = dependencies

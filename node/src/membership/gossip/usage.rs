@@ -2,7 +2,11 @@
 //! nearly full.
 
 use super::{liveness::Liveness, node_info::NodeUsage};
-use data_plane::shard::{ShardDriverEvent, ShardStatusTable};
+use data_plane::{
+    clock::offsets::ClockOffsets,
+    metadata::region_view::RegionView,
+    shard::{ShardDriverEvent, ShardStatusTable},
+};
 use proto::id::NodeId;
 use std::{
     collections::BTreeSet,
@@ -14,27 +18,59 @@ use std::{
 };
 use store::Store;
 use tokio::sync::mpsc;
-use transport::components::Clock;
+use transport::components::Clock as _;
 
-/// Returns a function that measures this node's usage, and logs when its disk fills up.
-pub fn new_usage_meter(
-    store: Arc<Store>,
-    table: ShardStatusTable,
-    clock: Arc<dyn Clock>,
-) -> Box<dyn Fn() -> NodeUsage + Send + Sync> {
-    let (was_nearly_full, had_other_files) = (AtomicBool::new(false), AtomicBool::new(false));
-    Box::new(move || {
-        let usage = measure_usage(&store, &table, &*clock);
-        let was_nearly_full = was_nearly_full.swap(usage.is_nearly_full, Ordering::Relaxed);
-        log_disk_space(was_nearly_full, usage.is_nearly_full);
-        let has_other_files = store.is_disk_filled_by_other_files();
-        if !had_other_files.swap(has_other_files, Ordering::Relaxed) && has_other_files {
-            tracing::warn!(
-                "other files have filled the disk: this node leaves the shards that can accept writes without it; delete those files or enlarge the disk"
-            );
+/// The limit on unreachable nodes that a node publishes. A value of gossip must fit a datagram.
+const MAX_UNREACHABLE_NODES: usize = 256;
+
+/// Measures this node's usage.
+pub struct UsageMeter {
+    pub store: Arc<Store>,
+    pub table: ShardStatusTable,
+    pub region: RegionView,
+    /// The node's clock, and which other nodes it reaches.
+    pub clocks: ClockOffsets,
+}
+
+impl UsageMeter {
+    /// Returns a function that measures the usage, and logs when the disk fills up.
+    #[must_use]
+    pub fn into_function(self) -> Box<dyn Fn() -> NodeUsage + Send + Sync> {
+        let (was_nearly_full, had_other_files) = (AtomicBool::new(false), AtomicBool::new(false));
+        Box::new(move || {
+            let usage = self.measure();
+            let was_nearly_full = was_nearly_full.swap(usage.is_nearly_full, Ordering::Relaxed);
+            log_disk_space(was_nearly_full, usage.is_nearly_full);
+            let has_other_files = self.store.is_disk_filled_by_other_files();
+            if !had_other_files.swap(has_other_files, Ordering::Relaxed) && has_other_files {
+                tracing::warn!(
+                    "other files have filled the disk: this node leaves the shards that can accept writes without it; delete those files or enlarge the disk"
+                );
+            }
+            usage
+        })
+    }
+
+    fn measure(&self) -> NodeUsage {
+        let now_micros = self.clocks.clock().now().monotonic_micros();
+        let statuses = self.table.read();
+        let complete_through = statuses.values().map(|status| status.complete_as_of);
+        // If the staleness of one shard is unknown, the maximum is unknown too.
+        let staleness_base = complete_through.min().flatten();
+        let placement = self.region.placement();
+        let unreachable = self.clocks.reachability().unreachable_nodes(&placement);
+        NodeUsage {
+            store_bytes: self.store.used_bytes(),
+            index_bytes: self.store.index_bytes(),
+            staleness: staleness_base
+                .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
+            is_nearly_full: self.store.check_disk().is_err(),
+            unreachable_nodes: unreachable
+                .into_iter()
+                .take(MAX_UNREACHABLE_NODES)
+                .collect(),
         }
-        usage
-    })
+    }
 }
 
 /// Reports the other nodes that are nearly out of disk space to the shards, each time that changes.
@@ -67,20 +103,5 @@ fn log_disk_space(was_nearly_full: bool, is_nearly_full: bool) {
         ),
         (true, false) => tracing::info!("the disk has space again: writes are accepted"),
         (false, false) | (true, true) => {}
-    }
-}
-
-fn measure_usage(store: &Store, table: &ShardStatusTable, clock: &dyn Clock) -> NodeUsage {
-    let now_micros = clock.now().monotonic_micros();
-    let statuses = table.read();
-    let complete_through = statuses.values().map(|status| status.complete_as_of);
-    // If the staleness of one shard is unknown, the maximum is unknown too.
-    let staleness_base = complete_through.min().flatten();
-    NodeUsage {
-        store_bytes: store.used_bytes(),
-        index_bytes: store.index_bytes(),
-        staleness: staleness_base
-            .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
-        is_nearly_full: store.check_disk().is_err(),
     }
 }
