@@ -549,6 +549,7 @@ impl AdminHandler {
                 ),
                 group_health(regional, "no primary is replaced and no replica is added"),
             ],
+            global_voters_by_region: self.global_voters_by_region(),
             alive: self.present_members(placement),
             nearly_full: self.nearly_full_members(),
             usages: self.liveness.usages(),

@@ -166,16 +166,24 @@ fn create_cluster(runbook: &mut Runbook) {
     }
     runbook.wait_until_fully_replicated();
     // New nodes become voters a moment after they have joined. Until then, the status warns.
-    wait_for("a status without warnings", || {
+    // With two regions, one warning stays.
+    let has_only_lasting_warning = |status: &str| {
+        let warnings: Vec<&str> = status
+            .lines()
+            .filter(|line| line.starts_with('!'))
+            .collect();
+        matches!(warnings[..], [warning] if warning.starts_with("! global: region eu has 2 of 3 voters"))
+    };
+    wait_for("a status without other warnings", || {
         let output = runbook.machines.run(&runbook.gateways, "atoll status");
-        (!output.expect_success().contains("\n!")).then_some(())
+        has_only_lasting_warning(&output.expect_success()).then_some(())
     });
     let status = runbook.run_block("create-a-cluster", "atoll status\n", &[]);
     assert!(
         status.contains("losing any 1 node loses no acknowledged data"),
         "{status}"
     );
-    assert!(!status.contains("\n!"), "{status}");
+    assert!(has_only_lasting_warning(&status), "{status}");
     runbook.run(&format!("atoll apply {ROOT}/examples/shop --yes"));
 }
 

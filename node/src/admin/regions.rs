@@ -69,6 +69,17 @@ impl AdminHandler {
         (in_region.count(), voters.len())
     }
 
+    /// The number of global voters in each region that is neither lost nor removed.
+    pub(super) fn global_voters_by_region(&self) -> BTreeMap<String, usize> {
+        let catalog = self.global.catalog();
+        let regions = catalog.registry().regions.values();
+        let present = regions.filter(|region| !region.state.is_lost_or_removed());
+        let names = present.map(|region| region.settings.name.as_str());
+        names
+            .map(|name| (name.to_owned(), self.count_global_voters(name).0))
+            .collect()
+    }
+
     fn region_status(&self, region: &Region) -> v1::RegionStatus {
         let settings = &region.settings;
         let mut status = v1::RegionStatus {

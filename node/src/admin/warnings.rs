@@ -16,6 +16,8 @@ pub struct WarningInputs<'a> {
     pub placement: &'a Placement,
     /// The Raft groups of the metadata.
     pub groups: Vec<GroupHealth>,
+    /// The number of global voters in each region that is part of the cluster.
+    pub global_voters_by_region: BTreeMap<String, usize>,
     /// The nodes that are alive or about to join.
     pub alive: BTreeSet<NodeId>,
     /// The nodes whose disks have no space for writes.
@@ -62,6 +64,7 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     inputs.warn_of_separated_pairs(&mut output);
     inputs.warn_of_missing_replicas(&mut output);
     inputs.warn_of_answering_node(&mut output);
+    inputs.warn_of_indispensable_regions(&mut output);
     output
 }
 
@@ -205,6 +208,28 @@ impl WarningInputs<'_> {
             )),
             _ => None,
         }
+    }
+
+    /// Names the regions without whose voters the global group has no majority. A cluster of one
+    /// region has nothing left that could use the group.
+    fn warn_of_indispensable_regions(&self, output: &mut Vec<String>) {
+        let regions = &self.global_voters_by_region;
+        let advice = match regions.len() {
+            0 | 1 => return,
+            2 => {
+                "With two regions this is always so: add a third region with a node with role voter"
+            }
+            _ => "Start a node with role voter in each region",
+        };
+        let all: usize = regions.values().sum();
+        let indispensable = regions
+            .iter()
+            .filter(|(_, voters)| **voters > 0 && all - **voters <= all / 2);
+        output.extend(indispensable.map(|(region, voters)| {
+            format!(
+                "global: region {region} has {voters} of {all} voters; without it, definitions, tokens and regions cannot be changed. {advice}. If the region is lost for good, run `atoll recover --group global --accept-loss` in another one"
+            )
+        }));
     }
 
     fn warn_of_unreachable_members(&self, output: &mut Vec<String>) {
@@ -363,6 +388,7 @@ mod tests {
             region: "eu",
             placement,
             groups,
+            global_voters_by_region: BTreeMap::new(),
             alive: alive.iter().copied().map(NodeId).collect(),
             nearly_full: placement
                 .nodes
@@ -409,6 +435,29 @@ mod tests {
     fn fully_replicated_region_has_no_warnings() {
         let fully_replicated = placement(3, &[&[1, 2], &[3, 1]], &[]);
         check(&fully_replicated, group(&[1, 2, 3], true), &[1, 2, 3], &[]);
+    }
+
+    #[test]
+    fn region_whose_loss_would_cost_the_global_majority_is_named() {
+        let placement = placement(3, &[&[1, 2], &[3, 1]], &[]);
+        let warn = |voters: &[usize]| {
+            let mut inputs = inputs(&placement, Vec::new(), &[1, 2, 3]);
+            let names = ["eu", "us", "ap"].map(String::from).into_iter();
+            inputs.global_voters_by_region = names.zip(voters.iter().copied()).collect();
+            warnings(&inputs)
+        };
+        assert_eq!(
+            warn(&[2, 1]),
+            [
+                "global: region eu has 2 of 3 voters; without it, definitions, tokens and regions cannot be changed. With two regions this is always so: add a third region with a node with role voter. If the region is lost for good, run `atoll recover --group global --accept-loss` in another one"
+            ]
+        );
+        assert!(warn(&[1, 2, 0])[0].contains("region us has 2 of 3 voters"));
+        assert!(warn(&[3, 1, 1])[0].contains("Start a node with role voter in each region"));
+        assert_eq!(warn(&[2, 2]).len(), 2);
+        for safe in [&[3][..], &[1, 1, 1], &[2, 2, 1], &[0, 0]] {
+            assert_eq!(warn(safe), [""; 0], "{safe:?}");
+        }
     }
 
     #[test]
