@@ -29,5 +29,6 @@ mod single_node {
     mod registry;
     mod roles;
     mod slow_grpc;
+    mod stored_rows;
     mod ttl;
 }

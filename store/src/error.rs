@@ -128,7 +128,9 @@ pub enum TruncateError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StoreFullError {
     /// New keys would use more than three quarters of the index memory.
-    #[error("the index takes {used} of {limit} bytes; raise store.index_memory or add nodes")]
+    #[error(
+        "the index takes {used} of {limit} bytes; remove views, add nodes, or give the node more memory"
+    )]
     IndexMemory { used: u64, limit: u64 },
     /// The disk is nearly full.
     #[error("the store's disk has {free} of {total} bytes left; add space or nodes")]

@@ -109,7 +109,7 @@ pub use store::{
     counters::StoreCounters,
     log_consumers::LogConsumerId,
     maintenance::{
-        CompactionOutcome, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
+        CompactionOutcome, IndexSpace, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
     },
 };
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};

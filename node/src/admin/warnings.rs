@@ -5,6 +5,7 @@ use crate::membership::gossip::node_info::NodeUsage;
 use proto::id::{NodeId, ReplicaId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};
+use store::IndexSpace;
 
 /// The limit on pairs of nodes that are named. A broken switch can separate hundreds.
 const MAX_NAMED_PAIRS: usize = 8;
@@ -54,6 +55,7 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     let mut output = Vec::new();
     inputs.warn_of_unavailable_shards(&mut output);
     inputs.warn_of_full_disks(&mut output);
+    inputs.warn_of_full_indexes(&mut output);
     for group in &inputs.groups {
         output.extend(inputs.check_quorum(group));
     }
@@ -158,6 +160,26 @@ impl WarningInputs<'_> {
                 "{} {verb} nearly full: writes to shards with an in-sync replica there are refused with NEARLY_FULL; delete other files on the disk, add nodes or disk space, or raise store.max_bytes",
                 self.node_names(self.nearly_full.iter().copied())
             ));
+        }
+    }
+
+    fn warn_of_full_indexes(&self, output: &mut Vec<String>) {
+        let states = [
+            (IndexSpace::Full, "is full: new keys"),
+            (
+                IndexSpace::NearlyFull,
+                "will soon be full: with a quarter more rows, new keys",
+            ),
+        ];
+        for (space, state) in states {
+            let usages = self.usages.iter();
+            let affected = usages.filter(|(_, usage)| usage.index_space == space);
+            let names = self.node_names(affected.map(|(node, _)| *node));
+            if !names.is_empty() {
+                output.push(format!(
+                    "the index of {names} {state} of all projects are refused with NEARLY_FULL; remove views, add nodes, or give the nodes more memory"
+                ));
+            }
         }
     }
 

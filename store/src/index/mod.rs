@@ -82,6 +82,13 @@ impl RowIndex {
         self.entry_bytes + self.directory.len() * 4 + self.tables.len() * size_of::<Table>()
     }
 
+    /// The memory that the index would use with a quarter more rows. Keys are spread evenly, so all
+    /// tables double at about the same time.
+    pub(crate) fn bytes_after_growth(&self) -> usize {
+        let buckets = ((self.entry_count + self.entry_count / 4) * 8 / 7).next_power_of_two();
+        self.bytes().max(buckets * (size_of::<IndexEntry>() + 1))
+    }
+
     /// All entries with this hash; nearly always one or none.
     pub(crate) fn find(&self, hash: u64) -> SmallVec<[IndexEntry; 1]> {
         self.iter_hash(hash).copied().collect()
@@ -159,6 +166,15 @@ impl RowIndex {
         let found = found.map(OccupiedEntry::remove).is_ok();
         self.entry_count -= usize::from(found);
         found
+    }
+
+    /// Frees the memory that the table of `hash` no longer needs since rows were removed.
+    pub(crate) fn shrink_table(&mut self, hash: u64) {
+        let table_index = self.find_table(hash);
+        let entries = &mut self.tables[table_index].entries;
+        let bytes_before = entries.allocation_size();
+        entries.shrink_to_fit(|entry| entry.hash);
+        self.entry_bytes -= bytes_before - entries.allocation_size();
     }
 
     /// Whether the index has a row at this location.

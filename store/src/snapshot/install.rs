@@ -280,9 +280,9 @@ impl SnapshotInstaller {
         indexed_shard: &Shard,
         PublishedSegment { tracked, rows }: &PublishedSegment,
     ) {
-        let bytes_before = indexed_shard.rows.read().index.bytes() as u64;
         for chunk in rows.chunks(ROWS_PER_LOCK) {
             let mut guard = indexed_shard.rows.write();
+            let bytes_before = guard.index.bytes() as u64;
             for RelocatedRow { row, .. } in chunk {
                 let row = HintRow {
                     location: row.location.with_slot(tracked.slot),
@@ -298,9 +298,9 @@ impl SnapshotInstaller {
                 self.store.segments.move_row(None, Some(row.location));
                 guard.index.insert(row.entry());
             }
+            self.store
+                .update_index_bytes(bytes_before, guard.index.bytes() as u64);
         }
-        self.store
-            .update_index_bytes(bytes_before, indexed_shard.rows.read().index.bytes() as u64);
     }
 }
 

@@ -11,7 +11,8 @@ use proto::{
 };
 use std::{sync::Arc, time::Duration};
 use store::{
-    LogConsumerId, LogReadOutcome, RowPresence, Store, StoreConfig, StoreFullError, StoreWriter,
+    IndexSpace, LogConsumerId, LogReadOutcome, RowPresence, Store, StoreConfig, StoreFullError,
+    StoreWriter,
     disk::{Disk, FaultDisk},
 };
 
@@ -170,6 +171,40 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
         (2, EventTime::saturating(20))
     );
     assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
+}
+
+#[test]
+fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
+    let settings = StoreConfig {
+        index_memory_bytes: 400_000,
+        ..settings()
+    };
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = Store::open(Arc::new(disk), settings).unwrap();
+    let mut spaces = Vec::new();
+    for first_key in (0..8_000).step_by(100) {
+        let rows: Vec<_> = (first_key..first_key + 100)
+            .map(|key| put(key, 1))
+            .collect();
+        write(&mut writer, SHARD, &rows);
+        spaces.push((store.index_space(), store.row_count(SHARD)));
+    }
+    spaces.dedup_by_key(|(space, _)| *space);
+    let expected = [
+        (IndexSpace::Enough, 100),
+        (IndexSpace::NearlyFull, 5_800),
+        (IndexSpace::Full, 7_200),
+    ];
+    assert_eq!(spaces, expected);
+    let new_key = [hash(VIEW, 9_000)];
+    assert!(store.check_write(SHARD, &new_key).is_err());
+
+    // This is how a view is removed.
+    writer.raise_expiry_watermark(VIEW, EventTime::MAX).unwrap();
+    while !store.sweep_step(1_000).unwrap().is_round_complete {}
+    assert!(store.index_bytes() < 1_000, "{}", store.index_bytes());
+    assert_eq!(store.index_space(), IndexSpace::Enough);
+    store.check_write(SHARD, &new_key).unwrap();
 }
 
 /// A store with a tombstone of event time 1 at position 21. The deleted row is in an older segment.

@@ -3,6 +3,7 @@
 use proto::id::{NodeId, ProcessRunId};
 use raft::placement::RegisteredNode;
 use std::{collections::BTreeSet, time::Duration};
+use store::IndexSpace;
 
 /// The value of a true boolean in gossip. All other values mean false.
 const TRUE: &str = "yes";
@@ -14,6 +15,7 @@ pub struct NodeUsage {
     pub store_bytes: u64,
     /// The memory that the index uses.
     pub index_bytes: u64,
+    pub index_space: IndexSpace,
     /// The largest staleness of the node's shards. `None` if it is unknown, or if the node has no
     /// shards.
     pub staleness: Option<Duration>,
@@ -104,6 +106,11 @@ impl NodeInfo {
             usage: NodeUsage {
                 store_bytes: number("store_bytes").unwrap_or(0),
                 index_bytes: number("index_bytes").unwrap_or(0),
+                index_space: match value("index_space") {
+                    Some("nearly_full") => IndexSpace::NearlyFull,
+                    Some("full") => IndexSpace::Full,
+                    Some(_) | None => IndexSpace::Enough,
+                },
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
                 unreachable_nodes: list("unreachable")
@@ -117,15 +124,21 @@ impl NodeInfo {
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
     #[must_use]
-    pub fn to_pairs(&self) -> [(&'static str, String); 5] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 6] {
         let staleness = self
             .staleness
             .map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
+        let index_space = match self.index_space {
+            IndexSpace::Enough => "",
+            IndexSpace::NearlyFull => "nearly_full",
+            IndexSpace::Full => "full",
+        };
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
             ("store_bytes", self.store_bytes.to_string()),
             ("index_bytes", self.index_bytes.to_string()),
+            ("index_space", index_space.to_owned()),
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
@@ -168,6 +181,7 @@ mod tests {
             usage: NodeUsage {
                 store_bytes: 7 << 30,
                 index_bytes: 9,
+                index_space: IndexSpace::NearlyFull,
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
@@ -180,6 +194,7 @@ mod tests {
         assert_eq!(read(&pairs), node_info);
         pairs.remove("store_bytes");
         pairs.remove("nearly_full");
+        pairs.remove("index_space");
         pairs.remove("unreachable");
         pairs.insert("index_bytes".into(), "many".into());
         node_info.usage = NodeUsage::default();

@@ -62,6 +62,7 @@ impl UsageMeter {
         NodeUsage {
             store_bytes: self.store.used_bytes(),
             index_bytes: self.store.index_bytes(),
+            index_space: self.store.index_space(),
             staleness: staleness_base
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),

@@ -11,24 +11,62 @@ const RESERVE_SEGMENTS: u64 = 4;
 /// New keys are accepted while the index uses at most this many quarters of its memory.
 pub(crate) const MAX_INDEX_QUARTERS: u64 = 3;
 
+/// How close the index is to refusing new keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum IndexSpace {
+    #[default]
+    Enough,
+    /// With a quarter more rows, new keys would be refused. The bytes in use do not show that,
+    /// because they double within a few rows.
+    NearlyFull,
+    /// New keys are refused.
+    Full,
+}
+
 impl Store {
     /// Whether a new write of these rows can be admitted. Entries that other replicas have
     /// acknowledged are appended without this check.
     pub fn check_write(&self, shard: ShardId, hashes: &[u64]) -> Result<(), StoreFullError> {
         self.check_disk()?;
         let (used, limit) = (self.index_bytes(), self.settings.index_memory_bytes);
-        if used > limit / 4 * MAX_INDEX_QUARTERS {
-            let indexed_shard = self.shard(shard);
-            let rows = indexed_shard.as_ref().map(|shard| shard.rows.read());
-            let is_new = |hash: &u64| {
-                rows.as_ref()
-                    .is_none_or(|rows| rows.index.find(*hash).is_empty())
-            };
-            if hashes.iter().any(is_new) {
-                return Err(StoreFullError::IndexMemory { used, limit });
-            }
+        if used > self.max_index_bytes() && self.has_new_key(shard, hashes) {
+            return Err(StoreFullError::IndexMemory { used, limit });
         }
         Ok(())
+    }
+
+    /// Whether one of these rows is not in the shard's index yet.
+    #[must_use]
+    pub fn has_new_key(&self, shard: ShardId, hashes: &[u64]) -> bool {
+        let indexed_shard = self.shard(shard);
+        let rows = indexed_shard.as_ref().map(|shard| shard.rows.read());
+        hashes.iter().any(|hash| {
+            rows.as_ref()
+                .is_none_or(|rows| rows.index.find(*hash).is_empty())
+        })
+    }
+
+    /// How close the index is to refusing new keys. It may visit every shard.
+    #[must_use]
+    pub fn index_space(&self) -> IndexSpace {
+        let (used, limit) = (self.index_bytes(), self.max_index_bytes());
+        let after_growth = || {
+            let shards = self.all_shards().into_iter();
+            let bytes = shards.map(|shard| shard.rows.read().index.bytes_after_growth() as u64);
+            bytes.sum::<u64>()
+        };
+        if used > limit {
+            IndexSpace::Full
+        } else if used >= limit / 2 && after_growth() > limit {
+            IndexSpace::NearlyFull
+        } else {
+            IndexSpace::Enough
+        }
+    }
+
+    /// The size of the index above which new keys are refused.
+    fn max_index_bytes(&self) -> u64 {
+        self.settings.index_memory_bytes / 4 * MAX_INDEX_QUARTERS
     }
 
     /// Whether the disk has space for new writes. Primaries on other nodes check this too, because

@@ -14,6 +14,7 @@ pub(crate) use compact::COMPACTION_LIVE_FRACTION;
 pub use compact::CompactionOutcome;
 pub(crate) use limits::{DISK_RESERVE_FRACTION, MAX_INDEX_QUARTERS};
 
+pub use limits::IndexSpace;
 pub use repair::{RepairCandidate, RepairError};
 pub use sweep::SweepOutcome;
 

@@ -91,6 +91,12 @@ impl Store {
                 removed += 1;
             }
         }
+        if let Some(entry) = purgeable.first() {
+            let mut rows = shard.rows.write();
+            let bytes_before = rows.index.bytes() as u64;
+            rows.index.shrink_table(entry.hash);
+            self.update_index_bytes(bytes_before, rows.index.bytes() as u64);
+        }
         (removed, tombstones.count() as u64)
     }
 

@@ -1,0 +1,62 @@
+//! A project that stores too much: the limit of the index, and quotas on stored rows and bytes.
+
+use serde_json::{Value as Json, json};
+use std::ops::Range;
+use test_harness::{process::wait_for, single_node::SingleNode};
+
+const LAB: &str = "
+project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
+";
+
+/// Writes rows, and returns the reason and the message if one is refused.
+fn write(node: &SingleNode, project: &str, ids: Range<u64>) -> Result<(), String> {
+    let rows: Json = ids.map(|id| json!({ "id": id, "a": 1 })).collect();
+    let request = json!({ "project": project, "view": "state", "rows": rows });
+    let (_, response) = node.post("/v1/write", &request);
+    let mut refusals = [&response["error"], &response["rejected"][0]].into_iter();
+    match refusals.find(|refusal| refusal.is_object()) {
+        Some(refusal) => Err(format!("{} {}", refusal["reason"], refusal["message"])),
+        None => Ok(()),
+    }
+}
+
+fn read_warnings(node: &SingleNode) -> String {
+    let status = node.atoll(&["status"]).expect_success();
+    let warnings = status.lines().filter(|line| line.starts_with('!'));
+    warnings.collect()
+}
+
+fn wait_for_warning(node: &SingleNode, words: &str) {
+    wait_for(words, || read_warnings(node).contains(words).then_some(()));
+}
+
+#[test]
+fn full_index_is_announced_and_accepts_keys_again_when_a_view_is_removed() {
+    let node = SingleNode::start_with(|mut command| {
+        command.env("ATOLL_STORE__INDEX_MEMORY", "800KiB");
+        command
+    });
+    node.apply(LAB);
+    node.apply(&LAB.replace("lab", "other"));
+    write(&node, "other", 0..10_000).unwrap();
+    write(&node, "other", 10_000..13_000).unwrap();
+    wait_for_warning(&node, "the index of local-1 will soon be full");
+    write(&node, "lab", 0..1).unwrap();
+
+    let mut batches = (13..30).map(|thousand| thousand * 1_000..(thousand + 1) * 1_000);
+    assert!(batches.any(|ids| write(&node, "other", ids).is_err()));
+    let refusal = write(&node, "lab", 1..2).unwrap_err();
+    assert!(refusal.contains("NEARLY_FULL"), "{refusal}");
+    wait_for_warning(&node, "the index of local-1 is full");
+
+    let without_views = node.write_file("other.yaml", "project: other\n");
+    let path = without_views.to_str().unwrap();
+    node.atoll(&["apply", path, "--prune", "--break-readers", "--yes"])
+        .expect_success();
+    wait_for("new keys to be accepted", || write(&node, "lab", 1..2).ok());
+    wait_for("the warning to end", || {
+        (!read_warnings(&node).contains("the index")).then_some(())
+    });
+}
