@@ -15,5 +15,6 @@ mod region {
     mod read_replicas;
     mod reads;
     mod slow_requests;
+    mod storage_quota;
     mod writes;
 }

@@ -15,6 +15,7 @@ mod row_merge;
 pub mod runner;
 mod snapshot_event;
 mod status_table;
+pub mod storage_quota;
 mod streams;
 mod write_preparer;
 

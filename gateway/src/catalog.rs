@@ -183,10 +183,10 @@ impl GatewayCatalog {
         watermark.copied().unwrap_or_default()
     }
 
-    /// The quota of a project, if it has one.
+    /// The quota of a project, if it limits requests.
     pub(crate) fn project_quota(&self, project: &str) -> Option<ProjectQuota<'_>> {
         let project = self.projects.get(project)?;
-        (project.quota != Quota::default()).then(|| project.quota())
+        project.quota.limits_requests().then(|| project.quota())
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{audit_log, catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
-    membership::gossip::liveness::Liveness,
+    membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
 };
 use data_plane::{
     backup::restore::RestoreWriter,
@@ -553,6 +553,7 @@ impl AdminHandler {
             alive: self.present_members(placement),
             nearly_full: self.nearly_full_members(),
             usages: self.liveness.usages(),
+            storage_quotas: check_storage_quotas(&self.liveness, &self.global.catalog()),
             region_notes: self.region_operation_notes(),
             blocked_streams,
             remote_nodes: self.remote_node_names(),

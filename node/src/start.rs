@@ -166,7 +166,7 @@ async fn run(
     let liveness = start_gossip(
         environment,
         me,
-        cluster.id,
+        &cluster,
         &runtime,
         gossip_socket,
         &*storage,
@@ -387,7 +387,7 @@ async fn join_cluster(
 async fn start_gossip(
     environment: NodeEnvironment<'_>,
     me: RegisteredNode,
-    cluster: ClusterId,
+    cluster: &JoinedCluster,
     runtime: &ShardRuntime,
     socket: Box<dyn Socket>,
     storage: &dyn NodeStorage,
@@ -400,11 +400,12 @@ async fn start_gossip(
         store: Arc::clone(&runtime.store),
         table: runtime.table.clone(),
         region: runtime.region.clone(),
+        catalogs: cluster.global.catalogs(),
         clocks: runtime.clocks.clone(),
     };
     let dependencies = gossip::GossipDependencies {
         me,
-        cluster,
+        cluster: cluster.id,
         listen,
         region: runtime.region.clone(),
         authentication,
@@ -429,6 +430,11 @@ async fn start_gossip(
     let liveness = gossip::start(dependencies, socket, background);
     background.spawn(usage::report_nearly_full_nodes(
         liveness.clone(),
+        runtime.shard_events.clone(),
+    ));
+    background.spawn(usage::report_storage_quotas(
+        liveness.clone(),
+        cluster.global.catalogs(),
         runtime.shard_events.clone(),
     ));
     Ok(liveness)

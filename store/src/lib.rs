@@ -69,6 +69,7 @@ mod index;
 mod index_entry;
 mod segment_table;
 mod shard;
+mod usage;
 mod views;
 
 mod tail;
@@ -112,6 +113,7 @@ pub use store::{
         CompactionOutcome, IndexSpace, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
     },
 };
+pub use usage::StorageUsage;
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::{
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, StoredWatermark},
     tail::TailCache,
+    usage::StorageUsage,
     views::{PurgePolicy, ViewNumber, ViewTable},
 };
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use proto::{
 };
 use smallvec::SmallVec;
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{
         Arc,
@@ -205,6 +207,25 @@ impl Store {
     pub fn row_count(&self, shard: ShardId) -> usize {
         self.shard(shard)
             .map_or(0, |shard| shard.rows.read().index.len())
+    }
+
+    /// The rows and bytes of each view in these shards. Views that share a number in the index are
+    /// left out.
+    #[must_use]
+    pub fn usage_by_view(
+        &self,
+        shards: impl Iterator<Item = ShardId>,
+    ) -> BTreeMap<ViewId, StorageUsage> {
+        let views = self.views.read().views_by_number();
+        let mut usages = vec![StorageUsage::default(); views.len()];
+        for shard in shards.filter_map(|shard| self.shard(shard)) {
+            for (number, usage) in shard.rows.read().index.usage().iter() {
+                if let Some(total) = usages.get_mut(usize::from(number.0)) {
+                    *total += usage;
+                }
+            }
+        }
+        views.into_iter().zip(usages).collect()
     }
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another

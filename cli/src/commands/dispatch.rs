@@ -115,7 +115,7 @@ pub enum Command {
     Recover(RecoverArguments),
     /// Access tokens, and tokens with which nodes join
     Token(TokenArguments),
-    /// Rate limits of projects
+    /// Limits of projects: request rates and stored data
     Quota(QuotaArguments),
     /// Audit log of a node: who called what, newest entries first
     AuditLog(AuditLogArguments),

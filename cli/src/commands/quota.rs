@@ -1,10 +1,10 @@
-//! `atoll quota`: limits what each project may use per second.
+//! `atoll quota`: limits what each project may use per second, and what it may store.
 
 use super::{arguments::SubcommandAccessArguments, context::CommandContext};
 use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE};
-use node::config::ByteSize;
+use node::config::{ByteSize, ItemCount};
 use serde_json::{Value as Json, json};
 use std::str::FromStr;
 use wire::v1::{ListQuotasRequest, Quota, SetQuotaRequest};
@@ -27,7 +27,7 @@ pub enum QuotaCommand {
         /// Name of the project
         project: String,
         /// Lookups per second, or `none` for no limit
-        #[arg(long, value_name = "N", required_unless_present_any = ["rows_per_second", "bytes_per_second"])]
+        #[arg(long, value_name = "N", required_unless_present_any = ["rows_per_second", "bytes_per_second", "stored_rows", "stored_bytes"])]
         lookups_per_second: Option<QuotaLimit<u64>>,
         /// Rows written or deleted per second, or `none` for no limit
         #[arg(long, value_name = "N")]
@@ -36,6 +36,13 @@ pub enum QuotaCommand {
         /// for no limit
         #[arg(long, value_name = "SIZE")]
         bytes_per_second: Option<QuotaLimit<ByteSize>>,
+        /// Rows that the project may store in a region, for example 500M, or `none` for no limit
+        #[arg(long, value_name = "N")]
+        stored_rows: Option<QuotaLimit<ItemCount>>,
+        /// Size of the rows that the project may store in a region, without replicas, for example
+        /// 200GiB, or `none` for no limit
+        #[arg(long, value_name = "SIZE")]
+        stored_bytes: Option<QuotaLimit<ByteSize>>,
     },
     /// List the projects that have a quota
     List,
@@ -46,7 +53,7 @@ pub enum QuotaCommand {
 pub enum QuotaLimit<T> {
     /// No limit.
     None,
-    /// At most this much per second.
+    /// At most this much.
     AtMost(T),
 }
 
@@ -83,7 +90,14 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
     let quotas = call.await?.quotas;
     match arguments.command {
         QuotaCommand::List => {
-            let header = ["project", "lookups/s", "rows/s", "bytes/s"];
+            let header = [
+                "project",
+                "lookups/s",
+                "rows/s",
+                "bytes/s",
+                "stored rows",
+                "stored bytes",
+            ];
             let table = || format_table(header, quotas.iter().map(format_row));
             Ok(context
                 .output
@@ -94,6 +108,8 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
             lookups_per_second,
             rows_per_second,
             bytes_per_second,
+            stored_rows,
+            stored_bytes,
         } => {
             let current_quota = quotas.into_iter().find(|quota| quota.project == project);
             let current_quota = current_quota.unwrap_or_default();
@@ -116,6 +132,16 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
                     current_quota.bytes_per_second,
                     bytes,
                 ),
+                stored_rows: QuotaLimit::apply_to_current(
+                    stored_rows,
+                    current_quota.stored_rows,
+                    |count| count.0,
+                ),
+                stored_bytes: QuotaLimit::apply_to_current(
+                    stored_bytes,
+                    current_quota.stored_bytes,
+                    bytes,
+                ),
             };
             let request = SetQuotaRequest {
                 quota: Some(quota.clone()),
@@ -136,13 +162,15 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
 
 fn describe_quota(quota: &Quota) -> String {
     let limits = [
-        (quota.lookups_per_second, "lookups"),
-        (quota.rows_per_second, "rows"),
-        (quota.bytes_per_second, "bytes"),
+        (quota.lookups_per_second, "lookups a second"),
+        (quota.rows_per_second, "rows a second"),
+        (quota.bytes_per_second, "bytes a second"),
+        (quota.stored_rows, "stored rows"),
+        (quota.stored_bytes, "stored bytes"),
     ];
     let limits: Vec<String> = limits
         .into_iter()
-        .filter_map(|(limit, unit)| Some(format!("{} {unit} a second", limit?)))
+        .filter_map(|(limit, unit)| Some(format!("{} {unit}", limit?)))
         .collect();
     match limits.is_empty() {
         true => format!("project {} has no quota", quota.project),
@@ -154,7 +182,7 @@ fn describe_quota(quota: &Quota) -> String {
     }
 }
 
-fn format_row(quota: &Quota) -> [String; 4] {
+fn format_row(quota: &Quota) -> [String; 6] {
     let format_limit =
         |limit: Option<u64>| limit.map_or_else(|| "-".into(), |limit| limit.to_string());
     [
@@ -162,6 +190,8 @@ fn format_row(quota: &Quota) -> [String; 4] {
         format_limit(quota.lookups_per_second),
         format_limit(quota.rows_per_second),
         format_limit(quota.bytes_per_second),
+        format_limit(quota.stored_rows),
+        format_limit(quota.stored_bytes),
     ]
 }
 
@@ -171,5 +201,7 @@ fn to_json(quota: &Quota) -> Json {
         "lookups_per_second": quota.lookups_per_second,
         "rows_per_second": quota.rows_per_second,
         "bytes_per_second": quota.bytes_per_second,
+        "stored_rows": quota.stored_rows,
+        "stored_bytes": quota.stored_bytes,
     })
 }

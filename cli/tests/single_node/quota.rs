@@ -88,7 +88,8 @@ fn quota_limits_the_requests_of_a_project() {
     assert_eq!(
         quota,
         json!({
-            "project": "lab", "lookups_per_second": null, "rows_per_second": 50, "bytes_per_second": null
+            "project": "lab", "lookups_per_second": null, "rows_per_second": 50, "bytes_per_second": null,
+            "stored_rows": null, "stored_bytes": null
         })
     );
     // A write larger than the quota succeeds. It uses the quota of the following seconds, so the

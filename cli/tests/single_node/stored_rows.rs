@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use std::ops::Range;
-use test_harness::{process::wait_for, single_node::SingleNode};
+use test_harness::{http, process::wait_for, single_node::SingleNode};
 
 const LAB: &str = "
 project: lab
@@ -59,4 +59,63 @@ fn full_index_is_announced_and_accepts_keys_again_when_a_view_is_removed() {
     wait_for("the warning to end", || {
         (!read_warnings(&node).contains("the index")).then_some(())
     });
+}
+
+#[test]
+fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
+    let node = SingleNode::start();
+    node.apply(LAB);
+    node.apply(&LAB.replace("lab", "other"));
+    let set_quota = |limit, amount| {
+        node.atoll(&["quota", "set", "lab", limit, amount])
+            .expect_success()
+    };
+    assert!(set_quota("--stored-rows", "100").contains("limited to 100 stored rows"));
+    write(&node, "lab", 0..100).unwrap();
+    write(&node, "lab", 0..50).unwrap();
+    write(&node, "other", 0..300).unwrap();
+    let (_, metrics) = http::get(node.http_port(), "/metrics").unwrap();
+    for line in [
+        r#"atoll_store_project_rows{project="lab",replica="primary"} 100"#,
+        r#"atoll_store_project_rows{project="other",replica="primary"} 300"#,
+        r#"atoll_store_project_bytes{project="lab",replica="primary"} 8000"#,
+    ] {
+        assert!(metrics.lines().any(|it| it == line), "{line}\n{metrics}");
+    }
+
+    wait_for_warning(
+        &node,
+        "project lab has reached its quota of 100 stored rows",
+    );
+    let mut new_ids = (100..).map(|id| id..id + 1);
+    let mut write_new_key = || write(&node, "lab", new_ids.next().unwrap());
+    let refusal = wait_for("a new key to be refused", || write_new_key().err());
+    assert!(
+        refusal.contains("QUOTA") && refusal.contains("100 stored rows"),
+        "{refusal}"
+    );
+    write(&node, "lab", 0..100).unwrap();
+    write(&node, "other", 300..400).unwrap();
+
+    set_quota("--stored-bytes", "4KB");
+    let refusal = wait_for("an update to be refused", || {
+        write(&node, "lab", 0..1).err()
+    });
+    assert!(refusal.contains("4000 stored bytes"), "{refusal}");
+    let deletion = json!({ "project": "lab", "view": "state", "keys": [{ "id": 1 }] });
+    assert_eq!(node.post_ok("/v1/delete", &deletion)["accepted"], 1);
+    let erase = [
+        "erase",
+        "--project",
+        "lab",
+        "--entity",
+        "thing",
+        "id=99999",
+        "--yes",
+    ];
+    node.atoll(&erase).expect_success();
+
+    set_quota("--stored-bytes", "none");
+    set_quota("--stored-rows", "1M");
+    wait_for("a new key to be accepted", || write_new_key().ok());
 }

@@ -31,6 +31,7 @@ use super::{
     recovery::RecoveredShards,
     snapshot_event::SnapshotRequest,
     status_table::ShardStatusTable,
+    storage_quota::StorageQuotaCheck,
 };
 use crate::clock::hlc_bound::HlcBound;
 use disk_batches::PendingLogWrites;
@@ -134,6 +135,7 @@ pub struct ShardDriver {
     pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     next_reply_id: u64,
     disk_space: DiskSpaceCheck,
+    storage_quotas: StorageQuotaCheck,
     /// Log writes whose write group is not synced yet.
     unsynced_log_writes: PendingLogWrites,
     /// Effects and events that are not handled yet. An event that follows from an effect waits
@@ -233,6 +235,7 @@ impl ShardDriver {
             pending_pieces: BTreeMap::new(),
             next_reply_id: 0,
             disk_space: DiskSpaceCheck::default(),
+            storage_quotas: StorageQuotaCheck::default(),
             unsynced_log_writes: VecDeque::new(),
             work_queue: VecDeque::new(),
             snapshots: PendingSnapshots::new(snapshot_requests),
@@ -326,6 +329,7 @@ impl ShardDriver {
             }
             ShardDriverEvent::LogRead(result) => self.handle_log_read(result),
             ShardDriverEvent::NearlyFull(nodes) => self.disk_space.nearly_full_nodes = nodes,
+            ShardDriverEvent::StorageQuotas(check) => self.storage_quotas = check,
             ShardDriverEvent::Link(event) => self.handle_link_event(event),
             ShardDriverEvent::Snapshot(event) => self.handle_snapshot_event(event),
             ShardDriverEvent::Tick => self.tick(),

@@ -4,6 +4,7 @@ use super::{
     log_reads::LogReadResult,
     pieces::PartWriteResponse,
     snapshot_event::SnapshotEvent,
+    storage_quota::StorageQuotaCheck,
     streams::{RegionLinkEvent, StreamProblem},
     write_preparer::PreparedWrite,
 };
@@ -49,6 +50,8 @@ pub enum ShardDriverEvent {
     LogRead(LogReadResult),
     /// The nodes that report a nearly full disk.
     NearlyFull(BTreeSet<NodeId>),
+    /// The projects that have reached a quota on stored data.
+    StorageQuotas(StorageQuotaCheck),
     /// An event of the replication streams between regions.
     Link(RegionLinkEvent),
     /// An event of a snapshot transfer.
@@ -94,6 +97,7 @@ impl ShardDriverEvent {
             | Self::Snapshot(_) => true,
             Self::Messages { .. }
             | Self::NearlyFull(_)
+            | Self::StorageQuotas(_)
             | Self::Tick
             | Self::Report(_)
             | Self::ReplicationStatus(_)

@@ -135,7 +135,10 @@ impl WriteAttempts {
 
 /// Whether the same part may be accepted a moment later.
 fn is_transient(reason: ErrorReason) -> bool {
-    !matches!(reason, ErrorReason::NearlyFull | ErrorReason::NoWritesHere) && reason.is_temporary()
+    !matches!(
+        reason,
+        ErrorReason::NearlyFull | ErrorReason::Quota | ErrorReason::NoWritesHere
+    ) && reason.is_temporary()
 }
 
 /// Whether the region cannot accept any write for the shard, so that another region may be tried. A

@@ -163,6 +163,8 @@ mod tests {
         lookups: Some(100),
         rows: Some(1_000),
         bytes: None,
+        stored_rows: None,
+        stored_bytes: None,
     };
 
     fn name() -> Name {

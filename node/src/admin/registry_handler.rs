@@ -373,7 +373,7 @@ fn has_name(object: &v1::RegistryObject, name: &str) -> bool {
     object.name == name || object.object == "view" && object.name.split('@').next() == Some(name)
 }
 
-/// Sets the request quota of a project.
+/// Sets the quota of a project.
 pub async fn set_quota(
     global: &RegistryClient,
     caller: &Caller,
@@ -392,6 +392,8 @@ pub async fn set_quota(
         lookups: requested.lookups_per_second,
         rows: requested.rows_per_second,
         bytes: requested.bytes_per_second,
+        stored_rows: requested.stored_rows,
+        stored_bytes: requested.stored_bytes,
     };
     note.write(format!("project {project}: {quota}"));
     let request = RegistryRequest::SetQuota { project, quota };
@@ -408,6 +410,8 @@ pub fn list_quotas(catalog: &Catalog) -> Vec<v1::Quota> {
             lookups_per_second: quota.lookups,
             rows_per_second: quota.rows,
             bytes_per_second: quota.bytes,
+            stored_rows: quota.stored_rows,
+            stored_bytes: quota.stored_bytes,
         })
     });
     quotas.collect()

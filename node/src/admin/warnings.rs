@@ -2,6 +2,7 @@
 //! lost. Pure.
 
 use crate::membership::gossip::node_info::NodeUsage;
+use data_plane::shard::storage_quota::StorageQuotaCheck;
 use proto::id::{NodeId, ReplicaId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,8 @@ pub struct WarningInputs<'a> {
     pub nearly_full: BTreeSet<NodeId>,
     /// What the nodes that are alive report about themselves.
     pub usages: BTreeMap<NodeId, NodeUsage>,
+    /// The projects that have reached a quota on stored data.
+    pub storage_quotas: StorageQuotaCheck,
     /// Notes on the regions on which an operator started an operation.
     pub region_notes: Vec<String>,
     /// Why replication streams between regions make no progress.
@@ -65,6 +68,7 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     inputs.warn_of_unreachable_members(&mut output);
     inputs.warn_of_separated_pairs(&mut output);
     inputs.warn_of_missing_replicas(&mut output);
+    output.extend(inputs.storage_quotas.describe());
     inputs.warn_of_answering_node(&mut output);
     inputs.warn_of_indispensable_regions(&mut output);
     output
@@ -422,6 +426,7 @@ mod tests {
                 .iter()
                 .map(|node| (NodeId(*node), NodeUsage::default()))
                 .collect(),
+            storage_quotas: StorageQuotaCheck::default(),
             region_notes: Vec::new(),
             blocked_streams: Vec::new(),
             remote_nodes: BTreeMap::from([(NodeId(70), "us/us-1".into())]),

@@ -1,8 +1,10 @@
-//! Metrics of the region, as this node sees it: metadata groups, clock offsets, other regions and
-//! shard roles.
+//! Metrics of the region, as this node sees it: metadata groups, clock offsets, other regions, shard
+//! roles, and what projects store.
 
 use crate::admin::AdminHandler;
-use data_plane::region_link::other_regions::CrossRegionCallKind;
+use data_plane::{
+    region_link::other_regions::CrossRegionCallKind, shard::storage_quota::measure_projects,
+};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -10,6 +12,7 @@ use prometheus_client::{
 };
 use replication::{ReplicaRole, clock_monitor::ClockState};
 use std::{fmt, sync::Arc};
+use store::StorageUsage;
 
 /// All roles, so that a role without replicas has the value 0.
 const ROLES: [(ReplicaRole, &str); 6] = [
@@ -35,6 +38,7 @@ impl Collector for RegionMetrics {
         self.encode_groups(&mut encoder)?;
         self.encode_clocks(&mut encoder)?;
         self.encode_other_regions(&mut encoder)?;
+        self.encode_projects(&mut encoder)?;
         let help = "Shard replicas on this node, by role";
         let mut family =
             encoder.encode_descriptor("atoll_shard_role", help, None, MetricType::Gauge)?;
@@ -80,6 +84,39 @@ impl Collector for RegionMetrics {
 }
 
 impl RegionMetrics {
+    fn encode_projects(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let (catalog, placement) = (self.0.global.catalog(), self.0.region.placement());
+        let me = self.0.region.node_id();
+        let by_replica = [("primary", true), ("other", false)].map(|(replica, is_primary)| {
+            let shards = placement.shards.iter();
+            let shards = shards.filter(|(_, config)| (config.primary.node == me) == is_primary);
+            let shards = shards.map(|(shard, _)| *shard);
+            (replica, measure_projects(&self.0.store, &catalog, shards))
+        });
+        let mut encode = |name, help, amount: fn(StorageUsage) -> u64| {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for project in catalog.projects() {
+                for (replica, usages) in &by_replica {
+                    let amount = amount(usages.get(&project.id).copied().unwrap_or_default());
+                    let labels = [("project", project.name.as_str()), ("replica", replica)];
+                    let gauge = ConstGauge::new(i64::try_from(amount).unwrap_or(i64::MAX));
+                    gauge.encode(family.encode_family(&labels)?)?;
+                }
+            }
+            Ok(())
+        };
+        encode(
+            "atoll_store_project_rows",
+            "Rows and tombstones of a project on this node, in primaries and in other replicas. Quotas limit the sum of a region's primaries",
+            |usage| usage.rows,
+        )?;
+        encode(
+            "atoll_store_project_bytes",
+            "Bytes of these rows and tombstones as they are stored",
+            |usage| usage.bytes,
+        )
+    }
+
     fn encode_clocks(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let help =
             "Seconds by which the clock of another node of the region is ahead of this node's";

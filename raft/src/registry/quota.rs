@@ -1,10 +1,11 @@
-//! The request limits of a project. Each gateway enforces its share of them.
+//! The limits of a project. Each gateway enforces its share of those on requests, and the primaries
+//! enforce those on stored data.
 
 use proto::reason::{ErrorReason, RequestError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The request limits of a project in each region, per second. An absent field means no limit.
+/// The limits of a project in each region. Those on requests are per second. An absent field means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Quota {
@@ -16,9 +17,27 @@ pub struct Quota {
     /// Bytes of write requests and of lookup responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// Rows in all views, without their replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_rows: Option<u64>,
+    /// The size of these rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
 }
 
 impl Quota {
+    /// Whether it limits the rate of requests.
+    #[must_use]
+    pub const fn limits_requests(&self) -> bool {
+        self.lookups.is_some() || self.rows.is_some() || self.bytes.is_some()
+    }
+
+    /// Whether it limits stored data.
+    #[must_use]
+    pub const fn limits_storage(&self) -> bool {
+        self.stored_rows.is_some() || self.stored_bytes.is_some()
+    }
+
     pub(super) fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
@@ -28,6 +47,8 @@ impl Quota {
             ("lookups_per_second", self.lookups),
             ("rows_per_second", self.rows),
             ("bytes_per_second", self.bytes),
+            ("stored_rows", self.stored_rows),
+            ("stored_bytes", self.stored_bytes),
         ];
         match fields.into_iter().find(|(_, limit)| *limit == Some(0)) {
             None => Ok(()),
@@ -50,15 +71,17 @@ impl fmt::Display for Quota {
             return f.write_str("no limit");
         }
         let limits = [
-            (self.lookups, "lookups"),
-            (self.rows, "rows"),
-            (self.bytes, "bytes"),
+            (self.lookups, "lookups a second"),
+            (self.rows, "rows a second"),
+            (self.bytes, "bytes a second"),
+            (self.stored_rows, "stored rows"),
+            (self.stored_bytes, "stored bytes"),
         ];
         let mut is_first = true;
         for (limit, unit) in limits {
             if let Some(limit) = limit {
                 let separator = if is_first { "" } else { ", " };
-                write!(f, "{separator}{limit} {unit} a second")?;
+                write!(f, "{separator}{limit} {unit}")?;
                 is_first = false;
             }
         }

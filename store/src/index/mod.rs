@@ -5,7 +5,10 @@
 //! next bit of the hash, so a writer never blocks readers for longer than one split takes. Two keys
 //! with the same hash have two entries; only their records tell which key each belongs to.
 
-use crate::index_entry::{IndexEntry, RecordLocation};
+use crate::{
+    index_entry::{IndexEntry, RecordLocation},
+    usage::ViewUsageTable,
+};
 use hashbrown::{HashTable, hash_table::OccupiedEntry};
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
@@ -31,6 +34,7 @@ pub(crate) struct RowIndex {
     entry_count: usize,
     /// The memory of the entries of all tables. Each commit asks for it, and there may be thousands.
     entry_bytes: usize,
+    usage: ViewUsageTable,
 }
 
 #[derive(Debug)]
@@ -52,6 +56,7 @@ impl Default for RowIndex {
             tables: vec![Table::new(0)],
             entry_count: 0,
             entry_bytes: 0,
+            usage: ViewUsageTable::default(),
         }
     }
 }
@@ -75,6 +80,11 @@ impl RowIndex {
     /// The number of rows in the index.
     pub(crate) fn len(&self) -> usize {
         self.entry_count
+    }
+
+    /// The rows and bytes of each view.
+    pub(crate) fn usage(&self) -> &ViewUsageTable {
+        &self.usage
     }
 
     /// The memory that the index uses, in bytes.
@@ -122,6 +132,8 @@ impl RowIndex {
             other.hash == entry.hash && is_same(other)
         });
         if let Some(old) = old {
+            self.usage.subtract(old);
+            self.usage.add(&entry);
             return Some(std::mem::replace(old, entry));
         }
         self.insert(entry);
@@ -139,6 +151,7 @@ impl RowIndex {
         }
         self.insert_into(table_index, entry);
         self.entry_count += 1;
+        self.usage.add(&entry);
     }
 
     fn insert_into(&mut self, table_index: usize, entry: IndexEntry) {
@@ -154,7 +167,13 @@ impl RowIndex {
         let found = self.tables[table_index]
             .entries
             .find_mut(hash, |entry| entry.hash == hash && entry.location == from);
-        found.map(|entry| entry.location = to).is_some()
+        let Some(entry) = found else {
+            return false;
+        };
+        self.usage.subtract(entry);
+        entry.location = to;
+        self.usage.add(entry);
+        true
     }
 
     /// Removes the row at `location`. Returns whether there was one.
@@ -163,9 +182,12 @@ impl RowIndex {
         let found = self.tables[table_index].entries.find_entry(hash, |entry| {
             entry.hash == hash && entry.location == location
         });
-        let found = found.map(OccupiedEntry::remove).is_ok();
-        self.entry_count -= usize::from(found);
-        found
+        let Ok((entry, _)) = found.map(OccupiedEntry::remove) else {
+            return false;
+        };
+        self.entry_count -= 1;
+        self.usage.subtract(&entry);
+        true
     }
 
     /// Frees the memory that the table of `hash` no longer needs since rows were removed.

@@ -1,7 +1,7 @@
 //! Compares the index with a map, and checks walks while tables are split.
 
 use super::*;
-use crate::index_entry::ViewAndEventTime;
+use crate::{index_entry::ViewAndEventTime, usage::StorageUsage};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +72,12 @@ proptest! {
             prop_assert_eq!(found, model.get(&key).copied().into_iter().collect::<Vec<_>>());
         }
         prop_assert_eq!(walk_all(&index).len(), model.len());
+        let mut usages: BTreeMap<_, StorageUsage> = BTreeMap::new();
+        for entry in walk_all(&index) {
+            let bytes = entry.location.length() as u64;
+            *usages.entry(entry.view_and_event_time.view()).or_default() += StorageUsage { rows: 1, bytes };
+        }
+        prop_assert_eq!(index.usage().iter().collect::<BTreeMap<_, _>>(), usages);
     }
 }
 

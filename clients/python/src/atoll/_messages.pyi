@@ -1412,16 +1412,20 @@ class NodeOperation(_message.Message):
     def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., steps: _Optional[_Iterable[str]] = ..., notes: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., regional_revision: _Optional[int] = ...) -> None: ...
 
 class Quota(_message.Message):
-    __slots__ = ("project", "lookups_per_second", "rows_per_second", "bytes_per_second")
+    __slots__ = ("project", "lookups_per_second", "rows_per_second", "bytes_per_second", "stored_rows", "stored_bytes")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     LOOKUPS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     ROWS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    STORED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     project: str
     lookups_per_second: int
     rows_per_second: int
     bytes_per_second: int
-    def __init__(self, project: _Optional[str] = ..., lookups_per_second: _Optional[int] = ..., rows_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ...) -> None: ...
+    stored_rows: int
+    stored_bytes: int
+    def __init__(self, project: _Optional[str] = ..., lookups_per_second: _Optional[int] = ..., rows_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., stored_rows: _Optional[int] = ..., stored_bytes: _Optional[int] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("quota", "request_id")

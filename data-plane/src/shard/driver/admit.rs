@@ -59,7 +59,7 @@ impl ShardDriver {
     }
 
     /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
-    /// disk is full, or if this node does not know the schemas yet.
+    /// disk is full or a quota is reached, or if this node does not know the schemas yet.
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), PartWriteResponse> {
         self.check_not_drained()?;
         if let Some(reader) = write.batch.reader {
@@ -87,9 +87,14 @@ impl ShardDriver {
         let other_disks_check = configuration.map_or(Ok(()), |configuration| {
             self.disk_space.check(self.host.node, configuration)
         });
+        let has_new_key = || self.writer.store().has_new_key(part.shard, &hashes);
+        let quota_check = self
+            .storage_quotas
+            .check(write.batch.project, part, has_new_key);
         if let Err(error) = own_disk_check
             .map_err(RequestError::from)
             .and(other_disks_check)
+            .and(quota_check)
         {
             return Err(PartWriteResponse::Refused {
                 error,

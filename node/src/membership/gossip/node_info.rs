@@ -1,9 +1,10 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
-use proto::id::{NodeId, ProcessRunId};
+use data_plane::shard::storage_quota::ProjectUsageMap;
+use proto::id::{NodeId, ProcessRunId, ProjectId};
 use raft::placement::RegisteredNode;
 use std::{collections::BTreeSet, time::Duration};
-use store::IndexSpace;
+use store::{IndexSpace, StorageUsage};
 
 /// The value of a true boolean in gossip. All other values mean false.
 const TRUE: &str = "yes";
@@ -23,6 +24,8 @@ pub struct NodeUsage {
     pub is_nearly_full: bool,
     /// The members that do not answer the node's own calls.
     pub unreachable_nodes: BTreeSet<NodeId>,
+    /// What the node stores as a primary for the projects that have a quota on it.
+    pub projects: ProjectUsageMap,
 }
 
 /// The information that a node publishes about itself.
@@ -113,6 +116,7 @@ impl NodeInfo {
                 },
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
+                projects: list("projects").filter_map(parse_project_usage).collect(),
                 unreachable_nodes: list("unreachable")
                     .filter_map(|node| node.parse().ok())
                     .collect(),
@@ -124,7 +128,7 @@ impl NodeInfo {
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
     #[must_use]
-    pub fn to_pairs(&self) -> [(&'static str, String); 6] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 7] {
         let staleness = self
             .staleness
             .map(|staleness| staleness.as_millis().to_string());
@@ -134,6 +138,9 @@ impl NodeUsage {
             IndexSpace::NearlyFull => "nearly_full",
             IndexSpace::Full => "full",
         };
+        let projects = self.projects.iter();
+        let projects = projects
+            .map(|(project, usage)| format!("{}:{}:{}", project.0, usage.rows, usage.bytes));
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
             ("store_bytes", self.store_bytes.to_string()),
@@ -141,9 +148,18 @@ impl NodeUsage {
             ("index_space", index_space.to_owned()),
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
+            ("projects", projects.collect::<Vec<_>>().join(",")),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
         ]
     }
+}
+
+/// Parses `PROJECT:ROWS:BYTES`.
+fn parse_project_usage(text: &str) -> Option<(ProjectId, StorageUsage)> {
+    let mut fields = text.split(':');
+    let project = ProjectId(fields.next()?.parse().ok()?);
+    let (rows, bytes) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    Some((project, StorageUsage { rows, bytes }))
 }
 
 /// The roles of a member, by their names in the settings.
@@ -185,6 +201,17 @@ mod tests {
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
+                projects: [1, 4]
+                    .map(|id| {
+                        (
+                            ProjectId(id),
+                            StorageUsage {
+                                rows: 3,
+                                bytes: 192,
+                            },
+                        )
+                    })
+                    .into(),
             },
         };
         assert_eq!(read(&node_info.to_pairs().into_iter().collect()), node_info);
@@ -194,6 +221,7 @@ mod tests {
         assert_eq!(read(&pairs), node_info);
         pairs.remove("store_bytes");
         pairs.remove("nearly_full");
+        pairs.insert("projects".into(), "1:3".into());
         pairs.remove("index_space");
         pairs.remove("unreachable");
         pairs.insert("index_bytes".into(), "many".into());

@@ -1,13 +1,17 @@
 //! Measures the usage that this node publishes by gossip, and tells its shards which other nodes are
-//! nearly full.
+//! nearly full and which projects have reached a quota on stored data.
 
 use super::{liveness::Liveness, node_info::NodeUsage};
 use data_plane::{
     clock::offsets::ClockOffsets,
     metadata::region_view::RegionView,
-    shard::{ShardDriverEvent, ShardStatusTable},
+    shard::{
+        ShardDriverEvent, ShardStatusTable,
+        storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects},
+    },
 };
 use proto::id::NodeId;
+use raft::{placement::Placement, registry::Catalog};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -17,17 +21,20 @@ use std::{
     time::Duration,
 };
 use store::Store;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use transport::components::Clock as _;
 
 /// The limit on unreachable nodes that a node publishes. A value of gossip must fit a datagram.
 const MAX_UNREACHABLE_NODES: usize = 256;
+/// The limit on projects whose usage a node publishes, for the same reason.
+const MAX_PROJECTS: usize = 1_024;
 
 /// Measures this node's usage.
 pub struct UsageMeter {
     pub store: Arc<Store>,
     pub table: ShardStatusTable,
     pub region: RegionView,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
     /// The node's clock, and which other nodes it reaches.
     pub clocks: ClockOffsets,
 }
@@ -66,10 +73,56 @@ impl UsageMeter {
             staleness: staleness_base
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),
+            projects: self.measure_limited_projects(&placement),
             unreachable_nodes: unreachable
                 .into_iter()
                 .take(MAX_UNREACHABLE_NODES)
                 .collect(),
+        }
+    }
+
+    /// What this node stores as a primary for the projects that have a quota on stored data.
+    fn measure_limited_projects(&self, placement: &Placement) -> ProjectUsageMap {
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        let registry = catalog.registry();
+        if !registry.quotas.values().any(|quota| quota.limits_storage()) {
+            return ProjectUsageMap::new();
+        }
+        let shards = placement.shards.iter();
+        let led = shards.filter(|(_, config)| config.primary.node == self.region.node_id());
+        let usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
+        let limited = usages
+            .into_iter()
+            .filter(|(project, _)| registry.quota(*project).limits_storage());
+        limited.take(MAX_PROJECTS).collect()
+    }
+}
+
+/// Compares the quotas on stored data with what the region's nodes report.
+#[must_use]
+pub fn check_storage_quotas(liveness: &Liveness, catalog: &Catalog) -> StorageQuotaCheck {
+    let usages = liveness.usages();
+    StorageQuotaCheck::new(catalog, usages.values().map(|usage| &usage.projects))
+}
+
+/// Reports the projects that have reached a quota on stored data to the shards, each time that
+/// changes.
+pub async fn report_storage_quotas(
+    mut liveness: Liveness,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    shard_events: mpsc::Sender<ShardDriverEvent>,
+) {
+    let mut reported = StorageQuotaCheck::default();
+    while liveness.wait_for_change().await {
+        let catalog = Arc::clone(&catalogs.borrow());
+        let check = check_storage_quotas(&liveness, &catalog);
+        if check == reported {
+            continue;
+        }
+        reported.clone_from(&check);
+        let event = ShardDriverEvent::StorageQuotas(check);
+        if shard_events.send(event).await.is_err() {
+            return;
         }
     }
 }

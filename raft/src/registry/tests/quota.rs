@@ -12,6 +12,8 @@ const QUOTA: Quota = Quota {
     lookups: Some(100),
     rows: None,
     bytes: Some(1 << 20),
+    stored_rows: Some(5_000),
+    stored_bytes: None,
 };
 
 fn set_quota(registry: &mut Registry, project: &str, quota: Quota) -> RegistryOutcome {
@@ -35,7 +37,9 @@ fn quota_change_creates_a_revision_and_is_stored() {
     let entry = registry.history.back().unwrap();
     assert_eq!(
         entry.changes,
-        ["quota of project shop: 100 lookups a second, 1048576 bytes a second, before no limit"]
+        [
+            "quota of project shop: 100 lookups a second, 1048576 bytes a second, 5000 stored rows, before no limit"
+        ]
     );
 
     let mut entries: BTreeMap<String, Vec<u8>> = BTreeMap::new();
