@@ -30,7 +30,7 @@ use crate::{
 use async_trait::async_trait;
 use fetch_driver::FetchDriver;
 use futures::future::try_join_all;
-use gateway::lookup::fetch::{FetchRequest, FetchResponse, ReplicaReader};
+use gateway::lookup::fetch::{FetchRequest, FetchResponse, NodeRows, ReplicaReader};
 use local_shards::NodeFetchRequest;
 use parking_lot::Mutex;
 use proto::{
@@ -219,6 +219,10 @@ impl ReplicaFetcher {
         };
         let cached = cache.lookup(fetch, &origins).await;
         let mut responses: Vec<FetchResponse> = cached.hits.into_iter().collect();
+        let cached_rows = responses.iter().flat_map(|response| &response.node_rows);
+        fetch
+            .memory
+            .add(cached_rows.map(NodeRows::unplanned_bytes).sum())?;
         if let Some(misses) = cached.misses {
             let response = self
                 .read(&misses.fetch, origins, regions, target, token)

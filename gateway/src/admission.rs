@@ -9,14 +9,17 @@
 //! In addition, each project has a quota. The modules `queue` and `quota` only decide: they read
 //! no clock and start no tasks.
 
+mod lookup_memory;
 mod memory;
 mod metrics;
 mod queue;
 pub mod quota;
 mod start_limiter;
 
+pub use lookup_memory::{LookupMemory, LookupMemoryError};
 pub use memory::{
     MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, PendingRequest, PendingRequests,
+    PendingResponses,
 };
 pub(crate) use memory::{ResponseSize, TrackedResponseBody};
 pub(crate) use metrics::AdmissionMetrics;
@@ -28,7 +31,6 @@ use axum::{
     body::{Body, HttpBody as _},
     http::{HeaderMap, HeaderValue, Response},
 };
-use memory::PendingResponses;
 use parking_lot::Mutex;
 use proto::{environment::Clock, reason::ErrorReason};
 use queue::{
@@ -161,6 +163,24 @@ enum AdmissionSignal {
     Expired,
 }
 
+/// The memory that the calls of a node share.
+#[derive(Clone)]
+pub struct CallMemory {
+    pub requests: PendingRequests,
+    pub responses: Arc<PendingResponses>,
+}
+
+impl CallMemory {
+    /// The limits of a node with plenty of memory.
+    #[must_use]
+    pub fn largest(clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            requests: PendingRequests::default(),
+            responses: PendingResponses::new(MAX_PENDING_RESPONSE_BYTES, Arc::clone(clock)),
+        }
+    }
+}
+
 /// Admission control of one gateway. [`AdmissionController::admit`] admits a call, which holds its
 /// [`AdmissionPermit`] until it is answered.
 pub struct AdmissionController {
@@ -168,7 +188,7 @@ pub struct AdmissionController {
     /// Limits how many admitted calls begin to execute at once, to one for each worker thread.
     start_limiter: StartLimiter,
     pending_requests: PendingRequests,
-    pending_responses: PendingResponses,
+    pending_responses: Arc<PendingResponses>,
     /// When the last lookup or write arrived.
     last_foreground_micros: AtomicU64,
     clock: Arc<dyn Clock>,
@@ -199,9 +219,19 @@ pub(crate) enum AdmissionDecision {
 }
 
 impl AdmissionController {
-    /// Creates a controller without calls.
+    /// Creates a controller without calls, with the highest limits on memory.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, rejections: RejectionMetrics) -> Arc<Self> {
+        Self::with_memory(CallMemory::largest(&clock), clock, rejections)
+    }
+
+    /// Creates a controller without calls.
+    #[must_use]
+    pub fn with_memory(
+        memory: CallMemory,
+        clock: Arc<dyn Clock>,
+        rejections: RejectionMetrics,
+    ) -> Arc<Self> {
         let create_queue = |class| {
             Mutex::new(AdmissionQueue::new(match class {
                 RequestClass::Lookup => LOOKUP_QUEUE_CONFIG,
@@ -212,8 +242,8 @@ impl AdmissionController {
         Arc::new(Self {
             queues: RequestClass::ALL.map(create_queue),
             start_limiter: StartLimiter::default(),
-            pending_requests: PendingRequests::default(),
-            pending_responses: PendingResponses::default(),
+            pending_requests: memory.requests,
+            pending_responses: memory.responses,
             last_foreground_micros: AtomicU64::new(0),
             clock,
             rejections,
@@ -367,7 +397,7 @@ impl AdmissionController {
     }
 
     /// Returns the responses that callers have not read yet.
-    pub(crate) fn pending_responses(&self) -> &PendingResponses {
+    pub(crate) fn pending_responses(&self) -> &Arc<PendingResponses> {
         &self.pending_responses
     }
 

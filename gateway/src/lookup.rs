@@ -12,7 +12,7 @@ pub use select::{EntityGroup, FeatureSelection, SelectedColumn, SelectedView, Se
 pub(crate) use select::{check_feature_count, type_number};
 
 use crate::{
-    admission::PendingRequests,
+    admission::{LookupMemory, PendingResponses},
     catalog::GatewayCatalog,
     deadline::{Deadline, MonotonicInstant},
     error::ApiError,
@@ -21,7 +21,7 @@ use crate::{
 use assemble::{EncodedColumns, LookupOptions, ValueCounts};
 use bytes::Bytes;
 use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
-use plan::{MatrixLayout, response_too_large_error};
+use plan::{LookupPlan, MatrixLayout, response_too_large_error};
 use prost::Message as _;
 use proto::{
     duration::format_seconds,
@@ -81,7 +81,7 @@ pub struct LookupExecutor {
     clock: Arc<dyn Clock>,
     selections: SelectionCache,
     region: String,
-    pending_requests: PendingRequests,
+    pending_responses: Arc<PendingResponses>,
     lookup_count: AtomicUsize,
 }
 
@@ -89,21 +89,21 @@ pub struct LookupExecutor {
 const VALUE_AGE_SAMPLE_INTERVAL: usize = 8;
 
 impl LookupExecutor {
-    /// Creates an executor in `region` that reads from `replicas`. The memory of its matrices counts
-    /// towards `pending_requests`.
+    /// Creates an executor in `region` that reads from `replicas`. The memory of its lookups counts
+    /// towards `pending_responses`.
     #[must_use]
     pub fn new(
         replicas: Arc<dyn ReplicaReader>,
         clock: Arc<dyn Clock>,
         region: String,
-        pending_requests: PendingRequests,
+        pending_responses: Arc<PendingResponses>,
     ) -> Self {
         Self {
             replicas,
             clock,
             selections: SelectionCache::default(),
             region,
-            pending_requests,
+            pending_responses,
             lookup_count: AtomicUsize::new(0),
         }
     }
@@ -130,8 +130,6 @@ impl LookupExecutor {
         let keys = plan::admit(request)?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
         let mut plan = plan::plan(&selection, request, &keys, &catalog.sharding)?;
-        let mut matrix_memory = self.pending_requests.start();
-        matrix_memory.add_bytes(plan.matrix.as_ref().map_or(0, MatrixLayout::byte_count))?;
         let fetch_request = Arc::new(FetchRequest {
             project: selection.project,
             revision: selection.revision,
@@ -141,10 +139,16 @@ impl LookupExecutor {
             max_staleness: request.max_staleness_us.map(Duration::from_micros),
             deadline,
             trace,
+            memory: LookupMemory::new(&self.pending_responses),
         });
+        let planned_bytes =
+            fetch_request.planned_bytes() + count_added_bytes(request, &selection, &plan);
+        fetch_request.memory.add(planned_bytes)?;
         let mut profile = LookupProfile::default();
         let plan_ended = self.clock.now().monotonic_micros();
-        let mut fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await?;
+        let fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await;
+        fetch_request.memory.check()?;
+        let mut fetch_response = fetch_response?;
         let after_fetch = self.clock.now();
         let fetch_ended = after_fetch.monotonic_micros();
         profile.attempts = std::mem::take(&mut fetch_response.attempts);
@@ -207,6 +211,17 @@ impl LookupExecutor {
             ages,
         })
     }
+}
+
+/// The memory that the assemble step needs besides the values: statuses, event times and the matrix.
+fn count_added_bytes(
+    request: &packed::LookupRequest,
+    selection: &FeatureSelection,
+    plan: &LookupPlan,
+) -> usize {
+    let bytes_per_value = 1 + usize::from(request.event_times) * size_of::<EventTime>();
+    let matrix_bytes = plan.matrix.as_ref().map_or(0, MatrixLayout::byte_count);
+    selection.columns.len() * plan.row_count * bytes_per_value + matrix_bytes
 }
 
 /// The size of the flag and the length that precede a message in gRPC.

@@ -4,7 +4,7 @@
 use crate::{
     access::{AccessGuard, Caller, Permission},
     admission::{
-        AdmissionController, AdmissionMetrics, PendingRequest,
+        AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest,
         quota::{QuotaLimiter, QuotaUnit},
     },
     api_method::ApiMethod,
@@ -153,6 +153,8 @@ pub struct GatewayDependencies {
     pub cluster: Arc<dyn ClusterBackend>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
+    /// The memory for requests and responses.
+    pub memory: CallMemory,
     /// Authenticates callers.
     pub guard: AccessGuard,
     /// Whether the process can accept traffic.
@@ -196,6 +198,7 @@ impl Gateway {
             cluster,
             clock,
             entropy,
+            memory,
             guard,
             readiness,
             settings,
@@ -204,7 +207,7 @@ impl Gateway {
         let mut all_metrics = dependencies.metrics;
         let calls = guard.calls().counts();
         let metrics = GatewayMetrics::register(&mut all_metrics, calls);
-        let admission = AdmissionController::new(Arc::clone(&clock), calls.clone());
+        let admission = AdmissionController::with_memory(memory, Arc::clone(&clock), calls.clone());
         all_metrics.register_collector(Box::new(AdmissionMetrics(Arc::clone(&admission))));
         let slow_lookups = SlowLog::new(settings.slow_lookup, Arc::clone(&clock));
         let slow_writes = SlowLog::new(settings.slow_write, Arc::clone(&clock));
@@ -212,7 +215,7 @@ impl Gateway {
             replicas,
             Arc::clone(&clock),
             region.clone(),
-            admission.pending_requests().clone(),
+            Arc::clone(admission.pending_responses()),
         );
         Self {
             catalogs,
@@ -310,6 +313,20 @@ impl Gateway {
             calls.record_rejection(method, failure.reason);
         })?;
         Ok(pending)
+    }
+
+    /// Counts the memory in which a response is converted to another format, until the returned
+    /// value is dropped.
+    pub(crate) fn count_conversion(&self, bytes: usize) -> Result<LookupMemory, ApiError> {
+        let memory = LookupMemory::new(self.admission.pending_responses());
+        memory
+            .add(bytes)
+            .map_err(ApiError::from)
+            .inspect_err(|failure| {
+                let calls = self.guard.calls().counts();
+                calls.record_rejection(ApiMethod::Lookup, failure.reason);
+            })?;
+        Ok(memory)
     }
 
     /// Answers a lookup.

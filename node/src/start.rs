@@ -29,7 +29,7 @@ use data_plane::{
     },
 };
 use futures::future::BoxFuture;
-use gateway::Readiness;
+use gateway::{Readiness, admission::CallMemory};
 use metadata_startup::MetadataStartup;
 use peer_runtime::PeerRuntime;
 use proto::{
@@ -55,6 +55,7 @@ struct NodeEnvironment<'a> {
     /// Their clock is monitored.
     components: &'a Components,
     clocks: &'a ClockOffsets,
+    call_memory: &'a CallMemory,
 }
 
 /// The contents of the data directory.
@@ -111,6 +112,7 @@ async fn run(
         settings,
         components,
         clocks: &ClockOffsets::new(clock),
+        call_memory: &CallMemory::largest(&components.clock),
     };
 
     // 1. Check the settings, and open the data directory.

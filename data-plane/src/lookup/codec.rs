@@ -28,6 +28,7 @@ use crate::peer::message_header::{
 };
 use bytes::Bytes;
 use gateway::{
+    admission::LookupMemory,
     deadline::Deadline,
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, KeyBatch, NodeRows},
@@ -189,6 +190,7 @@ pub fn decode_request(
         max_staleness: None,
         deadline: Deadline(u64::MAX),
         trace,
+        memory: LookupMemory::default(),
     });
     Ok(DecodedRequest {
         request: NodeFetchRequest::all(&fetch, &token, token_wait),

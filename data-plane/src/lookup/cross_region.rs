@@ -19,7 +19,10 @@ use super::{
     fetch_driver::FetchDriver,
     local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
     regions::{EligibleRegions, OriginRegions, own_region_has_all_rows},
-    rpc::{CurrentLayoutCache, FetchClient, FetchError, too_large_error},
+    rpc::{
+        CountedResponse, CurrentLayoutCache, FetchClient, FetchError, decode_counted,
+        start_counting, too_large_error,
+    },
 };
 use crate::{
     peer::{
@@ -30,7 +33,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::{deadline::Deadline, lookup::fetch::FetchRequest};
+use gateway::{admission::PendingResponses, deadline::Deadline, lookup::fetch::FetchRequest};
 use proto::{
     codec::DecodeError,
     id::{ClusterId, NodeId, RegionId},
@@ -129,6 +132,7 @@ impl ReplicaFetcher {
 /// Answers the fetches of other regions.
 pub struct CrossRegionFetchHandler {
     replicas: Arc<ReplicaFetcher>,
+    responses: Arc<PendingResponses>,
     layouts: CurrentLayoutCache,
     concurrency_limit: Semaphore,
 }
@@ -136,10 +140,11 @@ pub struct CrossRegionFetchHandler {
 impl CrossRegionFetchHandler {
     /// Reads from this region's `replicas`.
     #[must_use]
-    pub fn new(replicas: Arc<ReplicaFetcher>) -> Self {
+    pub fn new(replicas: Arc<ReplicaFetcher>, responses: Arc<PendingResponses>) -> Self {
         Self {
             layouts: CurrentLayoutCache::new(replicas.reader.catalog()),
             replicas,
+            responses,
             concurrency_limit: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
         }
     }
@@ -157,8 +162,9 @@ impl PeerCallHandler for CrossRegionFetchHandler {
         let request = CrossRegionRequest::decode(&payload).map_err(malformed)?;
         let (cluster, catalog) = (self.replicas.cluster, self.replicas.reader.catalog());
         let layouts = self.layouts.for_catalog(Arc::clone(&catalog));
-        let decoded_request =
+        let mut decoded_request =
             decode_request(request.request, cluster, &layouts).map_err(malformed)?;
+        start_counting(&mut decoded_request.request, &self.responses)?;
         // This region has no rows of views that it does not hold, and must not report them as
         // absent.
         if !own_region_has_all_rows(
@@ -190,7 +196,10 @@ impl PeerCallHandler for CrossRegionFetchHandler {
                 cluster,
             )
         });
-        Ok(CrossRegionResponse(encoded.collect()).encode())
+        Ok(Bytes::from_owner(CountedResponse {
+            bytes: CrossRegionResponse(encoded.collect()).encode(),
+            _memory: fetch.memory.clone(),
+        }))
     }
 }
 
@@ -238,7 +247,9 @@ impl FetchClient {
         let response = self
             .mesh
             .call(node, TrafficClass::Request, call, payload, timeout);
-        CrossRegionResponse::decode(&response.await?, request, regions, self.cluster)
+        decode_counted(&response.await?, &request.fetch.memory, |message| {
+            CrossRegionResponse::decode(message, request, regions, self.cluster)
+        })
     }
 
     /// Encodes a request to another region.

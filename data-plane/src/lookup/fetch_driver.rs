@@ -247,7 +247,8 @@ impl<'a> FetchDriver<'a> {
                 }),
                 None if node == replicas.region.node_id() => Box::pin(async move {
                     let response = replicas.reader.fetch(&request).await;
-                    (attempt, request, Ok(vec![response]))
+                    let checked = request.fetch.memory.check().map_err(FetchError::from);
+                    (attempt, request, checked.map(|()| vec![response]))
                 }),
                 None => Box::pin(async move {
                     let response = replicas

@@ -2,9 +2,12 @@
 //! response has the applied positions and the staleness of each shard.
 
 use crate::shard::{self, ReplicaStatusMap, ShardStatusTable};
-use gateway::lookup::{
-    fetch::{EntityRead, EntityRows, FetchRequest, NodeRows},
-    staging::StagedRows,
+use gateway::{
+    admission::LookupMemory,
+    lookup::{
+        fetch::{EntityRead, EntityRows, FetchRequest, NodeRows},
+        staging::{StagedCell, StagedRows},
+    },
 };
 use proto::{
     hlc::Hlc,
@@ -28,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum number of attempts to read, if shards are reset meanwhile. After that, the response
 /// has no rows.
 const MAX_READS: usize = 4;
+/// Staged rows are counted again when they may have grown by this much.
+const COUNT_STEP_BYTES: usize = 512 << 10;
 
 /// The part of a fetch that one node answers: some of the shards, with all of their keys.
 pub struct NodeFetchRequest {
@@ -409,7 +414,11 @@ fn read_from_memory(
     let (requests, views) = new_requests(fetch, selection);
     let mut sink = LookupSink::new(fetch, selection, catalog);
     let cold = store.read_cached(&requests, &views, &mut sink);
-    cold.is_empty().then(|| sink.finish(fetch, selection))
+    if !cold.is_empty() {
+        fetch.memory.release(sink.counted_bytes);
+        return None;
+    }
+    Some(sink.finish(fetch, selection))
 }
 
 /// Reads the rows, and waits for the disk if necessary.
@@ -464,6 +473,13 @@ struct LookupSink<'a> {
     /// The shards that the store has, in ascending order.
     shards: Vec<ShardId>,
     watermarks: Vec<ReadWatermark>,
+    memory: &'a LookupMemory,
+    /// What this sink has added to `memory`.
+    counted_bytes: usize,
+    /// About how much the rows may have grown since they were counted.
+    uncounted_bytes: usize,
+    /// Whether `memory` refused. Further rows are then unavailable, and the lookup fails.
+    is_refused: bool,
 }
 
 /// The rows of one view.
@@ -494,6 +510,20 @@ impl<'a> LookupSink<'a> {
             is_staged: Vec::new(),
             shards: Vec::with_capacity(fetch.shards.len()),
             watermarks: Vec::with_capacity(fetch.shards.len()),
+            memory: &fetch.memory,
+            counted_bytes: 0,
+            uncounted_bytes: 0,
+            is_refused: false,
+        }
+    }
+
+    /// Adds the growth of the staged rows to the memory of the lookup.
+    fn count_memory(&mut self) {
+        let views = self.views.iter();
+        let bytes: usize = views.map(|view| view.rows.unplanned_bytes()).sum();
+        match self.memory.add(bytes - self.counted_bytes) {
+            Ok(()) => (self.counted_bytes, self.uncounted_bytes) = (bytes, 0),
+            Err(_) => self.is_refused = true,
         }
     }
 
@@ -509,6 +539,7 @@ impl<'a> LookupSink<'a> {
     }
 
     fn finish(mut self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
+        self.count_memory();
         for ViewSink {
             first_request,
             rows,
@@ -562,6 +593,14 @@ impl RowSink for LookupSink<'_> {
 
     /// Stages a row. A row that cannot be decoded is unavailable, never absent.
     fn add_record(&mut self, request_index: usize, record: &RecordView<'_>) {
+        if self.uncounted_bytes > COUNT_STEP_BYTES {
+            if !self.is_refused {
+                self.count_memory();
+            }
+            if self.is_refused {
+                return self.add_damaged(request_index);
+            }
+        }
         let catalog = self.catalog;
         let (view, row) = self.find_row(request_index);
         if record.kind().is_tombstone() {
@@ -581,6 +620,8 @@ impl RowSink for LookupSink<'_> {
             tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
             view.rows.set_unavailable(row);
         }
+        let cell_bytes = view.rows.layout().columns().len() * size_of::<StagedCell>();
+        self.uncounted_bytes += record.bytes().len() + cell_bytes;
     }
 
     fn add_damaged(&mut self, request_index: usize) {

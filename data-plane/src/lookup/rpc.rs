@@ -11,7 +11,11 @@ use super::{
 use crate::peer::methods::{PeerCall, PeerCallHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::call_log::SlowLog;
+use gateway::{
+    admission::{LookupMemory, LookupMemoryError, PendingResponses},
+    call_log::SlowLog,
+    lookup::fetch::NodeRows,
+};
 use parking_lot::Mutex;
 use proto::{
     codec::DecodeError,
@@ -38,6 +42,56 @@ pub enum FetchError {
     /// No other node could answer the request either, so it is not retried.
     #[error(transparent)]
     Refused(RequestError),
+}
+
+impl From<LookupMemoryError> for FetchError {
+    fn from(error: LookupMemoryError) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
+/// Decodes the rows that another node sent, and adds them to the memory of the lookup.
+pub(super) fn decode_counted<T: AsRef<[NodeFetchResponse]>>(
+    message: &[u8],
+    memory: &LookupMemory,
+    decode: impl FnOnce(&[u8]) -> Result<T, FetchError>,
+) -> Result<T, FetchError> {
+    memory.add(message.len())?;
+    let decoded = decode(message);
+    memory.release(message.len());
+    let responses = decoded?;
+    let rows = responses.as_ref().iter().map(|response| &response.rows);
+    memory.add(rows.map(NodeRows::unplanned_bytes).sum())?;
+    Ok(responses)
+}
+
+/// Starts to count the memory of a fetch of another node.
+pub(super) fn start_counting(
+    request: &mut NodeFetchRequest,
+    responses: &Arc<PendingResponses>,
+) -> Result<(), PeerHandlerError> {
+    let fetch = Arc::make_mut(&mut request.fetch);
+    fetch.memory = LookupMemory::new(responses);
+    fetch
+        .memory
+        .add(fetch.planned_bytes())
+        .map_err(memory_error)
+}
+
+fn memory_error(error: LookupMemoryError) -> PeerHandlerError {
+    PeerHandlerError(error.to_string())
+}
+
+/// The response to another node. It counts until its connection has sent it.
+pub(super) struct CountedResponse {
+    pub(super) bytes: Bytes,
+    pub(super) _memory: LookupMemory,
+}
+
+impl AsRef<[u8]> for CountedResponse {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 /// Sends fetches to other nodes. Clones share the connections.
@@ -94,10 +148,12 @@ impl FetchClient {
         let response = self
             .mesh
             .call(node, TrafficClass::Request, call, payload, timeout);
-        match decode_response(&response.await?, request, self.cluster)? {
-            DecodedResponse::Rows(response) => Ok(response),
+        let decode = |message: &[u8]| match decode_response(message, request, self.cluster)? {
+            DecodedResponse::Rows(response) => Ok([response]),
             DecodedResponse::TooLarge => Err(too_large_error()),
-        }
+        };
+        let [response] = decode_counted(&response.await?, &request.fetch.memory, decode)?;
+        Ok(response)
     }
 }
 
@@ -112,6 +168,7 @@ pub(super) fn too_large_error() -> FetchError {
 pub struct FetchHandler {
     cluster: ClusterId,
     reader: LocalShardReader,
+    responses: Arc<PendingResponses>,
     layouts: CurrentLayoutCache,
     slow_log: SlowLog,
     clock: Arc<dyn Clock>,
@@ -123,6 +180,7 @@ impl FetchHandler {
     pub fn new(
         cluster: ClusterId,
         reader: LocalShardReader,
+        responses: Arc<PendingResponses>,
         slow_threshold: Option<Duration>,
         clock: &Arc<dyn Clock>,
     ) -> Self {
@@ -130,6 +188,7 @@ impl FetchHandler {
             cluster,
             layouts: CurrentLayoutCache::new(reader.catalog()),
             reader,
+            responses,
             slow_log: SlowLog::new(slow_threshold, Arc::clone(clock)),
             clock: Arc::clone(clock),
         }
@@ -143,8 +202,11 @@ impl PeerCallHandler for FetchHandler {
         let malformed = |error: DecodeError| PeerHandlerError(error.to_string());
         let layouts = self.layouts.for_catalog(self.reader.catalog());
         let request = decode_request(&payload, self.cluster, &layouts);
-        let request = request.map_err(malformed)?;
+        let mut request = request.map_err(malformed)?;
+        start_counting(&mut request.request, &self.responses)?;
         let response = self.reader.fetch(&request.request).await;
+        let memory = request.request.fetch.memory.clone();
+        memory.check().map_err(memory_error)?;
         let bytes = encode_response(
             &response,
             &request.known_views,
@@ -166,7 +228,10 @@ impl PeerCallHandler for FetchHandler {
             trace,
             Duration::from_micros(elapsed_micros),
         );
-        Ok(bytes)
+        Ok(Bytes::from_owner(CountedResponse {
+            bytes,
+            _memory: memory,
+        }))
     }
 }
 

@@ -17,7 +17,7 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use proto::reason::ErrorReason;
+use proto::{environment::Clock, reason::ErrorReason};
 use std::{
     collections::BTreeMap,
     pin::Pin,
@@ -33,9 +33,9 @@ use std::{
 pub const MAX_PENDING_REQUEST_BYTES: usize = 256 << 20;
 /// The first bytes of a request are not counted, since the limit on concurrent calls suffices for
 /// small requests.
-const FREE_BYTES: usize = 64 << 10;
+pub(super) const FREE_BYTES: usize = 64 << 10;
 /// When a refused caller should try again.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The requests of a gateway. Clones share the count.
 #[derive(Debug, Clone, Default)]
@@ -109,8 +109,8 @@ impl Drop for PendingRequest {
     }
 }
 
-/// The limit for the bytes of unread responses: enough for a few of the largest, or for very many
-/// of usual size.
+/// The limit for the bytes of responses that are being built or are unread: enough for a few of the
+/// largest, or for very many of usual size.
 pub const MAX_PENDING_RESPONSE_BYTES: usize = 512 << 20;
 /// The minimum time for which an unread response is kept when the limit is reached.
 const MIN_RETENTION_MICROS: u64 = 10_000_000;
@@ -127,10 +127,12 @@ const MAX_WHOLE_RESPONSES: usize = 256;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResponseSize(pub usize);
 
-/// The unread responses of a gateway.
-#[derive(Default)]
-pub(crate) struct PendingResponses {
+/// The responses that a node builds, for clients and for other nodes, and those that clients have not
+/// read yet.
+pub struct PendingResponses {
     bytes: AtomicUsize,
+    limit: usize,
+    clock: Arc<dyn Clock>,
     table: Mutex<PendingResponseTable>,
     /// Each [`WholeResponse`] has a clone, so the reference count is their number plus one.
     whole_responses: Arc<()>,
@@ -174,12 +176,57 @@ struct ResponseContent {
 }
 
 impl PendingResponses {
+    /// Creates the count for responses that may take `limit` bytes together.
+    #[must_use]
+    pub fn new(limit: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: AtomicUsize::new(0),
+            limit,
+            clock,
+            table: Mutex::default(),
+            whole_responses: Arc::default(),
+        })
+    }
+
     /// Returns whether another response may be created. Makes space by dropping responses that were
     /// unread for too long.
     pub(crate) fn has_capacity(&self, now_micros: u64) -> bool {
-        if self.bytes.load(Ordering::Relaxed) < MAX_PENDING_RESPONSE_BYTES {
+        if self.bytes() < self.limit {
             return true;
         }
+        self.drop_old_responses(now_micros);
+        self.bytes() < self.limit
+    }
+
+    /// The bytes up to which large lookups get memory. The rest keeps small ones from being refused.
+    pub(super) const fn lookup_limit(&self) -> usize {
+        self.limit - self.limit / 16
+    }
+
+    /// Counts bytes of a response that is being built, if they fit. Makes space as
+    /// [`Self::has_capacity`] does.
+    pub(super) fn reserve(&self, count: usize) -> bool {
+        let add = |bytes: usize| Some(bytes + count).filter(|sum| *sum <= self.lookup_limit());
+        let try_add = || {
+            self.bytes
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+                .is_ok()
+        };
+        try_add() || {
+            self.drop_old_responses(self.clock.now().monotonic_micros());
+            try_add()
+        }
+    }
+
+    /// Stops counting bytes that were reserved.
+    pub(super) fn release(&self, count: usize) {
+        // Most lookups have none, and all threads share the counter.
+        if count > 0 {
+            self.bytes.fetch_sub(count, Ordering::Relaxed);
+        }
+    }
+
+    fn drop_old_responses(&self, now_micros: u64) {
         let mut table = self.table.lock();
         while let Some(oldest) = table.responses.first_entry()
             && now_micros.saturating_sub(oldest.get().created_at_micros) >= MIN_RETENTION_MICROS
@@ -188,7 +235,6 @@ impl PendingResponses {
             *response.slot.0.lock() = None;
             self.bytes.fetch_sub(response.bytes, Ordering::Relaxed);
         }
-        self.bytes.load(Ordering::Relaxed) < MAX_PENDING_RESPONSE_BYTES
     }
 
     /// Releases the permits of calls whose responses were unread for too long.
@@ -214,8 +260,9 @@ impl PendingResponses {
         drop(permits);
     }
 
-    /// Returns the bytes of all unread responses.
-    pub(crate) fn bytes(&self) -> usize {
+    /// Returns the bytes that count now.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 

@@ -66,7 +66,7 @@ impl Collector for AdmissionMetrics {
         )?;
         add_bytes(
             "atoll_pending_response_bytes",
-            "Bytes of responses that clients have not read yet",
+            "Bytes of large responses that are being built, and of responses that clients have not read yet",
             self.0.pending_responses().bytes(),
         )
     }

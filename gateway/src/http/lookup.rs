@@ -119,6 +119,7 @@ pub async fn lookup(
     let (request, deadline, style) = parse_lookup(gateway, caller, format, &text, &mut pending)?;
     drop(text);
     let response = gateway.lookup(caller, &request, deadline).await?.decode();
+    let _memory = gateway.count_conversion(format.estimate_bytes(&response))?;
     // Without rows, the features of the shared entity are one row.
     let row_count = if request.rows.is_empty() {
         1

@@ -8,6 +8,7 @@ use axum::{
     http::{header, request::Parts},
     response::{IntoResponse, Response},
 };
+use prost::Message as _;
 use proto::{conversion::value_text::encode_bytes, reason::ErrorReason};
 use std::sync::Arc;
 use wire::packed;
@@ -84,6 +85,14 @@ impl LookupFormat {
         (quality, precision)
     }
 
+    /// Estimates the memory of a response and of its copy in this format.
+    pub fn estimate_bytes(self, response: &packed::LookupResponse) -> usize {
+        match self {
+            Self::Json => estimate_converted_bytes(response, 16, 4),
+            Self::Npy | Self::Arrow => estimate_converted_bytes(response, 1, 1),
+        }
+    }
+
     /// Creates the response in a binary format. Headers contain what else is known about the lookup.
     pub fn new_response(self, response: &packed::LookupResponse, body: Vec<u8>) -> Response {
         let headers = [
@@ -116,6 +125,34 @@ impl FromRequestParts<Arc<Gateway>> for LookupFormat {
             ApiError::for_field(ErrorReason::NotAcceptable, "accept", message).into()
         })
     }
+}
+
+/// The size of an event time as text, with the string that holds it.
+const TIME_TEXT_BYTES: usize = 64;
+
+/// Estimates the memory of a response and of a copy in which each value takes `bytes_per_value`
+/// more, and numbers take `number_factor` times their size.
+pub fn estimate_converted_bytes(
+    response: &packed::LookupResponse,
+    bytes_per_value: usize,
+    number_factor: usize,
+) -> usize {
+    let column_bytes = |column: &packed::Column| {
+        let is_text = matches!(column.r#type(), packed::Type::String | packed::Type::Bytes);
+        let factor = if is_text { 1 } else { number_factor };
+        let row_count = if column.shared {
+            1
+        } else {
+            response.row_count as usize
+        };
+        let time_bytes = if column.times == 0 {
+            0
+        } else {
+            TIME_TEXT_BYTES
+        };
+        column.encoded_len() * (1 + factor) + row_count * (bytes_per_value + time_bytes)
+    };
+    2 * response.matrix.len() + response.columns.iter().map(column_bytes).sum::<usize>()
 }
 
 /// Encodes the matrix of a response as a file of numpy, in version 1.0 of its format.

@@ -5,6 +5,7 @@
 
 use super::staging::{ExceptionalRow, RowLayout, StagedRows};
 use crate::{
+    admission::LookupMemory,
     deadline::{Deadline, MonotonicInstant},
     trace::TraceContext,
 };
@@ -42,6 +43,26 @@ pub struct FetchRequest {
     pub max_staleness: Option<Duration>,
     pub deadline: Deadline,
     pub trace: Option<TraceContext>,
+    /// Counts the rows as they are read.
+    pub memory: LookupMemory,
+}
+
+/// The memory that reading a row needs besides its values: its request to the store, its location and
+/// its event time.
+const READ_BYTES_PER_ROW: usize = 64;
+
+impl FetchRequest {
+    /// The memory that is known before the rows are read: their bytes of fixed width, once staged and
+    /// once encoded.
+    #[must_use]
+    pub fn planned_bytes(&self) -> usize {
+        let group_bytes = |group: &EntityRead| {
+            let layouts = group.views.iter();
+            let row_bytes = layouts.map(|layout| 2 * layout.row_bytes() + READ_BYTES_PER_ROW);
+            group.keys.len() * row_bytes.sum::<usize>()
+        };
+        self.groups.iter().map(group_bytes).sum()
+    }
 }
 
 /// Keys of one entity, and the views to read for each of them. All views have the same residency.
@@ -186,6 +207,13 @@ pub struct EntityRows {
 }
 
 impl NodeRows {
+    /// The sum of [`StagedRows::unplanned_bytes`].
+    #[must_use]
+    pub fn unplanned_bytes(&self) -> usize {
+        let views = self.groups.iter().flat_map(|rows| &rows.views);
+        views.map(StagedRows::unplanned_bytes).sum()
+    }
+
     /// Removes the rows of some shards. `should_retain` receives the index of a shard in
     /// [`FetchRequest::shards`], and returns whether its rows stay.
     pub fn retain_shards(

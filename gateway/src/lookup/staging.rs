@@ -297,6 +297,17 @@ impl StagedRows {
         &self.variable_bytes
     }
 
+    /// The memory that depends on the content of the rows: values of variable length, once staged and
+    /// once encoded, and the cells of exceptional rows.
+    #[must_use]
+    pub fn unplanned_bytes(&self) -> usize {
+        let cells = self.exceptional_rows.iter().map(|(_, row)| match row {
+            ExceptionalRow::Cells(cells) => size_of_val(cells.as_slice()),
+            ExceptionalRow::Absent | ExceptionalRow::Unavailable => 0,
+        });
+        2 * self.variable_bytes.len() + cells.sum::<usize>()
+    }
+
     /// Returns the value of a column. It is zero or empty if the row has none. `None` if the staged
     /// bytes are malformed.
     #[must_use]

@@ -478,12 +478,8 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
         std::sync::Arc::clone(&harness.clock) as std::sync::Arc<dyn proto::environment::Clock>;
     let rows = std::sync::Arc::clone(&harness.rows)
         as std::sync::Arc<dyn gateway::lookup::fetch::ReplicaReader>;
-    let lookups = gateway::lookup::LookupExecutor::new(
-        rows,
-        clock,
-        "eu".into(),
-        gateway::admission::PendingRequests::default(),
-    );
+    let responses = gateway::admission::CallMemory::largest(&clock).responses;
+    let lookups = gateway::lookup::LookupExecutor::new(rows, clock, "eu".into(), responses);
     let catalog = harness.gateway.catalog().unwrap();
     let response = lookups.lookup(&catalog, request, Deadline(u64::MAX), None);
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -10,7 +10,7 @@ use arrow_array::{Array, RecordBatch, cast::AsArray, types::*};
 use arrow_ipc::reader::StreamReader;
 use axum::{body::Body, http::Request};
 use gateway::{
-    admission::{MAX_PENDING_REQUEST_BYTES, PendingRequests},
+    admission::{LookupMemory, PendingResponses},
     deadline::Deadline,
     lookup::{LookupExecutor, fetch::ReplicaReader},
 };
@@ -217,14 +217,14 @@ async fn matrix_has_a_maximum_size() {
 }
 
 #[tokio::test]
-async fn large_matrix_is_refused_while_requests_fill_the_memory() {
+async fn large_matrix_is_refused_while_other_lookups_fill_the_memory() {
     let harness = GatewayHarness::new();
-    let pending_requests = PendingRequests::default();
+    let responses = PendingResponses::new(16 << 20, Arc::clone(&harness.clock) as Arc<dyn Clock>);
     let lookups = LookupExecutor::new(
         Arc::clone(&harness.rows) as Arc<dyn ReplicaReader>,
         Arc::clone(&harness.clock) as Arc<dyn Clock>,
         "eu".into(),
-        pending_requests.clone(),
+        Arc::clone(&responses),
     );
     let catalog = harness.gateway.catalog().unwrap();
     let ids: Vec<u8> = (0..ROWS_PER_LOOKUP as i64)
@@ -244,15 +244,15 @@ async fn large_matrix_is_refused_while_requests_fill_the_memory() {
         matrix: packed::MatrixType::Float64.into(),
         ..Default::default()
     };
-    let mut others = pending_requests.start();
-    others.add_bytes(MAX_PENDING_REQUEST_BYTES).unwrap();
+    let others = LookupMemory::new(&responses);
+    others.add(15 << 20).unwrap();
     let lookup = || lookups.lookup(&catalog, &request, Deadline(u64::MAX), None);
     let refused = lookup().await.err().unwrap();
     assert_eq!(refused.reason, ErrorReason::Overloaded);
     drop(others);
     let matrix = lookup().await.ok().unwrap().response.decode().matrix;
     assert_eq!(matrix.len(), ROWS_PER_LOOKUP * 2 * 8);
-    assert_eq!(pending_requests.bytes(), 0);
+    assert_eq!(responses.bytes(), 0);
 }
 
 /// Posts a lookup with a header `Accept`. Returns the status, the headers and the body.

@@ -41,6 +41,7 @@ use data_plane::{
 };
 use gateway::{
     ClientTraffic, FeastCompatibility, FeastConfig, Gateway, Readiness, access::AccessGuard,
+    admission::CallMemory,
 };
 use proto::{id::ClusterId, limits::MESSAGE_BYTES};
 use raft::group::BlockingExecutor;
@@ -54,6 +55,7 @@ use wire::v1::admin_service_server::AdminServiceServer;
 pub(super) struct GatewayStartup<'a> {
     settings: &'a NodeConfig,
     components: &'a Components,
+    call_memory: &'a CallMemory,
     cluster: ClusterId,
     max_offset: Duration,
     guard: AccessGuard,
@@ -80,6 +82,7 @@ pub(super) fn prepare<'a>(
     let gateway = GatewayStartup {
         settings,
         components,
+        call_memory: environment.call_memory,
         cluster: cluster.id,
         max_offset: global.catalog().max_offset(),
         guard,
@@ -245,7 +248,10 @@ impl GatewayStartup<'_> {
         let replicas = Arc::new(replicas.with_remote_row_cache(self.remote_row_cache(runtime)));
         runtime.peers.register(
             PeerCall::FetchFromOtherRegion,
-            Arc::new(CrossRegionFetchHandler::new(Arc::clone(&replicas))),
+            Arc::new(CrossRegionFetchHandler::new(
+                Arc::clone(&replicas),
+                Arc::clone(&self.call_memory.responses),
+            )),
         );
         gateway::GatewayDependencies {
             region: runtime.region.name(),
@@ -267,6 +273,7 @@ impl GatewayStartup<'_> {
             cluster: admin,
             clock: Arc::clone(clock),
             entropy: Arc::clone(&self.components.entropy),
+            memory: self.call_memory.clone(),
             guard: self.guard.clone(),
             readiness,
             metrics,

@@ -96,6 +96,7 @@ pub(super) fn connect(
         settings,
         components,
         clocks,
+        ..
     }: NodeEnvironment<'_>,
     storage: &dyn NodeStorage,
     listener: Box<dyn Listener>,

@@ -312,7 +312,14 @@ fn register_read_handlers(
     let cluster = me.cluster.cluster();
     let cluster = cluster.expect("a node with metadata belongs to a cluster");
     let slow_threshold = environment.settings.log.slow_lookup();
-    let handler = FetchHandler::new(cluster, local_shard_reader.clone(), slow_threshold, clock);
+    let responses = Arc::clone(&environment.call_memory.responses);
+    let handler = FetchHandler::new(
+        cluster,
+        local_shard_reader.clone(),
+        responses,
+        slow_threshold,
+        clock,
+    );
     peers.register(PeerCall::Fetch, Arc::new(handler));
     let scans = ScanHandler::new(
         Arc::clone(store),

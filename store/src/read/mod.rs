@@ -36,6 +36,10 @@ const ROWS_PER_GROUP: usize = 64;
 /// The largest number of rows of one shard whose index entries are prefetched.
 const MAX_PREFETCHED_ENTRIES: usize = 1_024;
 
+/// About how many bytes are read from the device at once. The records of a batch can be far larger
+/// than what its sink keeps of them.
+const COLD_READ_BYTES: usize = 2 << 20;
+
 /// A request for one row.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRequest<'a> {
@@ -243,13 +247,35 @@ impl Store {
         cold: ColdRows,
         sink: &mut impl RowSink,
     ) {
-        let mut newest_records: Vec<(usize, NewestRecord)> = Vec::with_capacity(cold.0.len());
+        let mut bytes = 0;
+        let is_last_of_read = |(_, candidates): &(usize, RecordCandidates)| {
+            let lengths = candidates.iter().map(|(_, location)| location.length());
+            bytes += lengths.sum::<usize>();
+            let is_last = bytes >= COLD_READ_BYTES;
+            if is_last {
+                bytes = 0;
+            }
+            is_last
+        };
+        for rows in cold.0.split_inclusive(is_last_of_read) {
+            self.read_from_device(requests, views, rows, sink);
+        }
+    }
+
+    fn read_from_device(
+        &self,
+        requests: &[ReadRequest<'_>],
+        views: &[ViewId],
+        rows: &[(usize, RecordCandidates)],
+        sink: &mut impl RowSink,
+    ) {
+        let mut newest_records: Vec<(usize, NewestRecord)> = Vec::with_capacity(rows.len());
         let mut pending_candidates = Vec::new();
         let mut reads = Vec::new();
-        for (request_index, candidates) in cold.0 {
+        for &(request_index, ref candidates) in rows {
             let row = newest_records.len();
             newest_records.push((request_index, NewestRecord::default()));
-            for (tracked, location) in candidates {
+            for &(ref tracked, location) in candidates {
                 let file = tracked.segment.file().map(Arc::clone);
                 match file {
                     Ok(file) => {
@@ -266,14 +292,7 @@ impl Store {
                     Err(error) => {
                         let (request, newest) =
                             (&requests[request_index], &mut newest_records[row].1);
-                        self.check_candidate(
-                            request,
-                            views,
-                            &tracked,
-                            location,
-                            Err(error),
-                            newest,
-                        );
+                        self.check_candidate(request, views, tracked, location, Err(error), newest);
                     }
                 }
             }

@@ -70,6 +70,7 @@ fn fetch() -> Arc<FetchRequest> {
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(u64::MAX),
+        memory: LookupMemory::default(),
         trace: Some(TraceContext::from_bytes(*b"0123456789abcdefghijklmno")),
     })
 }

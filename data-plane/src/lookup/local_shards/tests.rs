@@ -222,6 +222,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(u64::MAX),
+        memory: LookupMemory::default(),
         trace: None,
     });
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);

@@ -118,6 +118,7 @@ fn fetch(views: &[ViewId]) -> FetchRequest {
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(0),
+        memory: gateway::admission::LookupMemory::default(),
         trace: None,
     }
 }

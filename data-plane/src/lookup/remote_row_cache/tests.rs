@@ -97,6 +97,7 @@ fn fetch(customers: std::ops::Range<i64>) -> Arc<FetchRequest> {
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(u64::MAX),
+        memory: gateway::admission::LookupMemory::default(),
         trace: None,
     })
 }

@@ -49,6 +49,7 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
         token: Bytes::new(),
         max_staleness: max_staleness_micros.map(Duration::from_micros),
         deadline: Deadline(u64::MAX),
+        memory: gateway::admission::LookupMemory::default(),
         trace: None,
     })
 }

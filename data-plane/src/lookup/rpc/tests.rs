@@ -108,6 +108,7 @@ async fn fetch_from(
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(u64::MAX),
+        memory: LookupMemory::default(),
         trace: None,
     });
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);

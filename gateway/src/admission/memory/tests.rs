@@ -1,7 +1,7 @@
 //! Tests how requests and unread responses are counted, and what happens when memory is full.
 
 use super::*;
-use crate::admission::{RejectionMetrics, RequestClass};
+use crate::admission::{LookupMemory, RejectionMetrics, RequestClass};
 use http_body_util::BodyExt as _;
 use proto::environment::{Clock, ClockReading};
 use std::{sync::atomic::AtomicU64, time::Duration};
@@ -188,4 +188,20 @@ async fn old_unread_responses_are_dropped_when_memory_is_full() {
         0,
         "each response is subtracted once"
     );
+}
+
+#[tokio::test]
+async fn old_unread_response_makes_room_for_a_large_lookup() {
+    let clock = Arc::<SteppedClock>::default();
+    let controller = AdmissionController::new(
+        Arc::clone(&clock) as Arc<dyn Clock>,
+        RejectionMetrics::default(),
+    );
+    let half = MAX_PENDING_RESPONSE_BYTES / 2;
+    let mut unread = TrackedResponseBody::new(&controller, half, None, Body::from("a response"));
+    let start_lookup = || LookupMemory::new(controller.pending_responses()).add(half);
+    assert!(start_lookup().is_err());
+    clock.0.store(MIN_RETENTION_MICROS, Ordering::Relaxed);
+    start_lookup().unwrap();
+    assert!(unread.frame().await.unwrap().is_err());
 }

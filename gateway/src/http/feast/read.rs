@@ -10,6 +10,7 @@ use super::{
 use crate::{
     FeastCompatibility, Gateway,
     catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
+    http::lookup_format::estimate_converted_bytes,
     http::{
         lookup::new_typed_key_column,
         values::{ColumnValues, JsonStyle},
@@ -365,6 +366,8 @@ async fn look_up(
     };
     let response = gateway.lookup(&call.caller, &request, None).await?;
     let response = response.decode();
+    // Each number becomes a JSON value of 32 bytes before it becomes text.
+    let _memory = gateway.count_conversion(estimate_converted_bytes(&response, 16, 10))?;
     let columns = response.columns.iter();
     columns
         .map(|column| convert_column(column, &response, call.compat))

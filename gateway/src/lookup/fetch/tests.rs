@@ -35,6 +35,7 @@ fn fetch() -> FetchRequest {
         token: Bytes::new(),
         max_staleness: None,
         deadline: Deadline(0),
+        memory: LookupMemory::default(),
         trace: None,
     }
 }

@@ -330,6 +330,9 @@ impl GatewayHarness {
             cluster: Arc::new(SingleNodeCluster),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             entropy: Arc::new(SequentialEntropy(AtomicU64::new(1))),
+            memory: gateway::admission::CallMemory::largest(
+                &(Arc::clone(&clock) as Arc<dyn Clock>),
+            ),
             guard: AccessGuard::unrestricted(Arc::clone(&clock) as Arc<dyn Clock>),
             readiness: readiness_receiver,
             metrics: prometheus_client::registry::Registry::default(),
