@@ -14,6 +14,7 @@ mod memory;
 mod metrics;
 mod queue;
 pub mod quota;
+mod scans;
 mod start_limiter;
 
 pub use lookup_memory::{LookupMemory, LookupMemoryError};
@@ -24,6 +25,7 @@ pub use memory::{
 pub(crate) use memory::{ResponseSize, TrackedResponseBody};
 pub(crate) use metrics::AdmissionMetrics;
 pub use metrics::RejectionMetrics;
+pub use scans::MAX_SCANS;
 pub(crate) use start_limiter::StartLimiter;
 
 use crate::{api_method::ApiMethod, deadline::MonotonicInstant, error::ApiError};
@@ -37,6 +39,7 @@ use queue::{
     AdmissionQueue, AdmissionQueueConfig, ConcurrencyLimitConfig, DequeuedCalls, LoadSample,
     QueueDecision, QueueTicket,
 };
+use scans::ScanLimiter;
 use std::{
     future::Future,
     pin::Pin,
@@ -63,6 +66,8 @@ pub enum EndpointLoad {
     Write,
     /// Each message is a write. The messages are admitted one by one, not the call.
     WriteStream,
+    /// The calls run for as long as their clients read, and have a limit of their own.
+    Scan,
 }
 
 /// A class of calls with its own concurrency limit and queue.
@@ -99,10 +104,10 @@ impl RequestClass {
         }
     }
 
-    /// Returns the class in which a call is admitted, or `None` if it needs no admission.
+    /// Returns the class in which a call is admitted, or `None` if it is in none.
     pub(crate) fn for_endpoint(load: EndpointLoad, headers: &HeaderMap) -> Option<Self> {
         match load {
-            EndpointLoad::Unrestricted | EndpointLoad::WriteStream => None,
+            EndpointLoad::Unrestricted | EndpointLoad::WriteStream | EndpointLoad::Scan => None,
             EndpointLoad::Lookup => Some(Self::Lookup),
             EndpointLoad::Write => Some(Self::for_writes(headers)),
         }
@@ -168,6 +173,8 @@ enum AdmissionSignal {
 pub struct CallMemory {
     pub requests: PendingRequests,
     pub responses: Arc<PendingResponses>,
+    /// The number of scans that may run at once.
+    pub max_scans: usize,
 }
 
 impl CallMemory {
@@ -177,6 +184,7 @@ impl CallMemory {
         Self {
             requests: PendingRequests::default(),
             responses: PendingResponses::new(MAX_PENDING_RESPONSE_BYTES, Arc::clone(clock)),
+            max_scans: MAX_SCANS,
         }
     }
 }
@@ -189,6 +197,7 @@ pub struct AdmissionController {
     start_limiter: StartLimiter,
     pending_requests: PendingRequests,
     pending_responses: Arc<PendingResponses>,
+    scans: ScanLimiter,
     /// When the last lookup or write arrived.
     last_foreground_micros: AtomicU64,
     clock: Arc<dyn Clock>,
@@ -244,6 +253,7 @@ impl AdmissionController {
             start_limiter: StartLimiter::default(),
             pending_requests: memory.requests,
             pending_responses: memory.responses,
+            scans: ScanLimiter::new(memory.max_scans),
             last_foreground_micros: AtomicU64::new(0),
             clock,
             rejections,

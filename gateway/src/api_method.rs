@@ -12,7 +12,7 @@ pub enum ApiMethod {
     Write,
     /// `Delete`
     Delete,
-    /// Any other method. Only calls that access control refuses are counted.
+    /// Any other method. Only calls that access control or admission control refuses are counted.
     Other,
 }
 
@@ -33,7 +33,7 @@ impl ApiMethod {
         match self {
             Self::Lookup => LOOKUP_ERRORS,
             Self::Write | Self::Delete => WRITE_ERRORS,
-            Self::Other => &[],
+            Self::Other => &[ErrorReason::Overloaded],
         }
     }
 }

@@ -459,7 +459,7 @@ impl Gateway {
 
     /// Scans one part (shard) of a view's rows.
     pub async fn scan(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         request: &packed::ScanRequest,
     ) -> Result<BoxStream<'static, Result<packed::ScanPage, ApiError>>, ApiError> {
@@ -467,14 +467,30 @@ impl Gateway {
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let catalog = self.catalog()?;
         let scan = ShardScan::begin(&catalog, request, Arc::clone(&self.scanner), now).await?;
-        let pages = stream::unfold(Some(scan), |scan| async move {
-            let mut scan = scan?;
-            match scan.next().await {
-                Ok(page) => Some((Ok(page?), Some(scan))),
-                Err(failure) => Some((Err(failure), None)),
-            }
+        let state = (scan, Arc::clone(self), request.project.clone());
+        let pages = stream::try_unfold(state, |(mut scan, gateway, project)| async move {
+            let Some(page) = scan.next().await? else {
+                return Ok(None);
+            };
+            gateway.wait_for_quota(&project, &page).await?;
+            Ok(Some((page, (scan, gateway, project))))
         });
         Ok(pages.boxed())
+    }
+
+    /// Delays a page of a scan until the project's quota allows it.
+    async fn wait_for_quota(&self, project: &str, page: &packed::ScanPage) -> Result<(), ApiError> {
+        let catalog = self.catalog()?;
+        let Some(project) = catalog.project_quota(project) else {
+            return Ok(());
+        };
+        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
+        let bytes = page.encoded_len() as u64;
+        let delay = self.quotas.delay_page(project, bytes, now, gateways)?;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
     }
 
     async fn lookup_within_quota(

@@ -33,7 +33,7 @@ pub enum QuotaCommand {
         #[arg(long, value_name = "N")]
         rows_per_second: Option<QuotaLimit<u64>>,
         /// Bytes of write requests and lookup responses per second, for example 20MiB, or `none`
-        /// for no limit
+        /// for no limit; exports may read as much in addition
         #[arg(long, value_name = "SIZE")]
         bytes_per_second: Option<QuotaLimit<ByteSize>>,
         /// Rows that the project may store in a region, for example 500M, or `none` for no limit

@@ -123,3 +123,21 @@ fn invalid_quota_is_refused_with_a_reason() {
         "would refuse everything",
     );
 }
+
+#[test]
+fn quota_on_bytes_applies_to_exports() {
+    let node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    assert_eq!(write_rows(&node, 5_000).0, 200);
+    // The first page takes the quota of minutes, so the next one cannot wait for it.
+    node.atoll(&["quota", "set", "lab", "--bytes-per-second", "1"])
+        .expect_success();
+    let folder = node.file("export");
+    let to = folder.to_str().unwrap();
+    let export = ["export", "--project", "lab", "--view", "state", "--to", to];
+    node.atoll(&export)
+        .expect_failure(1, &["quota of 1 bytes a second"]);
+    node.atoll(&["quota", "set", "lab", "--bytes-per-second", "100KiB"])
+        .expect_success();
+    node.atoll(&export).expect_success();
+}

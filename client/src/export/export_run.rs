@@ -15,6 +15,7 @@ use crate::{
 use arrow_schema::Field;
 use bytes::Bytes;
 use net::object_location::{ObjectLocation, ObjectStoreError};
+use proto::reason::ErrorReason;
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -26,6 +27,10 @@ use wire::v1;
 const MAX_ATTEMPTS: u32 = 5;
 /// The pause before the first retry. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// How long a shard is requested again while the gateway runs too many scans. Then the export fails.
+const MAX_OVERLOAD_WAIT: Duration = Duration::from_mins(10);
+/// The pause before such a request.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for one page from the gateway.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -242,7 +247,9 @@ impl ExportRun<'_> {
                 Ok(done) => return Ok(done),
                 Err(ShardExportError::Fatal(error)) => return Err(error),
                 Err(ShardExportError::Client(cause))
-                    if attempt == MAX_ATTEMPTS || !cause.is_retryable() =>
+                    if attempt == MAX_ATTEMPTS
+                        || !cause.is_retryable()
+                        || cause.reason() == Some(ErrorReason::Overloaded) =>
                 {
                     return Err(ExportError::Client { part, cause });
                 }
@@ -267,7 +274,15 @@ impl ExportRun<'_> {
             part,
             since_us: self.options.since_us.map(i64::cast_unsigned),
         };
-        let pages = self.gateways.scan(request, PAGE_TIMEOUT).await;
+        let started = Instant::now();
+        let pages = loop {
+            let pages = self.gateways.scan(request.clone(), PAGE_TIMEOUT).await;
+            let reason = pages.as_ref().err().and_then(ClientError::reason);
+            if reason != Some(ErrorReason::Overloaded) || started.elapsed() >= MAX_OVERLOAD_WAIT {
+                break pages;
+            }
+            tokio::time::sleep(OVERLOAD_PAUSE).await;
+        };
         let mut pages = pages.map_err(ShardExportError::Client)?;
         let mut files =
             ParquetFileBuilder::new(Arc::clone(self.columns.schema()), self.options.file_bytes);

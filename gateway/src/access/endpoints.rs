@@ -54,7 +54,7 @@ impl Endpoint {
                 ApiMethod::Delete
             }
             EndpointLoad::Write | EndpointLoad::WriteStream => ApiMethod::Write,
-            EndpointLoad::Unrestricted => ApiMethod::Other,
+            EndpointLoad::Unrestricted | EndpointLoad::Scan => ApiMethod::Other,
         }
     }
 }
@@ -122,7 +122,7 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.FeatureService/Delete", InProject(Write))
         .with_load(EndpointLoad::Write),
     audited_grpc_endpoint("/atoll.v1.FeatureService/Erase", InProject(Administer)),
-    grpc_endpoint("/atoll.v1.FeatureService/Scan", InProject(Read)),
+    grpc_endpoint("/atoll.v1.FeatureService/Scan", InProject(Read)).with_load(EndpointLoad::Scan),
     grpc_endpoint("/atoll.v1.RegistryService/Plan", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.RegistryService/Apply", InProject(Define)),
     grpc_endpoint("/atoll.v1.RegistryService/Get", InProject(See)),

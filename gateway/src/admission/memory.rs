@@ -169,7 +169,7 @@ struct PendingResponse {
 /// Holds a response; empty once the response was dropped.
 struct ResponseSlot(Mutex<Option<ResponseContent>>);
 
-struct ResponseContent {
+pub(super) struct ResponseContent {
     body: Body,
     /// The rest of the last frame of `body`, not handed to the connection yet.
     rest: Bytes,
@@ -311,10 +311,7 @@ impl TrackedResponseBody {
         permit: Option<AdmissionPermit>,
         body: Body,
     ) -> Self {
-        let content = ResponseContent {
-            body,
-            rest: Bytes::new(),
-        };
+        let content = ResponseContent::new(body);
         let slot = Arc::new(ResponseSlot(Mutex::new(Some(content))));
         let number =
             controller
@@ -335,11 +332,24 @@ impl Drop for TrackedResponseBody {
 }
 
 impl ResponseContent {
-    fn next(
+    pub(super) const fn new(body: Body) -> Self {
+        Self {
+            body,
+            rest: Bytes::new(),
+        }
+    }
+
+    pub(super) fn is_end(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    /// Returns the next frame for the connection.
+    pub(super) fn next(
         &mut self,
-        whole_responses: &Arc<()>,
+        responses: &PendingResponses,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let whole_responses = &responses.whole_responses;
         if self.rest.is_empty() {
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => frame,
@@ -375,9 +385,8 @@ impl HttpBody for TrackedResponseBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let whole_responses = &self.controller.pending_responses().whole_responses;
         match self.slot.0.lock().as_mut() {
-            Some(content) => content.next(whole_responses, context),
+            Some(content) => content.next(self.controller.pending_responses(), context),
             None => Poll::Ready(Some(Err(axum::Error::new(
                 "the client did not read the response in time, and the gateway dropped it to free memory",
             )))),
@@ -386,8 +395,7 @@ impl HttpBody for TrackedResponseBody {
 
     fn is_end_stream(&self) -> bool {
         let slot = self.slot.0.lock();
-        slot.as_ref()
-            .is_some_and(|content| content.rest.is_empty() && content.body.is_end_stream())
+        slot.as_ref().is_some_and(ResponseContent::is_end)
     }
 
     fn size_hint(&self) -> SizeHint {

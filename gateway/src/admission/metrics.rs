@@ -27,14 +27,14 @@ impl fmt::Debug for AdmissionMetrics {
 
 impl Collector for AdmissionMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let statuses = RequestClass::ALL.map(|class| (class, self.0.concurrency_status(class)));
+        let statuses =
+            RequestClass::ALL.map(|class| (class.as_str(), self.0.concurrency_status(class)));
+        let scans = ("scan", self.0.scans.status());
         let mut add_gauge = |name, help, value: fn(&super::ConcurrencyStatus) -> usize| {
             let kind = prometheus_client::metrics::MetricType::Gauge;
             let mut family = encoder.encode_descriptor(name, help, None, kind)?;
-            for (class, status) in &statuses {
-                let labels = ClassLabels {
-                    class: class.as_str(),
-                };
+            for (class, status) in statuses.iter().chain([&scans]) {
+                let labels = ClassLabels { class };
                 let gauge = ConstGauge::new(i64::try_from(value(status)).unwrap_or(i64::MAX));
                 gauge.encode(family.encode_family(&labels)?)?;
             }

@@ -16,6 +16,9 @@ const BURST_SECONDS: f64 = 1.0;
 /// The longest retry hint. The quota may be raised in the meantime.
 const MAX_RETRY: Duration = Duration::from_secs(10);
 
+/// The longest delay of a scan's page. `atoll export` waits 30 s for each.
+const MAX_PAGE_DELAY: Duration = Duration::from_secs(20);
+
 /// The units that quotas limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuotaUnit {
@@ -24,16 +27,19 @@ pub enum QuotaUnit {
     Rows,
     /// Bytes of write requests and of lookup responses.
     Bytes,
+    /// Bytes of scans. They have the same limit as other bytes, but a bucket of their own. Otherwise
+    /// an export would leave nothing for the project's lookups.
+    ScannedBytes,
 }
 
 impl QuotaUnit {
-    const ALL: [Self; 3] = [Self::Lookups, Self::Rows, Self::Bytes];
+    const ALL: [Self; 4] = [Self::Lookups, Self::Rows, Self::Bytes, Self::ScannedBytes];
 
     const fn as_str(self) -> &'static str {
         match self {
             Self::Lookups => "lookups",
             Self::Rows => "rows",
-            Self::Bytes => "bytes",
+            Self::Bytes | Self::ScannedBytes => "bytes",
         }
     }
 
@@ -41,7 +47,7 @@ impl QuotaUnit {
         match self {
             Self::Lookups => quota.lookups,
             Self::Rows => quota.rows,
-            Self::Bytes => quota.bytes,
+            Self::Bytes | Self::ScannedBytes => quota.bytes,
         }
     }
 }
@@ -101,6 +107,35 @@ impl QuotaLimiter {
             }
         }
         Ok(())
+    }
+
+    /// Subtracts a page of a scan, and returns how long it must wait until the quota covers the pages
+    /// before it. A scan is slowed down and not refused, because it would have to begin again.
+    pub fn delay_page(
+        &self,
+        project: ProjectQuota<'_>,
+        bytes: u64,
+        now_micros: u64,
+        gateways: usize,
+    ) -> Result<Duration, ApiError> {
+        let unit = QuotaUnit::ScannedBytes;
+        let Some(limit) = unit.limit(project.quota) else {
+            return Ok(Duration::ZERO);
+        };
+        let mut buckets_by_project = self.0.lock();
+        let buckets = buckets_by_project.entry(project.id).or_default();
+        buckets.set_quota(*project.quota);
+        let share = limit as f64 / gateways.max(1) as f64;
+        let bucket = &mut buckets.buckets[unit as usize];
+        bucket.refill(share, now_micros);
+        let delay = Duration::from_secs_f64(bucket.tokens.min(0.0).abs() / share);
+        if delay > MAX_PAGE_DELAY {
+            return Err(
+                quota_exceeded_error(project.name, unit, limit, gateways).retry_after(MAX_RETRY)
+            );
+        }
+        bucket.tokens -= bytes as f64;
+        Ok(delay)
     }
 
     /// Subtracts the usage of a call.
@@ -246,6 +281,32 @@ mod tests {
         check(9_001_000).unwrap();
         // Lookups have a bucket of their own.
         assert_eq!(lookups(&quotas, 0, 1, 50, 1), 50);
+    }
+
+    #[test]
+    fn pages_of_scans_are_delayed_and_leave_the_quota_of_other_calls() {
+        let (quotas, name) = (QuotaLimiter::default(), name());
+        let project = ProjectQuota {
+            id: ProjectId(1),
+            name: &name,
+            quota: &Quota {
+                bytes: Some(1_000),
+                ..QUOTA
+            },
+        };
+        let delay_at = |second: u64| {
+            let delay = quotas.delay_page(project, 11_000, second * 1_000_000, 1);
+            delay
+                .map(|delay| delay.as_secs())
+                .map_err(|error| error.reason)
+        };
+        assert_eq!(
+            [0, 0, 0, 5].map(delay_at),
+            [Ok(0), Ok(10), Err(ErrorReason::Quota), Ok(16)]
+        );
+        quotas
+            .check(project, &[QuotaUnit::Bytes], 5_000_000, 1)
+            .unwrap();
     }
 
     #[test]

@@ -13,8 +13,8 @@ use crate::{
         find_endpoint,
     },
     admission::{
-        AdmissionController, AdmissionDecision, AdmissionPermit, PendingRequest, RequestClass,
-        ResponseSize, TrackedResponseBody, overloaded_error,
+        AdmissionController, AdmissionDecision, AdmissionPermit, EndpointLoad, PendingRequest,
+        RequestClass, ResponseSize, TrackedResponseBody, overloaded_error,
     },
     body_time_limit::{MIN_TIME_LIMIT, time_limit, timeout_error},
     error::ApiError,
@@ -143,6 +143,11 @@ impl Middleware {
         let Some(class) = RequestClass::for_endpoint(endpoint.load, headers) else {
             let call_timeout = parse_timeout(headers);
             let response = run_after_yield(self.services.route(request));
+            let response = if endpoint.load == EndpointLoad::Scan {
+                Either::Left(run_scan(Arc::clone(&self.controller), response))
+            } else {
+                Either::Right(response)
+            };
             return Either::Right(match call_timeout {
                 None => Box::pin(response),
                 Some(call_timeout) => Box::pin(run_with_timeout(call_timeout, response)),
@@ -221,6 +226,18 @@ async fn run_with_timeout(
     tokio::time::timeout(timeout, response)
         .await
         .unwrap_or_else(|_| timeout_response())
+}
+
+async fn run_scan(
+    controller: Arc<AdmissionController>,
+    response: impl Future<Output = CallResult>,
+) -> CallResult {
+    let permit = match controller.admit_scan().await {
+        Ok(permit) => permit,
+        Err(failure) => return Ok(error_response(failure)),
+    };
+    let track = |pages| Body::new(controller.track_scan(permit, axum::body::Body::new(pages)));
+    Ok(response.await?.map(track))
 }
 
 async fn run_admitted(
