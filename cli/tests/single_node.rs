@@ -17,6 +17,7 @@ mod single_node {
     mod export;
     mod inspect;
     mod limited_resources;
+    mod memory_bound;
     mod merge;
     mod metrics;
     mod metrics_reference;

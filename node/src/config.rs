@@ -9,6 +9,7 @@
 mod cluster;
 mod credentials;
 mod loader;
+mod memory;
 mod node;
 #[cfg(test)]
 mod reference;
@@ -20,6 +21,7 @@ mod units;
 pub use cluster::{ClusterConfig, ClusterSection, RegionConfigFile, RegionSection};
 pub use credentials::{BrokerConfigError, CredentialFileError, broker_config};
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
+pub use memory::MemoryBudget;
 pub use node::{
     AdvertiseSection, ClusterJoinSection, CredentialsSection, CutOffReadiness, FeastCompat,
     FeastSection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password,

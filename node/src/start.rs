@@ -9,7 +9,7 @@ pub mod running_node;
 mod shard_runtime;
 
 use crate::{
-    config::{ClusterConfig, NodeConfig},
+    config::{ClusterConfig, MemoryBudget, NodeConfig},
     controllers::{region_activation, voter_manager::VoterManager},
     membership::{
         cluster_init,
@@ -29,7 +29,10 @@ use data_plane::{
     },
 };
 use futures::future::BoxFuture;
-use gateway::{Readiness, admission::CallMemory};
+use gateway::{
+    Readiness,
+    admission::{CallMemory, PendingRequests, PendingResponses},
+};
 use metadata_startup::MetadataStartup;
 use peer_runtime::PeerRuntime;
 use proto::{
@@ -55,6 +58,7 @@ struct NodeEnvironment<'a> {
     /// Their clock is monitored.
     components: &'a Components,
     clocks: &'a ClockOffsets,
+    memory: &'a MemoryBudget,
     call_memory: &'a CallMemory,
 }
 
@@ -108,17 +112,19 @@ async fn run(
     let clock = Arc::new(MonitoredClock::new(components.clock));
     components.clock = Arc::clone(&clock) as Arc<dyn Clock>;
     let components = &components;
+    let memory = &divide_memory(settings, components)?;
     let environment = NodeEnvironment {
         settings,
         components,
         clocks: &ClockOffsets::new(clock),
-        call_memory: &CallMemory::largest(&components.clock),
+        memory,
+        call_memory: &new_call_memory(memory, &components.clock),
     };
 
     // 1. Check the settings, and open the data directory.
     check_settings(settings)?;
     let mut background = BackgroundTasks::default();
-    let (storage, files) = open_data_directory(settings, components)?;
+    let (storage, files) = open_data_directory(environment)?;
     if storage.is_removed()? {
         return stay_removed(settings, components, &*storage).await;
     }
@@ -264,11 +270,34 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     }
 }
 
-/// Locks the data directory and opens its contents.
-fn open_data_directory(
+/// Divides the node's memory. Settings that exceed it are refused if they name `node.memory`. Others
+/// only cause a warning, because they may be older than that setting.
+fn divide_memory(
     settings: &NodeConfig,
     components: &Components,
+) -> Result<MemoryBudget, StartError> {
+    let memory = MemoryBudget::new(settings, components.max_memory_bytes);
+    match (memory.check(), settings.node.memory) {
+        (Ok(()), _) => {}
+        (Err(problem), Some(_)) => return Err(StartError::Setting(problem)),
+        (Err(problem), None) => tracing::warn!("the node may run out of memory: {problem}"),
+    }
+    Ok(memory)
+}
+
+fn new_call_memory(memory: &MemoryBudget, clock: &Arc<dyn Clock>) -> CallMemory {
+    CallMemory {
+        requests: PendingRequests::new(memory.requests as usize),
+        responses: PendingResponses::new(memory.responses as usize, Arc::clone(clock)),
+        max_scans: memory.scans as usize,
+    }
+}
+
+/// Locks the data directory and opens its contents.
+fn open_data_directory(
+    environment: NodeEnvironment<'_>,
 ) -> Result<(Arc<dyn NodeStorage>, NodeFiles), StartError> {
+    let (settings, components) = (environment.settings, environment.components);
     let new_node_id = NodeId(components.entropy.id());
     let storage = components
         .storage
@@ -281,7 +310,7 @@ fn open_data_directory(
         Arc::clone(&disk),
         store::StoreConfig {
             opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
-            ..store_settings(settings)
+            ..store_settings(settings, environment.memory)
         },
         store_id_candidates,
     )?;
@@ -309,18 +338,16 @@ fn open_data_directory(
     ))
 }
 
-fn store_settings(settings: &NodeConfig) -> store::StoreConfig {
-    let defaults = store::StoreConfig::default();
+fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreConfig {
     store::StoreConfig {
-        // Small segments are configured on machines with little memory.
-        tail_bytes: defaults.tail_bytes.min(settings.store.segment_bytes.0),
+        tail_bytes: memory.log_tail,
         segment_bytes: settings.store.segment_bytes.0,
         max_bytes: settings.store.max_bytes.0,
-        index_memory_bytes: settings.store.index_memory.0,
-        row_cache_bytes: settings.store.row_cache.0,
+        index_memory_bytes: memory.index,
+        row_cache_bytes: memory.row_cache,
         deduplication_window: settings.store.deduplication_window.0,
         erase_within: settings.store.erase_within.0,
-        ..defaults
+        ..store::StoreConfig::default()
     }
 }
 

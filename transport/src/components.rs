@@ -5,11 +5,13 @@
 
 mod datagrams;
 mod links;
+mod memory;
 mod recent_log;
 mod runtime;
 
 pub use datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket, UdpNetwork};
 pub use links::{LinkEndpoint, LinkNetwork, PlainLinkNetwork, QuicLinkNetwork};
+pub use memory::detect_memory_limit;
 pub use proto::environment::{Clock, ClockReading, Entropy};
 pub use recent_log::RecentLog;
 pub use runtime::{runtime_builder, wait_for_next_period};
@@ -44,6 +46,8 @@ pub struct Components {
     pub blocking: BlockingExecutor,
     /// The number of files and connections that the process may have open.
     pub max_open_files: u64,
+    /// The memory that the process may use, in bytes.
+    pub max_memory_bytes: u64,
     /// The bug that a test injects. Without the feature `injected-bugs` there is none.
     pub injected_bug: BugInjection,
 }
@@ -63,6 +67,7 @@ impl Components {
             topics: Arc::new(KafkaTopics),
             blocking: BlockingExecutor::Threads,
             max_open_files: raise_open_file_limit(),
+            max_memory_bytes: detect_memory_limit(),
             injected_bug: BugInjection::NONE,
         }
     }

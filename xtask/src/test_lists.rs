@@ -74,6 +74,7 @@ pub const LONG_TESTS: TestList = &[
             "interrupted_backup",
             "interrupted_export",
             "limited_resources::",
+            "node_stays_below_its_memory",
             "one_write_updates_ten_thousand",
             "rows_exported_to_files",
             "stalled_and_oversized_calls",

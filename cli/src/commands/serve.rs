@@ -5,12 +5,12 @@ use anyhow::anyhow;
 use clap::Args;
 use node::{
     NodeFailure, NodeRemovedError, RunningNode, StartError,
-    config::{self, ConfigError, NodeConfig},
+    config::{self, ConfigError, MemoryBudget, NodeConfig},
     single,
 };
 use std::{collections::BTreeMap, path::PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
-use transport::components::Components;
+use transport::components::{Components, detect_memory_limit};
 
 /// The arguments of `atoll serve`.
 #[derive(Debug, Clone, Args)]
@@ -57,6 +57,7 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         None => single_settings(&arguments)?,
     };
     if arguments.print_config {
+        let settings = MemoryBudget::new(&settings, detect_memory_limit()).fill_in(&settings);
         print!("{}", config::print_with_sources(&settings, &sources));
         return Ok(());
     }

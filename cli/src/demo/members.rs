@@ -239,6 +239,7 @@ impl ClusterLayout {
                 zone: directory_name.clone(),
                 roles,
                 data_dir: data_dir.join(directory_name),
+                memory: None,
                 when_cut_off: node::config::CutOffReadiness::default(),
             },
             listen: ListenSection::with_ports_from(self.first_port(member)),
@@ -252,7 +253,7 @@ impl ClusterLayout {
             tls: None,
             store: StoreSection {
                 segment_bytes: node::config::ByteSize(SEGMENT_BYTES),
-                row_cache: node::config::ByteSize(ROW_CACHE_BYTES),
+                row_cache: Some(node::config::ByteSize(ROW_CACHE_BYTES)),
                 ..StoreSection::default()
             },
         }

@@ -29,7 +29,7 @@ pub enum LookupMemoryError {
     )]
     Exhausted,
     #[error(
-        "the response needs more than the {limit} bytes of memory that this node has for responses; request fewer rows or features"
+        "the response needs more than the {limit} bytes of memory that this node has for responses; request fewer rows or features, or raise node.memory"
     )]
     TooLarge { limit: usize },
 }

@@ -29,7 +29,8 @@ use std::{
     time::Duration,
 };
 
-/// The limit for the memory of all large requests: four of the largest, or very many of usual size.
+/// The highest limit for the memory of all large requests: four of the largest, or very many of usual
+/// size.
 pub const MAX_PENDING_REQUEST_BYTES: usize = 256 << 20;
 /// The first bytes of a request are not counted, since the limit on concurrent calls suffices for
 /// small requests.
@@ -38,22 +39,42 @@ pub(super) const FREE_BYTES: usize = 64 << 10;
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The requests of a gateway. Clones share the count.
-#[derive(Debug, Clone, Default)]
-pub struct PendingRequests(Arc<AtomicUsize>);
+#[derive(Debug, Clone)]
+pub struct PendingRequests {
+    total: Arc<AtomicUsize>,
+    limit: usize,
+}
+
+impl Default for PendingRequests {
+    fn default() -> Self {
+        Self::new(MAX_PENDING_REQUEST_BYTES)
+    }
+}
 
 /// The memory of one request. It counts until this value is dropped.
 #[derive(Debug)]
 pub struct PendingRequest {
     total: Arc<AtomicUsize>,
+    limit: usize,
     bytes: usize,
 }
 
 impl PendingRequests {
+    /// Creates the count for requests that may take `limit` bytes together.
+    #[must_use]
+    pub fn new(limit: usize) -> Self {
+        Self {
+            total: Arc::default(),
+            limit,
+        }
+    }
+
     /// Starts to count a request.
     #[must_use]
     pub fn start(&self) -> PendingRequest {
         PendingRequest {
-            total: Arc::clone(&self.0),
+            total: Arc::clone(&self.total),
+            limit: self.limit,
             bytes: 0,
         }
     }
@@ -61,7 +82,7 @@ impl PendingRequests {
     /// The bytes that count now.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed)
     }
 }
 
@@ -83,12 +104,13 @@ impl PendingRequest {
         }
         let added = counted - counted_before;
         let total = self.total.fetch_add(added, Ordering::Relaxed) + added;
-        if total <= MAX_PENDING_REQUEST_BYTES {
+        if total <= self.limit {
             return Ok(());
         }
-        if counted > MAX_PENDING_REQUEST_BYTES {
+        if counted > self.limit {
             let message = format!(
-                "the request needs more than {MAX_PENDING_REQUEST_BYTES} bytes of memory; split it"
+                "the request needs more than {} bytes of memory; split it",
+                self.limit
             );
             return Err(ApiError::new(ErrorReason::TooLarge, message));
         }
@@ -109,8 +131,8 @@ impl Drop for PendingRequest {
     }
 }
 
-/// The limit for the bytes of responses that are being built or are unread: enough for a few of the
-/// largest, or for very many of usual size.
+/// The highest limit for the bytes of responses that are being built or are unread: enough for a few
+/// of the largest, or for very many of usual size.
 pub const MAX_PENDING_RESPONSE_BYTES: usize = 512 << 20;
 /// The minimum time for which an unread response is kept when the limit is reached.
 const MIN_RETENTION_MICROS: u64 = 10_000_000;

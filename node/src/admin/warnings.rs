@@ -181,7 +181,7 @@ impl WarningInputs<'_> {
             let names = self.node_names(affected.map(|(node, _)| *node));
             if !names.is_empty() {
                 output.push(format!(
-                    "the index of {names} {state} of all projects are refused with NEARLY_FULL; remove views, add nodes, or give the nodes more memory"
+                    "the index of {names} {state} of all projects are refused with NEARLY_FULL; remove views, add nodes, or raise node.memory or store.index_memory"
                 ));
             }
         }

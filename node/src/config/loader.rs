@@ -262,7 +262,7 @@ mod tests {
             "{printed}"
         );
         assert!(
-            printed.contains("index_memory = \"4GiB\"  # default"),
+            printed.contains("segment_bytes = \"64MiB\"  # default"),
             "{printed}"
         );
     }

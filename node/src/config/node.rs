@@ -185,6 +185,11 @@ pub struct NodeSection {
     pub roles: Vec<NodeRole>,
     /// The folder of all its data.
     pub data_dir: PathBuf,
+    /// The memory that the node may use, at least 512 MiB. Its index, caches and buffers follow from
+    /// it. Default: the limit of its control group (cgroup), or else
+    /// the memory of the machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<ByteSize>,
     /// What `/readyz` reports while the node reaches no other node of its region.
     #[serde(default)]
     pub when_cut_off: CutOffReadiness,
@@ -321,9 +326,13 @@ pub struct StoreSection {
     /// The disk space that the store may use. Writes that would exceed it are refused.
     pub max_bytes: ByteSize,
     /// The memory that the index may use. New keys are refused once three quarters are in use.
-    pub index_memory: ByteSize,
+    /// Default: what is left of `node.memory`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index_memory: Option<ByteSize>,
     /// The memory that the cache of frequently read rows may use. It is allocated as needed.
-    pub row_cache: ByteSize,
+    /// Default: a share of `node.memory`, at most 1 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub row_cache: Option<ByteSize>,
     /// The size of one segment file of the log.
     pub segment_bytes: ByteSize,
     /// When a write counts as durable: with `"fsync"` when it is on disk, with `"replicated"` when
@@ -364,8 +373,8 @@ impl Default for StoreSection {
     fn default() -> Self {
         Self {
             max_bytes: ByteSize(100 << 30),
-            index_memory: ByteSize(4 << 30),
-            row_cache: ByteSize(1 << 30),
+            index_memory: None,
+            row_cache: None,
             segment_bytes: ByteSize(64 << 20),
             durability: Durability::Fsync,
             sync_within: ConfigDuration(Duration::from_millis(100)),
@@ -381,8 +390,9 @@ impl Default for StoreSection {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct RemoteReadCacheSection {
-    /// Memory for cached rows.
-    pub memory: ByteSize,
+    /// Memory for cached rows. Default: a share of `node.memory`, at most 64 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<ByteSize>,
     /// Disk space for cached rows.
     pub disk: ByteSize,
 }
@@ -390,7 +400,7 @@ pub struct RemoteReadCacheSection {
 impl Default for RemoteReadCacheSection {
     fn default() -> Self {
         Self {
-            memory: ByteSize(64 << 20),
+            memory: None,
             disk: ByteSize(1 << 30),
         }
     }

@@ -25,6 +25,7 @@ pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
             zone: "local".into(),
             roles: vec![NodeRole::Node, NodeRole::Gateway, NodeRole::Voter],
             data_dir: data_dir.to_owned(),
+            memory: None,
             when_cut_off: CutOffReadiness::default(),
         },
         listen: ListenSection::with_ports_from(port),

@@ -8,7 +8,7 @@ use crate::{
         AdminHandler, debug_bundle::DebugBundle, lag_collector::LagCollector,
         registry_handler::RegistryHandler, row_explainer::RowExplainer, tokens::TokenHandler,
     },
-    config::{FeastCompat, NodeConfig, NodeRole},
+    config::{FeastCompat, MemoryBudget, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{access_guard, catalog_feed::CatalogFeed},
     membership::gossip::liveness::Liveness,
@@ -55,6 +55,7 @@ use wire::v1::admin_service_server::AdminServiceServer;
 pub(super) struct GatewayStartup<'a> {
     settings: &'a NodeConfig,
     components: &'a Components,
+    memory: &'a MemoryBudget,
     call_memory: &'a CallMemory,
     cluster: ClusterId,
     max_offset: Duration,
@@ -82,6 +83,7 @@ pub(super) fn prepare<'a>(
     let gateway = GatewayStartup {
         settings,
         components,
+        memory: environment.memory,
         call_memory: environment.call_memory,
         cluster: cluster.id,
         max_offset: global.catalog().max_offset(),
@@ -105,7 +107,7 @@ pub(super) fn prepare<'a>(
         tokens: TokenHandler::new(cluster.id, global, guard_revision),
         catalog_feed,
         clock_offsets: runtime.clocks.clone(),
-        debug_bundle: DebugBundle::new(settings, &components.clock),
+        debug_bundle: DebugBundle::new(&environment.memory.fill_in(settings), &components.clock),
         global: Arc::clone(global),
         regional: groups.regional.clone(),
         region: runtime.region.clone(),
@@ -289,7 +291,7 @@ impl GatewayStartup<'_> {
         let open_cache = || {
             RemoteRowCache::new(
                 RemoteRowCacheCapacity {
-                    memory_bytes: self.settings.remote_read_cache.memory.0,
+                    memory_bytes: self.memory.remote_read_cache,
                     disk_bytes: self.settings.remote_read_cache.disk.0,
                 },
                 folder,

@@ -41,6 +41,7 @@ pub fn build_components(
         topics: Arc::new(MemoryTopics::default()),
         blocking: BlockingExecutor::Inline,
         max_open_files: u64::MAX,
+        max_memory_bytes: 16 << 30,
         injected_bug: BugInjection::NONE,
     }
 }

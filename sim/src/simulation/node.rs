@@ -4,7 +4,7 @@
 use super::machine::SimulatedMachine;
 use node::{
     RunningNode, StartError,
-    config::{AdvertiseSection, ClusterConfig, Durability, NodeConfig, RegionSection},
+    config::{AdvertiseSection, ByteSize, ClusterConfig, Durability, NodeConfig, RegionSection},
     single,
 };
 use proto::name::Name;
@@ -26,7 +26,7 @@ const ROW_CACHE_BYTES: u64 = 32 << 10;
 pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
     let (mut node, mut config) = single::config(Path::new("a simulated machine"), GRPC_PORT);
     node.store.segment_bytes.0 = SEGMENT_BYTES;
-    node.store.row_cache.0 = ROW_CACHE_BYTES;
+    node.store.row_cache = Some(ByteSize(ROW_CACHE_BYTES));
     config.cluster.shards = SHARDS;
     (node, config)
 }
