@@ -12,6 +12,7 @@ mod region {
     mod full_disk;
     mod leaders;
     mod memory;
+    mod older_volumes;
     mod read_replicas;
     mod reads;
     mod slow_requests;

@@ -10,6 +10,7 @@ mod node_actions;
 mod node_operations;
 mod nodes;
 mod recover;
+mod recover_group;
 mod region_operations;
 mod regions;
 pub mod registry_handler;
@@ -131,12 +132,20 @@ impl AdminService for AdminHandler {
             "" => "dry run",
             _ => "accepting data loss",
         };
-        let description = format!(
-            "region {}, shards {:?}, {mode}",
-            recover_request.region, recover_request.shards
-        );
-        AuditNote::from_request(&request).write(description);
-        let response = self.recover_shards(request.get_ref()).await?;
+        let note = AuditNote::from_request(&request);
+        let v1::RecoverRequest {
+            region,
+            shards,
+            group,
+            ..
+        } = recover_request;
+        let response = if group.is_empty() {
+            note.write(format!("region {region}, shards {shards:?}, {mode}"));
+            self.recover_shards(recover_request).await?
+        } else {
+            note.write(format!("group {group}, {mode}"));
+            self.recover_group(recover_request).await?
+        };
         Ok(Response::new(response))
     }
 

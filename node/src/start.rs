@@ -39,7 +39,7 @@ use proto::{
     hlc::{Hlc, HybridClock},
     id::{ClusterId, NodeId, StoreId},
 };
-use raft::placement::RegisteredNode;
+use raft::placement::{Placement, RegisteredNode};
 use shard_runtime::ShardRuntime;
 use std::sync::Arc;
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
@@ -149,6 +149,11 @@ async fn run(
     )?;
     let me = node_registration::own_member(settings, &peering.me, files.store_id);
     let (failure_sender, registration_failure) = watch::channel(None);
+    let (local_node, failure) = (peering.me.clone(), failure_sender.clone());
+    background.spawn(async move {
+        let process_runs = local_node.security.process_runs();
+        failure.send_replace(Some(process_runs.wait_until_refused(local_node.node).await));
+    });
     background.spawn(node_registration::maintain_registration(
         groups.regional.clone(),
         me.clone(),
@@ -399,6 +404,9 @@ async fn join_cluster(
             storage.record_removal()?;
             return Err(NodeRemovedError(node).into());
         }
+        reason = peering.me.security.process_runs().wait_until_refused(node) => {
+            return Err(StartError::SecondProcess(reason));
+        }
         groups = startup.start_groups(&peering.groups, &mut init_requests, background) => groups?,
     };
     drop(init_requests);
@@ -407,9 +415,35 @@ async fn join_cluster(
     cluster_init::check_region(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_durability(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_security(settings, &registry, &peering.me).map_err(StartError::Setting)?;
+    check_segments(&files.store.0, &groups.regional.latest())?;
     pre_join_servers.stop().await;
     client_listeners.start_tls(storage, background)?;
     Ok((peering, groups, client_listeners, gossip_socket))
+}
+
+/// Refuses a store with missing segments if no other node could replace its shards. The files can
+/// be put back as long as nothing is written.
+fn check_segments(store: &Store, placement: &Placement) -> Result<(), StartError> {
+    let missing = store.missing_segments();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let segments: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let segments = segments.join(", ");
+    if placement
+        .nodes
+        .values()
+        .filter(|node| node.store.is_some())
+        .count()
+        == 1
+    {
+        return Err(StartError::MissingSegments(segments));
+    }
+    tracing::error!(
+        segments,
+        "segment files of the store are missing; all its shards are copied from other replicas"
+    );
+    Ok(())
 }
 
 /// Starts gossip as the node `me`.

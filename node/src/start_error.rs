@@ -26,6 +26,15 @@ pub enum StartError {
     /// Another node said that this one was removed. It has deleted its secrets.
     #[error(transparent)]
     Removed(#[from] NodeRemovedError),
+    /// Another process runs with this node's id.
+    #[error("{0}")]
+    SecondProcess(String),
+    /// The only store of the region has lost these segments.
+    #[error(
+        "these segments are missing from store/ in the data directory: {0}. No other node of the region has their rows. Put \
+         the files back; or, to continue without these rows, delete store/manifest-ID for each of these ids"
+    )]
+    MissingSegments(String),
     /// A setting is not valid.
     #[error("{0}")]
     Setting(String),

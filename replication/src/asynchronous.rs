@@ -93,7 +93,9 @@ impl AsynchronousReplica {
                 Ok(())
             }
             ReplicaMessageBody::Append(append) => {
-                self.receiver.on_append(core, ctx, append, effects)
+                self.receiver.on_append(core, ctx, append, effects)?;
+                self.needs_snapshot = core.damaged;
+                Ok(())
             }
             ReplicaMessageBody::RequestClosePromise {
                 session,
@@ -111,6 +113,9 @@ impl AsynchronousReplica {
             }
             ReplicaMessageBody::Ack(_)
             | ReplicaMessageBody::Mismatch(_)
+            | ReplicaMessageBody::Conflict { .. }
+            | ReplicaMessageBody::RequestLogEnd { .. }
+            | ReplicaMessageBody::LogEnd(_)
             | ReplicaMessageBody::Configuration(_)
             | ReplicaMessageBody::RequestConfiguration => {
                 effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::UnexpectedRole));
@@ -153,7 +158,7 @@ impl AsynchronousReplica {
         core.log.reset(ctx.budget, effects);
         core.freshness.reset();
         core.pending_snapshot = Some(PendingSnapshot { fence, session });
-        core.damaged = false;
+        (core.damaged, core.is_outdated) = (false, false);
         self.needs_snapshot = false;
         self.receiver.restart(core, session);
     }

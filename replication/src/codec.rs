@@ -85,6 +85,7 @@ fn put_configuration(out: &mut Vec<u8>, configuration: &ReplicaSetConfig) {
     out.extend(configuration.primary.process_run.0.to_le_bytes());
     out.extend((configuration.min_in_sync as u32).to_le_bytes());
     out.extend((configuration.replication_factor as u32).to_le_bytes());
+    out.extend(configuration.committed.0.to_le_bytes());
     let lists = [
         &configuration.in_sync,
         &configuration.joining,
@@ -110,6 +111,7 @@ fn read_configuration(reader: &mut ByteReader<'_>) -> Result<ReplicaSetConfig, D
         primary,
         min_in_sync,
         replication_factor,
+        committed: Position(reader.u64()?),
         in_sync: read_members(reader)?,
         joining: read_members(reader)?,
         read_replicas: read_members(reader)?,

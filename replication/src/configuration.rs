@@ -3,7 +3,7 @@
 //! The Raft group itself is in another crate. A replica proposes changes by compare-and-set and
 //! acts on committed configurations only.
 
-use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a configuration of a shard. Messages and acknowledgements count only under the token
@@ -38,6 +38,9 @@ pub struct ReplicaSetConfig {
     pub primary: PrimaryId,
     /// The replicas that must hold an entry before it is committed, the primary included.
     pub in_sync: Vec<ReplicaId>,
+    /// A position that was committed when a member last left the in-sync set. A member whose log
+    /// ends before it has lost entries, even if no other member is left to show that.
+    pub committed: Position,
     /// The least size of the in-sync set. Below it the primary refuses writes, and the set does not
     /// shrink further.
     pub min_in_sync: usize,

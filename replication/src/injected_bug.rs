@@ -8,6 +8,8 @@
 pub enum InjectedBug {
     /// A restarted primary continues in its old epoch.
     RestartKeepsEpoch,
+    /// A restarted replica assumes that its disk has everything that it acknowledged.
+    RestartedLogIsTrusted,
     /// A joining replica is proposed, but commits do not wait for it.
     JoiningReplicaNotRequired,
     /// A new primary commits the entries that it inherited without an entry of its own epoch.

@@ -28,11 +28,6 @@ pub const PROPOSAL_RETRY: MonotonicMicros = MonotonicMicros(500_000);
 /// An unneeded replica can be dropped after this time. If its shard returns soon, as happens around
 /// a restart, the rows are still there.
 pub const UNNEEDED_REPLICA_RETENTION: MonotonicMicros = MonotonicMicros(60_000_000);
-/// How long a restarted replica refuses lookups while it does not know whether all acknowledged
-/// writes are committed again. It learns this in a new epoch, which starts within 2 s even if the
-/// leader of the regional Raft group failed as well. Without a quorum no epoch starts, so after
-/// this time the replica answers with the rows that it has.
-pub const RECOVERY_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
 /// How long a replica remembers a request after it is committed: the deduplication window, and a
 /// minute because the clocks of clients and nodes differ.
 pub const REQUEST_RETENTION: MonotonicMicros = MonotonicMicros(660_000_000);

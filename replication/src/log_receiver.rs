@@ -3,7 +3,8 @@
 //!
 //! The central state is `matched`: the last position up to which this log is known to equal the log
 //! of this epoch's primary. The replica acknowledges and commits only entries up to there. Entries
-//! of an earlier epoch count only once they are compared with the primary's log.
+//! of an earlier epoch count only once they are compared with the primary's log. That includes
+//! committed ones: a primary with an older volume may lack them.
 
 use crate::{
     closed_timestamps::CloseRound,
@@ -22,7 +23,7 @@ use proto::{
     hlc::Hlc,
     id::{LogPosition, NodeId, Position},
 };
-use std::collections::VecDeque;
+use std::{cmp::Ordering, collections::VecDeque};
 
 #[derive(Debug)]
 struct ReceivedRound {
@@ -41,22 +42,25 @@ pub(crate) struct LogReceiver {
     promised: Hlc,
     last_complete_round: CompleteRound,
     acknowledged: Position,
+    /// Where the primary's log ended after it had heard from this process run. No earlier run can
+    /// have acknowledged more, so the log is validated once it matches through there.
+    validation_target: Option<Position>,
 }
 
 impl LogReceiver {
-    /// Starts to follow a primary. Entries that are committed here are committed there as well.
+    /// Starts to follow a primary.
     pub(crate) fn new(core: &ReplicaCore, primary: NodeId) -> Self {
-        let matched = core.log.committed().position;
         Self {
             primary,
             session: 0,
-            matched,
-            committed: matched,
+            matched: Position(0),
+            committed: core.log.committed().position,
             rounds: VecDeque::new(),
             promised_round: 0,
             promised: Hlc::ZERO,
             last_complete_round: CompleteRound::default(),
             acknowledged: Position(0),
+            validation_target: None,
         }
     }
 
@@ -91,14 +95,23 @@ impl LogReceiver {
             return Ok(());
         }
         self.session = append.session;
-        let follows_log = append.previous.position <= self.matched
+        let committed = core.log.committed();
+        let positions = append.entries.iter().map(LogEntry::log_position);
+        let mut positions = positions.chain([append.previous]);
+        if positions.any(|sent| contradicts(sent, committed)) && !core.trusts_any_disk() {
+            self.on_conflict(core, effects);
+            return Ok(());
+        }
+        let known = self.matched.max(committed.position);
+        let follows_log = append.previous.position <= known
             || core.log.epoch_at(append.previous.position) == Some(append.previous.epoch);
         if !follows_log {
-            self.send_mismatch(core, self.matched.next(), effects);
+            self.send_mismatch(core, known.next(), effects);
             return Ok(());
         }
         let has_written =
             self.append_entries(core, ctx, append.previous, append.entries, effects)?;
+        self.update_validation(core);
         self.committed = self.committed.max(append.committed);
         if append.last_complete_round.number > self.last_complete_round.number {
             self.last_complete_round = append.last_complete_round;
@@ -109,6 +122,27 @@ impl LogReceiver {
             self.acknowledge(core, ctx, effects);
         }
         Ok(())
+    }
+
+    /// Handles a primary whose log lacks entries that are committed here. This replica keeps them,
+    /// unless an operator has accepted their loss.
+    fn on_conflict(&self, core: &mut ReplicaCore, effects: &mut Vec<ReplicaEffect>) {
+        effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::ConflictingLog));
+        if core.log.incarnation() < core.fence().incarnation {
+            core.damaged = true;
+        } else {
+            let member = core.member();
+            core.send(
+                self.primary,
+                ReplicaMessageBody::Conflict { member },
+                effects,
+            );
+        }
+    }
+
+    fn update_validation(&self, core: &mut ReplicaCore) {
+        let target = self.validation_target;
+        core.is_validated |= target.is_some_and(|target| self.matched >= target);
     }
 
     /// Appends missing entries and truncates the log where it differs. Returns whether it wrote
@@ -190,7 +224,7 @@ impl LogReceiver {
 
     pub(crate) fn on_promise_request(
         &mut self,
-        core: &ReplicaCore,
+        core: &mut ReplicaCore,
         ctx: &mut StepContext<'_>,
         session: u32,
         round: CloseRound,
@@ -207,6 +241,10 @@ impl LogReceiver {
             return;
         }
         self.session = session;
+        if echo.is_some_and(|echo| echo.process_run == core.me.process_run) {
+            self.validation_target.get_or_insert(round.log_end);
+            self.update_validation(core);
+        }
         if self.rounds.len() == MAX_CLOSE_ROUNDS {
             self.rounds.pop_front();
         }
@@ -300,5 +338,16 @@ impl LogReceiver {
         *self = Self::new(core, self.primary);
         self.session = session;
         (self.promised_round, self.promised) = (promised_round, promised);
+    }
+}
+
+/// Whether a log that has the entry `sent` cannot have the entry `committed`. Epochs never fall
+/// within a log. A primary sends the first entry of its epoch before it commits anything, so a log
+/// that is too short shows itself by that entry.
+fn contradicts(sent: LogPosition, committed: LogPosition) -> bool {
+    match sent.position.cmp(&committed.position) {
+        Ordering::Less => sent.epoch > committed.epoch,
+        Ordering::Equal => sent.epoch != committed.epoch,
+        Ordering::Greater => false,
     }
 }

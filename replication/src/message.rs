@@ -42,6 +42,18 @@ pub enum ReplicaMessageBody {
     Ack(AppendAck),
     /// To the primary: the last append request does not follow this replica's log.
     Mismatch(LogMismatch),
+    /// To the primary: the sender has committed entries that the primary's log lacks.
+    Conflict {
+        /// The sender, identified by its disk.
+        member: ReplicaId,
+    },
+    /// From a primary that validates its log: a request to report where the receiver's log ends.
+    RequestLogEnd {
+        /// The in-sync member in question. The receiver's node may have another disk by now.
+        member: ReplicaId,
+    },
+    /// To the primary: the response to [`Self::RequestLogEnd`].
+    LogEnd(LogEndReport),
     /// A committed configuration.
     Configuration(ReplicaSetConfig),
     /// The sender does not know the receiver's fencing token and requests its configuration.
@@ -106,6 +118,21 @@ pub struct LogMismatch {
     pub resume_from: Position,
 }
 
+/// Where the log of an in-sync member ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEndReport {
+    /// The member that the primary asked for.
+    pub member: ReplicaId,
+    /// The sender's process run.
+    pub process_run: ProcessRunId,
+    /// The last entry. None if the member is damaged, or if its node no longer has its disk.
+    pub end: Option<LogPosition>,
+    /// Whether the log is known to have all committed entries.
+    pub is_validated: bool,
+    /// The sender has promised no larger timestamp.
+    pub hlc: Hlc,
+}
+
 /// Why a replica ignores a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IgnoreReason {
@@ -128,6 +155,8 @@ pub enum IgnoreReason {
     MalformedEntries,
     /// The store has lost data of the shard, or its log belongs to an earlier incarnation.
     UnusableLog,
+    /// The message contradicts entries that are committed here.
+    ConflictingLog,
     /// This replica is installing a snapshot.
     InstallingSnapshot,
     /// The primary is already sending what the message requests.
@@ -150,6 +179,7 @@ impl IgnoreReason {
             Self::OlderCloseRound => "older_close_round",
             Self::MalformedEntries => "malformed_entries",
             Self::UnusableLog => "unusable_log",
+            Self::ConflictingLog => "conflicting_log",
             Self::InstallingSnapshot => "installing_snapshot",
             Self::AlreadySending => "already_sending",
             Self::UnexpectedRole => "unexpected_role",

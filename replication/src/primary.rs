@@ -14,6 +14,7 @@ mod membership;
 mod open;
 mod peer;
 mod ship;
+mod validate;
 
 use crate::{
     closed_timestamps::CloseRound,
@@ -21,7 +22,8 @@ use crate::{
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
     event::ReplicaEvent,
-    message::{CompleteRound, IgnoreReason, ReplicaMessage, ReplicaMessageBody},
+    limits::PROPOSAL_RETRY,
+    message::{CompleteRound, IgnoreReason, LogEndReport, ReplicaMessage, ReplicaMessageBody},
     replica_core::ReplicaCore,
     write::{ReplyId, ShardWriteOutcome},
 };
@@ -41,7 +43,10 @@ pub(crate) struct Primary {
     /// The other replicas, by disk and not by node: the in-sync set may still include a wiped disk
     /// of a node that joins with a new one.
     peers: BTreeMap<ReplicaId, Peer>,
-    /// The position of the epoch entry. None until the clock permits the entry's timestamp.
+    /// Where the logs of the in-sync members end, as far as the validation of this log has asked.
+    log_ends: BTreeMap<ReplicaId, LogEndReport>,
+    /// The position of the epoch entry. None until the log is validated and the clock permits the
+    /// entry's timestamp.
     epoch_entry_position: Option<Position>,
     pending_replies: BTreeMap<Position, Vec<ReplyId>>,
     incomplete_rounds: VecDeque<SentCloseRound>,
@@ -74,6 +79,7 @@ impl Primary {
         let mut primary = Self {
             fence: core.fence(),
             peers: BTreeMap::new(),
+            log_ends: BTreeMap::new(),
             epoch_entry_position: None,
             pending_replies: BTreeMap::new(),
             incomplete_rounds: VecDeque::new(),
@@ -166,12 +172,18 @@ impl Primary {
         event: ReplicaEvent,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
+        if !core.is_validated && !core.damaged {
+            self.validate_log(core, ctx, &event, effects);
+        }
         // A primary does not append to a damaged log, which can happen if no other replica was
         // available to lead.
-        if self.epoch_entry_position.is_none() && !core.damaged {
+        if self.epoch_entry_position.is_none() && core.is_validated && !core.damaged {
             self.open(core, ctx, effects)?;
         }
         match event {
+            // No peer may follow a log that may lack committed entries.
+            ReplicaEvent::Message { .. } | ReplicaEvent::PeerUp(_) | ReplicaEvent::Tick
+                if !core.is_validated => {}
             ReplicaEvent::Write(write) => self.write(core, ctx, write, effects)?,
             ReplicaEvent::Remote(remote) => self.append_remote(core, ctx, remote, effects)?,
             ReplicaEvent::StreamCommand(residency, command) => {
@@ -214,6 +226,11 @@ impl Primary {
         Ok(())
     }
 
+    fn has_proposed_recently(&self, now: MonotonicMicros) -> bool {
+        self.proposed_at
+            .is_some_and(|at| now.since(at) < PROPOSAL_RETRY)
+    }
+
     fn on_message(
         &mut self,
         core: &mut ReplicaCore,
@@ -226,8 +243,17 @@ impl Primary {
             ReplicaMessageBody::Mismatch(mismatch) => {
                 self.on_mismatch(core, ctx, mismatch, effects);
             }
+            ReplicaMessageBody::Conflict { member } if self.peers.contains_key(&member) => {
+                core.mark_outdated();
+            }
+            ReplicaMessageBody::Conflict { .. } => {
+                effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::UnknownSender));
+            }
+            // The validation has ended.
+            ReplicaMessageBody::LogEnd(_) => {}
             // No other replica appends entries or closes timestamps in this epoch.
             ReplicaMessageBody::Append(_)
+            | ReplicaMessageBody::RequestLogEnd { .. }
             | ReplicaMessageBody::RequestClosePromise { .. }
             | ReplicaMessageBody::Configuration(_)
             | ReplicaMessageBody::RequestConfiguration => {

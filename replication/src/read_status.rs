@@ -10,7 +10,6 @@ use crate::{
     configuration::{FencingToken, ReplicaSetConfig},
     context::MonotonicMicros,
     deduplication::RequestKey,
-    limits::RECOVERY_TIMEOUT,
     replica::ReplicaProtocol,
     replica_core::{PendingSnapshot, ReplicaRole},
     streams::{DrainState, StreamHead},
@@ -81,21 +80,27 @@ impl ReplicaProtocol {
         self.core.log.hlc()
     }
 
-    /// Whether this replica may answer lookups: its rows are consistent, and it does not wait for
-    /// entries that will soon be committed again.
+    /// Whether this replica may answer lookups: its rows are consistent, and it has everything that
+    /// was acknowledged before this process started. Until it knows that, the end of its log may be
+    /// uncommitted or missing, and lookups would report acknowledged rows as absent.
     #[must_use]
-    pub fn is_readable(&self, now: MonotonicMicros) -> bool {
-        self.has_readable_rows() && !self.is_recovering(now)
+    pub fn is_readable(&self) -> bool {
+        self.has_readable_rows()
+            && (self.core.freshness.complete_as_of().is_some() || self.has_committed_in_epoch())
     }
 
-    /// After a restart the uncommitted end of the log must be committed again. Until then lookups
-    /// would miss rows that were acknowledged, and report them as absent.
-    fn is_recovering(&self, now: MonotonicMicros) -> bool {
-        let recovered_at = self.core.recovered_at;
-        let is_recent = recovered_at.is_some_and(|at| now.since(at) < RECOVERY_TIMEOUT);
-        is_recent
-            && self.core.freshness.complete_as_of().is_none()
-            && !self.has_committed_in_epoch()
+    /// Whether the log is known to have everything that earlier process runs acknowledged. Until
+    /// then no other member may leave the in-sync set, because it may be the only intact one.
+    #[must_use]
+    pub const fn is_validated(&self) -> bool {
+        self.core.is_validated && !self.core.damaged
+    }
+
+    /// Whether this replica is [damaged](Self::is_damaged) because its log ends before entries that
+    /// were committed.
+    #[must_use]
+    pub const fn is_outdated(&self) -> bool {
+        self.core.is_outdated
     }
 
     /// Whether this replica is primary and has committed an entry of its epoch, and therefore
@@ -126,7 +131,7 @@ impl ReplicaProtocol {
             ReplicaRole::Joining | ReplicaRole::ReadReplica => {
                 self.core.freshness.complete_as_of().is_some()
             }
-            // A primary that restarted is still a member and has all its rows.
+            // A primary that restarted is still a member.
             ReplicaRole::Idle => {
                 let config = self.core.configuration.as_ref();
                 config.is_some_and(|config| config.role_of(self.core.member()).is_some())

@@ -13,7 +13,7 @@ use crate::{
     injected_bug::{BugInjection, InjectedBug},
     log::ReplicaLog,
     log_receiver::LogReceiver,
-    message::{IgnoreReason, ReplicaMessage, ReplicaMessageBody},
+    message::{IgnoreReason, LogEndReport, ReplicaMessage, ReplicaMessageBody},
     primary::Primary,
     replica_core::{PendingSnapshot, ReplicaCore, ReplicaRole, ShardReplicaId},
     secondary::Secondary,
@@ -21,7 +21,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{LogPosition, NodeId, RegionId, ReplicaId},
+    id::{NodeId, RegionId, ReplicaId},
 };
 
 #[derive(Debug)]
@@ -50,15 +50,15 @@ impl ReplicaProtocol {
     ) -> Self {
         let log = ReplicaLog::open(recovered_log, ctx);
         ctx.observe(log.hlc());
-        let is_empty = log.end() == LogPosition::default();
         let core = ReplicaCore {
             me,
             configuration: None,
             log,
             freshness: ReplicaFreshness::default(),
-            recovered_at: (!is_empty).then_some(ctx.now.monotonic),
+            is_validated: false,
             pending_snapshot: None,
             damaged: false,
+            is_outdated: false,
             injected_bug: BugInjection::NONE,
         };
         let role = RoleState::Idle(IdleReplica::default());
@@ -67,8 +67,9 @@ impl ReplicaProtocol {
 
     /// Disables one rule, for a test. A [`BugInjection`] can disable rules only with the cargo
     /// feature `injected-bugs`.
-    pub const fn inject_bug(&mut self, bug: BugInjection) {
+    pub fn inject_bug(&mut self, bug: BugInjection) {
         self.core.injected_bug = bug;
+        self.core.is_validated |= self.core.trusts_any_disk();
     }
 
     /// Makes all later timestamps of this log exceed `hlc`, after the node's clock was
@@ -156,7 +157,9 @@ impl ReplicaProtocol {
         match event {
             ReplicaEvent::Durable { through } => self.core.log.update_synced(*through),
             ReplicaEvent::Written { through } => self.core.log.update_written(*through),
-            ReplicaEvent::StoreDamaged => self.core.damaged = true,
+            ReplicaEvent::StoreDamaged => {
+                (self.core.damaged, self.core.is_outdated) = (true, false)
+            }
             ReplicaEvent::SnapshotAborted => self.core.pending_snapshot = None,
             ReplicaEvent::SnapshotInstalled {
                 fence,
@@ -255,8 +258,14 @@ impl ReplicaProtocol {
         let receiver = match &message.body {
             ReplicaMessageBody::Append(append) => Some(append.member),
             ReplicaMessageBody::RequestClosePromise { member, .. } => Some(*member),
+            ReplicaMessageBody::RequestLogEnd { member } => {
+                self.report_log_end(ctx, from, *member, effects);
+                return Ok(());
+            }
             ReplicaMessageBody::Ack(_)
             | ReplicaMessageBody::Mismatch(_)
+            | ReplicaMessageBody::Conflict { .. }
+            | ReplicaMessageBody::LogEnd(_)
             | ReplicaMessageBody::Configuration(_)
             | ReplicaMessageBody::RequestConfiguration => None,
         };
@@ -265,6 +274,41 @@ impl ReplicaProtocol {
             return Ok(());
         }
         self.dispatch(ctx, ReplicaEvent::Message { from, message }, effects)
+    }
+
+    /// Answers in any role, because a node with a new disk has to say that `member` is lost.
+    fn report_log_end(
+        &self,
+        ctx: &StepContext<'_>,
+        primary: NodeId,
+        member: ReplicaId,
+        effects: &mut Vec<ReplicaEffect>,
+    ) {
+        let core = &self.core;
+        let is_intact = member == core.member() && !core.damaged;
+        let report = LogEndReport {
+            member,
+            process_run: core.me.process_run,
+            end: is_intact.then(|| core.log.end()),
+            is_validated: is_intact && core.is_validated,
+            hlc: ctx.clock.last(),
+        };
+        core.send(primary, ReplicaMessageBody::LogEnd(report), effects);
+    }
+
+    /// Applies what a new configuration says about the log.
+    fn update_validation(&mut self, new: &ReplicaSetConfig) {
+        let core = &mut self.core;
+        let is_loss_accepted = new.fence.incarnation > core.fence().incarnation;
+        if is_loss_accepted && core.is_outdated {
+            (core.damaged, core.is_outdated) = (false, false);
+        }
+        let member_in_this_run = ReplicaId {
+            process_run: Some(core.me.process_run),
+            ..core.me.member()
+        };
+        // No earlier process run has acknowledged anything for such a member.
+        core.is_validated |= new.in_sync.contains(&member_in_this_run);
     }
 
     fn configure(
@@ -292,6 +336,7 @@ impl ReplicaProtocol {
             // answers lookups, because it would report missing rows as absent.
             self.core.freshness.reset();
         }
+        self.update_validation(&new);
         self.core.configuration = Some(new);
         let assigned_role = self.assigned_role();
         if same_fence && assigned_role == self.role() {

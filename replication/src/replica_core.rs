@@ -4,7 +4,7 @@
 use crate::{
     closed_timestamps::ReplicaFreshness,
     configuration::{FencingToken, ReplicaSetConfig},
-    context::{MonotonicMicros, StepContext},
+    context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
     injected_bug::{BugInjection, InjectedBug},
@@ -72,12 +72,16 @@ pub(crate) struct ReplicaCore {
     pub(crate) configuration: Option<ReplicaSetConfig>,
     pub(crate) log: ReplicaLog,
     pub(crate) freshness: ReplicaFreshness,
-    /// When this process run opened a log that an earlier run had left. None if the log was empty.
-    pub(crate) recovered_at: Option<MonotonicMicros>,
+    /// Whether the log is known to have everything that earlier process runs acknowledged. A disk
+    /// cannot show that by itself: it may be an older copy of the volume.
+    pub(crate) is_validated: bool,
     pub(crate) pending_snapshot: Option<PendingSnapshot>,
     /// The store lost data of this shard: the replica answers no requests until it restarts from a
     /// snapshot.
     pub(crate) damaged: bool,
+    /// The replica is damaged only because its log lacks committed entries at its end. An operator
+    /// may accept that.
+    pub(crate) is_outdated: bool,
     pub(crate) injected_bug: BugInjection,
 }
 
@@ -116,6 +120,17 @@ impl ReplicaCore {
         } else {
             self.log.synced()
         }
+    }
+
+    /// Records that the log is proven to lack committed entries.
+    pub(crate) const fn mark_outdated(&mut self) {
+        self.is_outdated |= !self.damaged;
+        self.damaged = true;
+    }
+
+    /// Whether a test has disabled the rules that protect against older volumes.
+    pub(crate) fn trusts_any_disk(&self) -> bool {
+        self.injected_bug.has(InjectedBug::RestartedLogIsTrusted)
     }
 
     pub(crate) fn send(

@@ -73,6 +73,9 @@ impl Secondary {
             }
             ReplicaMessageBody::Ack(_)
             | ReplicaMessageBody::Mismatch(_)
+            | ReplicaMessageBody::Conflict { .. }
+            | ReplicaMessageBody::RequestLogEnd { .. }
+            | ReplicaMessageBody::LogEnd(_)
             | ReplicaMessageBody::Configuration(_)
             | ReplicaMessageBody::RequestConfiguration => {
                 effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::UnexpectedRole));

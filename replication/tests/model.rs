@@ -1,5 +1,5 @@
 //! A randomized simulation of one shard on three nodes: crashes that lose unsynced writes, wiped
-//! disks, pauses, partitions, lost, repeated and late messages, clocks that differ by ten seconds
+//! disks, volumes that are rolled back, pauses, partitions, lost, repeated and late messages, clocks that differ by ten seconds
 //! or are an hour ahead for a while, and unnecessary promotions. On a third of the seeds, entries
 //! in memory count as durable and members are identified by their process run. An oracle knows
 //! every acknowledged write, every closed timestamp and every read.
@@ -51,6 +51,7 @@ const REQUIRED_STATES: &[&str] = &[
     "process run ended and lost its memory",
     "streams ended by one primary and resumed by another",
     "clock an hour ahead",
+    "volume rolled back while all nodes were down",
 ];
 
 fn setting(name: &str) -> Option<u64> {
@@ -144,6 +145,7 @@ macro_rules! detected_bugs {
 
 detected_bugs! {
     restarted_primary_keeps_its_epoch: ReplicaSimulationBug::Core(InjectedBug::RestartKeepsEpoch);
+    restarted_replica_trusts_its_disk: ReplicaSimulationBug::Core(InjectedBug::RestartedLogIsTrusted);
     commits_do_not_wait_for_joining_replica: ReplicaSimulationBug::Core(InjectedBug::JoiningReplicaNotRequired);
     new_primary_commits_without_epoch_entry: ReplicaSimulationBug::Core(InjectedBug::NoEpochEntry);
     acknowledgement_of_old_epoch_counts: ReplicaSimulationBug::Core(InjectedBug::OldEpochAckCounts);

@@ -15,6 +15,7 @@ mod rules {
     mod log_receiver;
     mod membership;
     mod memory;
+    mod older_volumes;
     mod primary;
     mod stream_commands;
     mod writes;

@@ -162,6 +162,45 @@ impl SingleRegionCluster {
         self.ports[NODES - 1] = free_ports();
     }
 
+    /// Copies a node's data directory at one instant, as a snapshot of its volume would. The copy is
+    /// the node's data directory within the returned folder.
+    pub fn snapshot_volume(&self, node: usize) -> TempDir {
+        let copy = TempDir::new().unwrap();
+        self.signal(node, Signal::STOP);
+        // The signal may take a moment to stop all threads, and a file may vanish until then.
+        wait_for("a copy of the data directory", || {
+            let target = copy.path().join(format!("eu-{node}"));
+            let _ = fs::remove_dir_all(&target);
+            let mut command = std::process::Command::new("cp");
+            let status = command
+                .arg("-a")
+                .arg(self.data_dir(node))
+                .arg(target)
+                .status();
+            status.unwrap().success().then_some(())
+        });
+        self.signal(node, Signal::CONT);
+        copy
+    }
+
+    /// Replaces the data directory of a killed node by a snapshot.
+    pub fn restore_volume(&self, node: usize, snapshot: &TempDir) {
+        fs::remove_dir_all(self.data_dir(node)).unwrap();
+        fs::rename(
+            snapshot.path().join(format!("eu-{node}")),
+            self.data_dir(node),
+        )
+        .unwrap();
+    }
+
+    /// Starts a second process of a node from a snapshot, at other ports. Its log is `eu-N.log` in
+    /// the snapshot's folder.
+    pub fn start_from_snapshot(&self, node: usize, snapshot: &TempDir) -> ChildProcess {
+        let mut ports = self.ports.clone();
+        ports[node] = free_ports();
+        start_node(snapshot.path(), node, &ports, self.durability, NO_LIMIT)
+    }
+
     fn init_cluster(&self) {
         let dir = self.dir.path();
         let cluster = dir.join("cluster.toml");

@@ -12,6 +12,7 @@ mod previous_certificate;
 
 mod link_tls;
 mod peer_tls;
+mod process_runs;
 mod removed_nodes;
 mod tls_error;
 
@@ -32,6 +33,8 @@ pub use node_identity::{
 };
 pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;
+pub(crate) use process_runs::ConnectedRun;
+pub use process_runs::{ProcessRunTable, describe_second_process};
 pub use removed_nodes::RemovedNodeSet;
 pub use tls_listener::{ServerTlsError, ServerTlsIdentity, SharedTlsAcceptor, TlsListener};
 

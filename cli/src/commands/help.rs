@@ -132,7 +132,10 @@ const GROUPS: [CommandGroup; 4] = [
                 ],
             ),
             ("restore", &["atoll restore --from s3://backups/monday"]),
-            ("recover", &["atoll recover --region eu"]),
+            (
+                "recover",
+                &["atoll recover --region eu", "atoll recover --group global"],
+            ),
             (
                 "size",
                 &["atoll size --rows 500M --row-bytes 400 --lookups-per-second 2000"],

@@ -1,4 +1,5 @@
-//! `atoll recover`: recovers shards without a valid replica from the longest log that is left.
+//! `atoll recover`: recovers shards without a valid replica from the longest log that is left, or
+//! rebuilds a Raft group that has lost its majority.
 
 use super::{
     arguments::AccessArguments, context::CommandContext, exit_status::PartialFailureError,
@@ -8,20 +9,24 @@ use anyhow::bail;
 use clap::Args;
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use serde_json::{Value as Json, json};
-use wire::v1::{RecoverRequest, RecoverResponse, RecoveredShard};
+use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArguments {
     /// Region with the affected shards
-    #[arg(long)]
-    pub region: String,
+    #[arg(long, required_unless_present = "group")]
+    pub region: Option<String>,
+
+    /// Rebuild a Raft group that has lost its majority for good: `global`, or the name of a region
+    #[arg(long, conflicts_with_all = ["region", "shards"])]
+    pub group: Option<String>,
 
     /// Recover only these shards; by default all shards without a valid replica
     #[arg(long = "shard", value_name = "SHARD")]
     pub shards: Vec<u32>,
 
-    /// Recover the shards and accept the data loss; without this flag, only show what would be done
+    /// Recover and accept the data loss; without this flag, only show what would be done
     #[arg(long)]
     pub accept_loss: bool,
 
@@ -35,8 +40,11 @@ pub struct RecoverArguments {
 
 /// Shows what may be lost, asks for confirmation and recovers the shards.
 pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyhow::Result<()> {
+    if let Some(group) = &arguments.group {
+        return recover_group(context, group, &arguments).await;
+    }
     let mut request = RecoverRequest {
-        region: arguments.region,
+        region: arguments.region.unwrap_or_default(),
         shards: arguments.shards,
         ..Default::default()
     };
@@ -79,6 +87,82 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
         );
     }
     Ok(())
+}
+
+async fn recover_group(
+    context: &CommandContext,
+    name: &str,
+    arguments: &RecoverArguments,
+) -> anyhow::Result<()> {
+    let (gateways, output) = (&context.gateways, &context.output);
+    let mut request = RecoverRequest {
+        group: name.to_owned(),
+        ..Default::default()
+    };
+    let planned = gateways.recover(request.clone(), CHANGE_DEADLINE).await?;
+    let Some(plan) = planned.group else {
+        let text =
+            || format!("nothing to recover: more than half of the voters of group {name} answer");
+        return Ok(output.print_result(text, || json!({ "group": null }))?);
+    };
+    if !arguments.accept_loss {
+        output.print_result(|| format_group(name, &plan), || group_to_json(&plan))?;
+        bail!("nothing was changed: pass --accept-loss to rebuild the group as shown");
+    }
+    output.print_note(&format_group(name, &plan));
+    request.accept_loss_of = match &arguments.cluster {
+        Some(name) => name.clone(),
+        None => confirm_cluster_name(
+            &planned.cluster_name,
+            "The lost nodes can never return with their data.",
+        )?,
+    };
+    request.lost_nodes.clone_from(&plan.lost_nodes);
+    let Some(group) = gateways.recover(request, CHANGE_DEADLINE).await?.group else {
+        bail!("group {name} has a majority now; check `atoll status`");
+    };
+    let text = || {
+        let next = if group.lost_shards.is_empty() {
+            String::new()
+        } else {
+            format!("run `atoll recover --region {name}`, then ")
+        };
+        format!(
+            "group {name} is rebuilt on {}; now {next}remove the lost nodes with `atoll node remove`, or their region with \
+             `atoll region decommission --accept-loss`",
+            group.survivor
+        )
+    };
+    Ok(output.print_result(text, || group_to_json(&group))?)
+}
+
+fn format_group(name: &str, group: &RecoveredGroup) -> String {
+    let mut text = format!(
+        "Group {name} would continue on {} from revision {}.\nLost nodes: {}. Changes that only they know would be lost.",
+        group.survivor,
+        group.revision,
+        group.lost_nodes.join(", ")
+    );
+    if name != "global" {
+        text += &format!(
+            "\n{} shards would continue on a remaining in-sync replica. They lose writes only if that replica was cut off \
+             or has an older volume.\n{} shards have no remaining in-sync replica, and would lose the rows that no other \
+             node or region has.",
+            group.continued_shards.len(),
+            group.lost_shards.len()
+        );
+    }
+    text
+}
+
+fn group_to_json(group: &RecoveredGroup) -> Json {
+    json!({ "group": {
+        "survivor": group.survivor,
+        "revision": group.revision,
+        "lost_nodes": group.lost_nodes,
+        "continued_shards": group.continued_shards,
+        "lost_shards": group.lost_shards,
+    } })
 }
 
 fn print_shards(context: &CommandContext, response: &RecoverResponse) -> anyhow::Result<()> {

@@ -4,6 +4,10 @@
 //! nodes, and voters without a leader, poll a peer for it. So adding or removing nodes changes no
 //! Raft membership, and no lookup waits for consensus.
 
+mod rebuild;
+
+pub use rebuild::RebuildPlan;
+
 use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse};
 use crate::{
     background_tasks::BackgroundTasks,

@@ -81,7 +81,9 @@ impl RegionMembers {
     }
 }
 
-fn peer_address(member: &RegisteredNode) -> (NodeId, PeerAddress) {
+/// The id and the address of a node.
+#[must_use]
+pub fn peer_address(member: &RegisteredNode) -> (NodeId, PeerAddress) {
     let address = PeerAddress {
         address: member.addresses.peer.clone(),
         location: member.zone.clone(),

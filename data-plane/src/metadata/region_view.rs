@@ -177,6 +177,7 @@ pub fn configuration(
             process_run: config.process_run,
         },
         in_sync: config.in_sync.iter().copied().collect(),
+        committed: config.committed,
         min_in_sync: placement
             .policy
             .map_or(1, |policy| usize::from(policy.min_in_sync)),
@@ -249,6 +250,7 @@ mod tests {
             ..Placement::default()
         };
         let config = ShardConfig {
+            committed: proto::id::Position(0),
             incarnation: Incarnation(1),
             epoch: Epoch(1),
             primary: replica_id(1),

@@ -60,6 +60,7 @@ mod tests {
             nearly_full_nodes: nodes.iter().copied().map(NodeId).collect(),
         };
         let configuration = ReplicaSetConfig {
+            committed: proto::id::Position(0),
             fence: FencingToken {
                 incarnation: Incarnation(1),
                 epoch: Epoch(1),

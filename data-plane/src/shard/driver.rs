@@ -38,7 +38,7 @@ use disk_batches::PendingLogWrites;
 use links::RegionLinks;
 use proto::{
     hlc::HybridClock,
-    id::{NodeId, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
+    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
     time::EventTime,
 };
 use raft::registry::Catalog;
@@ -77,6 +77,8 @@ pub struct ReplicaHost {
 pub struct ShardProposal {
     pub shard: ShardId,
     pub proposal: ConfigProposal,
+    /// The commit point of the proposer.
+    pub committed: Position,
 }
 
 /// An item of the driver's work queue: an effect that a replica protocol requested, or an event to
@@ -115,6 +117,8 @@ pub struct ShardDriver {
     bound: HlcBound,
     budget: InFlightBudget,
     replicas: BTreeMap<ShardId, ReplicaProtocol>,
+    /// Whether segment files were missing when the store was opened.
+    has_missing_segments: bool,
     /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
     fences: BTreeMap<ShardId, FencingToken>,
     catalog: Arc<Catalog>,
@@ -221,6 +225,7 @@ impl ShardDriver {
             bound,
             budget: InFlightBudget::default(),
             replicas: BTreeMap::new(),
+            has_missing_segments: shards.has_missing_segments,
             fences: BTreeMap::new(),
             catalog: Arc::clone(&catalog),
             peer_messages,
@@ -287,6 +292,15 @@ impl ShardDriver {
         let mut replica = ReplicaProtocol::open(replica_id, log, &mut context);
         replica.inject_bug(self.injected_bug);
         self.replicas.insert(shard, replica);
+    }
+
+    /// Opens the replica of a shard that the store does not know. All its entries may have been in
+    /// segments that are missing.
+    fn open_empty_replica(&mut self, shard: ShardId) {
+        self.open_replica(shard, replication::RecoveredLog::default());
+        if self.has_missing_segments {
+            self.step(shard, ReplicaEvent::StoreDamaged);
+        }
     }
 
     /// Marks the replica of a shard as damaged. It stays idle until a snapshot replaces the
@@ -360,7 +374,7 @@ impl ShardDriver {
     fn handle_messages(&mut self, from: NodeId, messages: Vec<(ShardId, ReplicaMessage)>) {
         for (shard, message) in messages {
             if !self.replicas.contains_key(&shard) {
-                self.open_replica(shard, replication::RecoveredLog::default());
+                self.open_empty_replica(shard);
             }
             if effects::has_known_schemas(&message, &self.catalog) {
                 self.step(shard, ReplicaEvent::Message { from, message });
@@ -387,7 +401,7 @@ impl ShardDriver {
                 if !is_member {
                     continue;
                 }
-                self.open_replica(shard, replication::RecoveredLog::default());
+                self.open_empty_replica(shard);
             }
             // `PlacementDriver` logs a summary for people.
             tracing::debug!(
@@ -535,7 +549,16 @@ impl ShardDriver {
         };
         let before = (replica.role(), replica.committed());
         let complete_before = replica.complete_as_of();
+        let was_outdated = replica.is_outdated();
         replica.step(&mut context, event, &mut effects);
+        if replica.is_outdated() && !was_outdated {
+            self.changes.has_new_state = true;
+            tracing::error!(
+                %shard,
+                "the log of the shard lacks committed entries, so this volume is probably an older copy. The shard is \
+                 unavailable here; if no other replica is in sync, put the newest volume back or run `atoll recover`"
+            );
+        }
         self.changes.has_new_state |= (replica.role(), replica.committed()) != before;
         self.changes.has_new_staleness |= replica.complete_as_of() != complete_before;
         self.update_links_for_role(shard);

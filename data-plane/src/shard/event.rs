@@ -158,6 +158,8 @@ pub struct ShardReport {
     pub committed: proto::id::LogPosition,
     /// Whether the disk has lost durable data of the shard.
     pub is_damaged: bool,
+    /// Whether the log is known to have everything that earlier process runs acknowledged.
+    pub is_validated: bool,
     /// The replication streams that the shard receives from other regions. Empty unless this
     /// replica is the primary.
     pub links: Vec<LinkReport>,

@@ -24,6 +24,8 @@ pub struct RecoveredShards {
     /// Shards that lost durable data on this disk. Their remaining data is not used: they start
     /// empty and outside the in-sync set, and catch up from another replica.
     pub damaged: Vec<ShardId>,
+    /// Whether segment files are missing, which may have held further shards.
+    pub has_missing_segments: bool,
 }
 
 /// Recovers the state and the uncommitted tail of each shard in the store.
@@ -32,7 +34,10 @@ pub fn recover_shards(
     shards: BTreeMap<ShardId, RecoveredShard>,
     region: RegionId,
 ) -> Result<RecoveredShards, String> {
-    let mut recovered = RecoveredShards::default();
+    let mut recovered = RecoveredShards {
+        has_missing_segments: !store.missing_segments().is_empty(),
+        ..RecoveredShards::default()
+    };
     for (shard, recovered_shard) in shards {
         if is_dropped(&recovered_shard) {
             continue;

@@ -216,6 +216,7 @@ impl RegionSnapshot<'_> {
                 shard: *shard,
                 expected: Some((config.incarnation, config.epoch)),
                 change: ShardChange::RemoveJoiner { joiner: *joiner },
+                committed: config.committed,
             }));
         }
         (!changes.is_empty()).then_some(PlacementCommand::ChangeMany { changes })

@@ -4,11 +4,11 @@
 
 use super::{
     AdminHandler, node_name,
-    replica_positions::{ReplicaPosition, ReplicaPositions},
+    replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
 use data_plane::metadata::registry_client::idempotency_key;
 use gateway::grpc::to_status;
-use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId};
 use raft::{
     group::ProposeError,
     placement::{Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardConfig},
@@ -38,6 +38,8 @@ struct LostShard {
     position: ReplicaPosition,
     /// Nodes of the shard that do not answer; their logs may be longer.
     unreachable: Vec<NodeId>,
+    /// The stores of in-sync members that answered. Their other shards stay in use.
+    kept_stores: BTreeSet<StoreId>,
 }
 
 /// Finds the shards without a valid in-sync replica on a node that answered, and for each the
@@ -51,17 +53,38 @@ fn find_lost_shards(
 ) -> Vec<LostShard> {
     let is_requested =
         |shard: &ShardId| shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0));
-    let is_valid = |replica: &ReplicaId| {
-        placement.is_current(*replica) && positions.contains_key(&replica.node)
-    };
-    let is_lost = |config: &ShardConfig| !config.in_sync.iter().any(is_valid);
-    let shards = placement
-        .shards
-        .iter()
-        .filter(|(shard, config)| is_requested(shard) && is_lost(config));
+    let shards = placement.shards.iter();
+    let shards = shards.filter(|(shard, config)| {
+        is_requested(shard) && needs_recovery(**shard, config, placement, positions)
+    });
     shards
         .filter_map(|(shard, config)| find_survivor(*shard, config, placement, positions))
         .collect()
+}
+
+/// Whether a shard cannot continue by itself: no in-sync member that answers is intact, or those that
+/// are have restarted and wait for a member that does not answer.
+fn needs_recovery(
+    shard: ShardId,
+    config: &ShardConfig,
+    placement: &Placement,
+    positions: &BTreeMap<NodeId, ReplicaPositions>,
+) -> bool {
+    // `None` for a member whose node does not answer.
+    let validity = |member: &ReplicaId| {
+        if !placement.is_current(*member) {
+            return Some(LogValidity::Damaged);
+        }
+        let position = positions.get(&member.node)?.get(&shard);
+        Some(position.map_or(LogValidity::Unknown, |position| position.validity))
+    };
+    let members: Vec<_> = config.in_sync.iter().map(validity).collect();
+    let all_answer = config
+        .in_sync
+        .iter()
+        .all(|it| positions.contains_key(&it.node));
+    !(members.contains(&Some(LogValidity::Validated))
+        || members.contains(&Some(LogValidity::Unknown)) && all_answer)
 }
 
 fn find_survivor(
@@ -74,6 +97,7 @@ fn find_survivor(
         epoch: Epoch(0),
         end: Position(0),
         committed: Position(0),
+        validity: LogValidity::Unknown,
     };
     let candidates = positions.iter().filter_map(|(node, replicas)| {
         let survivor = placement.replica_of(*node)?;
@@ -98,6 +122,10 @@ fn find_survivor(
         process_run: placement.nodes.get(&survivor.node)?.process_run,
         position,
         unreachable,
+        kept_stores: (config.in_sync.iter())
+            .filter(|member| positions.contains_key(&member.node))
+            .map(|member| member.store)
+            .collect(),
     })
 }
 
@@ -143,23 +171,9 @@ impl AdminHandler {
         &self,
         request: &v1::RecoverRequest,
     ) -> Result<v1::RecoverResponse, Status> {
-        let catalog = self.global.catalog();
-        let record = catalog.cluster_settings().ok_or_else(|| {
-            Status::unavailable("there is no cluster yet; create it with atoll init")
-        })?;
-        if request.region != self.region.name() {
-            return Err(Status::invalid_argument(format!(
-                "this gateway is in region {}, not {:?}; send the request to a gateway of the region that lost data",
-                self.region.name(),
-                request.region
-            )));
-        }
-        let (confirmed_name, name) = (&request.accept_loss_of, &record.name);
-        if !confirmed_name.is_empty() && confirmed_name != name {
-            return Err(Status::invalid_argument(format!(
-                "the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"
-            )));
-        }
+        self.check_own_region(&request.region)?;
+        let confirmed_name = &request.accept_loss_of;
+        let (cluster_name, clock_wait) = self.check_confirmation(confirmed_name)?;
         let key = idempotency_key(&request.request_id, request).map_err(to_status)?;
         let placement = self.region.placement();
         let reports = self.collect_positions(&placement).await.into_iter();
@@ -175,9 +189,7 @@ impl AdminHandler {
             !recovered.any(|shard| shard.shard == u32::from(lost.shard.0))
         });
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
-            // The clock of the node that assigned the lost write times may have been this far
-            // ahead. After the wait, all new writes get later write times.
-            tokio::time::sleep(2 * Duration::from_millis(record.max_offset_millis)).await;
+            tokio::time::sleep(clock_wait).await;
             let voters: Vec<NodeId> = self.regional.voters().into_keys().collect();
             let answering = self.regional.find_answering_voters(VOTER_TIMEOUT).await;
             check_quorum(&voters, &answering, &placement).map_err(Status::unavailable)?;
@@ -199,8 +211,42 @@ impl AdminHandler {
         }
         Ok(v1::RecoverResponse {
             shards,
-            cluster_name: name.clone(),
+            cluster_name,
+            group: None,
         })
+    }
+
+    pub(super) fn check_own_region(&self, region: &str) -> Result<(), Status> {
+        if region == self.region.name() {
+            return Ok(());
+        }
+        Err(Status::invalid_argument(format!(
+            "this gateway is in region {}, not {region:?}; send the request to a gateway of the region that lost data",
+            self.region.name(),
+        )))
+    }
+
+    /// Checks that a confirmation is empty or names the cluster. Returns the cluster's name, and how
+    /// long to wait before a new incarnation: the clock that assigned the lost write times may have
+    /// been that far ahead.
+    pub(super) fn check_confirmation(
+        &self,
+        confirmed_name: &str,
+    ) -> Result<(String, Duration), Status> {
+        let catalog = self.global.catalog();
+        let record = catalog.cluster_settings().ok_or_else(|| {
+            Status::unavailable("there is no cluster yet; create it with atoll init")
+        })?;
+        let name = &record.name;
+        if !confirmed_name.is_empty() && confirmed_name != name {
+            return Err(Status::invalid_argument(format!(
+                "the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"
+            )));
+        }
+        Ok((
+            name.clone(),
+            2 * Duration::from_millis(record.max_offset_millis),
+        ))
     }
 
     /// Returns the new incarnation, or why the group refused the change.
@@ -215,6 +261,7 @@ impl AdminHandler {
             change: ShardChange::AcceptLoss {
                 survivor: lost_shard.survivor,
                 process_run: lost_shard.process_run,
+                kept_stores: lost_shard.kept_stores.clone(),
             },
         };
         let command = command.with_key(key.map(|key| shard_key(key, lost_shard.shard)));
@@ -253,7 +300,7 @@ fn check_quorum(
     }
     Err(format!(
         "the region's Raft group has no quorum: {alive_count} of its {} voters answer, and more than half must; start {} \
-         first. Nothing was changed",
+         first, or rebuild the group with `atoll recover --group`. Nothing was changed",
         voters.len(),
         unreachable.join(" or ")
     ))
@@ -305,6 +352,7 @@ mod tests {
             identified_by_process_run: true,
         };
         let config = ShardConfig {
+            committed: Position(0),
             incarnation: Incarnation(3),
             epoch: Epoch(7),
             primary: replica(1, runs[0]),
@@ -329,6 +377,7 @@ mod tests {
                 epoch: Epoch(*epoch),
                 end: Position(*end),
                 committed: Position(0),
+                validity: LogValidity::Validated,
             };
             (NodeId(*node), ReplicaPositions::from([(SHARD, position)]))
         };
@@ -373,6 +422,21 @@ mod tests {
     #[test]
     fn unreachable_nodes_that_may_have_a_longer_log_are_listed() {
         assert_eq!(survivors([8, 8], &[(1, 7, 40), (3, 7, 2)]), [(1, vec![2])]);
+    }
+
+    #[test]
+    fn restarted_replica_needs_recovery_only_while_another_member_does_not_answer() {
+        let is_lost = |logs: &[(u64, u32, u64)], validity| {
+            let mut positions = positions(logs);
+            let replicas = positions.values_mut().flat_map(BTreeMap::values_mut);
+            replicas.for_each(|position| position.validity = validity);
+            !find_lost_shards(&placement([9, 9]), &positions, &[]).is_empty()
+        };
+        let (one, both) = ([(1, 7, 40)], [(1, 7, 40), (2, 7, 41)]);
+        assert!(!is_lost(&one, LogValidity::Validated));
+        assert!(is_lost(&one, LogValidity::Unknown));
+        assert!(!is_lost(&both, LogValidity::Unknown));
+        assert!(is_lost(&both, LogValidity::Damaged));
     }
 
     #[test]

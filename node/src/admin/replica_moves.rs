@@ -74,6 +74,7 @@ mod tests {
     /// of each snapshot that the node sends.
     fn report(end: u64, rows_sent: &[(u64, u64)]) -> PositionReport {
         let position = ReplicaPosition {
+            validity: crate::admin::replica_positions::LogValidity::Validated,
             epoch: Epoch(1),
             end: Position(end),
             committed: Position(end),
@@ -95,6 +96,7 @@ mod tests {
     #[test]
     fn joining_replica_waits_then_receives_rows_then_the_log() {
         let config = ShardConfig {
+            committed: Position(0),
             joining: [replica(2)].into(),
             ..shard_on(&[1])
         };

@@ -33,6 +33,17 @@ pub(super) struct ReplicaPosition {
     pub(super) end: Position,
     /// The committed position, as far as the replica knows it.
     pub(super) committed: Position,
+    pub(super) validity: LogValidity,
+}
+
+/// Whether a log has everything that its replica has acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LogValidity {
+    Validated,
+    /// The process has restarted, and has not compared the log with those of the other members yet.
+    Unknown,
+    /// The log is corrupt, or ends before committed entries.
+    Damaged,
 }
 
 /// The log positions of a node's replicas.
@@ -110,6 +121,13 @@ impl PositionCollector {
                 },
                 end: report.end.position,
                 committed: report.committed.position,
+                validity: if report.is_damaged {
+                    LogValidity::Damaged
+                } else if report.is_validated {
+                    LogValidity::Validated
+                } else {
+                    LogValidity::Unknown
+                },
             };
             (report.shard, position)
         });

@@ -35,6 +35,7 @@ pub fn replica(node: u64) -> ReplicaId {
 /// A shard with in-sync replicas on these nodes; the first is the primary.
 pub fn shard_on(in_sync: &[u64]) -> ShardConfig {
     ShardConfig {
+        committed: proto::id::Position(0),
         incarnation: Incarnation(1),
         epoch: Epoch(1),
         primary: replica(in_sync[0]),

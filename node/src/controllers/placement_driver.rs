@@ -184,12 +184,17 @@ impl PlacementDriver {
         let mut queued = Vec::new();
         while proposals.recv_many(&mut queued, MAX_CHANGES).await > 0 {
             let placement = self.group.latest();
-            let to_update = |ShardProposal { shard, proposal }| {
+            let to_update = |ShardProposal {
+                                 shard,
+                                 proposal,
+                                 committed,
+                             }| {
                 let config = placement.shards.get(&shard)?;
                 Some(ShardUpdate {
                     shard,
                     expected: Some((proposal.expected.incarnation, proposal.expected.epoch)),
                     change: to_shard_change(config, &proposal),
+                    committed,
                 })
             };
             let changes: Vec<ShardUpdate> = queued.drain(..).filter_map(to_update).collect();
@@ -398,6 +403,7 @@ impl PlacementDriver {
                     incarnation,
                     epoch: end.epoch,
                     position: end.position,
+                    validated_commit: report.is_validated.then_some(report.committed.position),
                 },
             )
         };
@@ -536,6 +542,16 @@ fn to_shard_change(config: &ShardConfig, proposal: &ConfigProposal) -> ShardChan
     let process_run = proposal.primary.process_run;
     if config.primary.node == proposal.primary.node && config.process_run != process_run {
         return ShardChange::Restart { process_run };
+    }
+    let is_successor = |member: &&ReplicaId| member.node == proposal.primary.node;
+    if config.primary.node != proposal.primary.node
+        && let Some(successor) = config.in_sync.iter().find(is_successor)
+    {
+        return ShardChange::Promote {
+            new_primary: *successor,
+            process_run,
+            removed: BTreeSet::new(),
+        };
     }
     let proposed: BTreeSet<ReplicaId> = proposal.in_sync.iter().copied().collect();
     if let Some(joiner) = proposed.difference(&config.in_sync).next() {

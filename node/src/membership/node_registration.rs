@@ -21,6 +21,7 @@ use tokio::{
 use transport::{
     components::Components,
     peer::{LocalNode, Mesh},
+    security::describe_second_process,
 };
 
 /// How long one attempt to register waits for a quorum.
@@ -61,26 +62,42 @@ pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> Regi
 }
 
 /// Registers the node whenever the placement has no current entry for it. If the node's store was
-/// retired, the node has to stop; `failure` then receives the reason.
+/// retired, or another process has taken its place, the node has to stop; `failure` then receives
+/// the reason.
 pub async fn maintain_registration(
     regional: MetadataGroup<Placement>,
     own_node: RegisteredNode,
     failure: watch::Sender<Option<String>>,
 ) {
     let mut states = regional.watch();
-    let command = PlacementCommand::Register(own_node.clone());
+    let mut was_registered = false;
     loop {
-        let is_registered = is_current(&states.borrow_and_update(), &own_node);
-        if is_registered {
+        let placement = Arc::clone(&states.borrow_and_update());
+        if is_current(&placement, &own_node) {
+            was_registered = true;
             // Checks again after a change or after the interval.
             let _ = timeout(CHECK_INTERVAL, states.changed()).await;
             continue;
         }
+        let registered = placement.nodes.get(&own_node.node);
+        // The other process may have acknowledged writes that this one lacks.
+        if let Some(other) = registered.filter(|it| it.process_run != own_node.process_run)
+            && was_registered
+        {
+            let reason = format!("it has registered at {}", other.addresses.peer);
+            failure.send_replace(Some(describe_second_process(own_node.node, &reason)));
+            return;
+        }
+        let command = PlacementCommand::RegisterAfter {
+            previous: registered.map(|registered| registered.process_run),
+            node: own_node.clone(),
+        };
         match regional.propose(&command, PROPOSE_TIMEOUT).await {
             Ok(applied) => match applied.outcome {
                 PlacementOutcome::Done { .. } => {
                     let registered = states.wait_for(|placement| is_current(placement, &own_node));
                     if let Ok(Ok(_)) = timeout(PROPOSE_TIMEOUT, registered).await {
+                        was_registered = true;
                         tracing::info!(node = %own_node.node, "this node is registered in its region");
                     }
                 }

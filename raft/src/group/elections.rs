@@ -42,7 +42,7 @@ const TAKE_OVER_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Elections {
     raft: Raft<Types>,
-    log: RaftLog,
+    pub(super) log: RaftLog,
     connector: RaftPeerConnector,
     node: NodeId,
     timing: RaftTiming,
@@ -247,7 +247,7 @@ impl Elections {
     }
 
     /// Becomes a candidate, and waits for the outcome. Returns whether this member leads now.
-    async fn elect(&self) -> bool {
+    pub(super) async fn elect(&self) -> bool {
         let mut metrics = self.raft.metrics();
         let (term, previous_leader) = {
             let metrics = metrics.borrow();

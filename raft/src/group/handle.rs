@@ -4,6 +4,8 @@
     reason = "a driver: call deadlines use tokio's clock, which the simulator pauses"
 )]
 
+mod rebuild;
+
 use super::{
     RaftGroupConfig, RaftGroupStorage,
     elections::Elections,
@@ -131,6 +133,9 @@ impl<S: StateMachine> RaftGroup<S> {
         let connector = RaftPeerConnector { network, group: id };
         let (committed, closer) = (machine.watch(), machine.closer());
         let log_stop = log.stop_handle();
+        if log.voter_count().unwrap_or_else(|| machine.voter_count()) > 1 {
+            log.give_up_leadership(node.0);
+        }
         let raft = Raft::new(node.0, config, connector.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| raft_error("start the group")(&error))?;
         let (peers, timing) = (connector.clone(), settings.timing);
@@ -306,7 +311,14 @@ impl<S: StateMachine> RaftGroup<S> {
     }
 
     async fn handle_until(&self, request: RaftRequest, deadline: Instant) -> RaftResponse {
+        if let Some(refusal) = self.refuse_former_group(&request) {
+            return refusal;
+        }
         match request {
+            RaftRequest::Describe => RaftResponse::Describe(self.describe()),
+            RaftRequest::Rebuild { address, commands } => {
+                RaftResponse::Rebuild(self.rebuild(address, commands).await)
+            }
             RaftRequest::Append(request) => {
                 let _in_progress = self.elections.begin_message();
                 let response = self.raft.append_entries(request).await;

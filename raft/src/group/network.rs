@@ -17,9 +17,12 @@ use openraft::{
         InstallSnapshotResponse, VoteRequest, VoteResponse,
     },
 };
-use proto::{codec::bytes_field, id::NodeId};
+use proto::{
+    codec::bytes_field,
+    id::{NodeId, Revision},
+};
 use serde::{Deserialize, Serialize};
-use std::{future::Future, iter, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::Future, iter, pin::Pin, sync::Arc, time::Duration};
 
 /// The pause before the leader calls an unreachable member again. The transport reconnects by itself
 /// within this time. With openraft's 500 ms, a short interruption would outlast the leader's lease.
@@ -45,6 +48,25 @@ pub enum RaftRequest {
     Propose(EncodedCommand),
     /// Requests the index that a node must have applied before it serves a linearizable read.
     ReadIndex,
+    /// Asks how much of the log the callee has. It needs no leader.
+    Describe,
+    /// Makes the callee the only voter of a group that has lost its majority.
+    Rebuild {
+        /// The callee's own address.
+        address: PeerAddress,
+        /// Commands that the rebuilt group applies before any other.
+        commands: Vec<EncodedCommand>,
+    },
+}
+
+/// What a member knows of its group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberDescription {
+    /// The last entry of its log.
+    pub last_log: Option<LogId>,
+    /// The revision of its committed state.
+    pub revision: Revision,
+    pub voters: BTreeMap<NodeId, PeerAddress>,
 }
 
 /// Encodes openraft's request with its data in one piece.
@@ -76,6 +98,9 @@ pub enum RaftResponse {
     Propose(Result<(u64, EncodedCommand), LeaderRequestError>),
     /// The index; 0 if the log is empty.
     ReadIndex(Result<u64, LeaderRequestError>),
+    Describe(MemberDescription),
+    /// Why the member does not lead the rebuilt group, if it does not.
+    Rebuild(Result<(), String>),
 }
 
 /// A [`RaftError`] without the causes of a fatal error. Those nest to any depth, so a malformed

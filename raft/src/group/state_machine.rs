@@ -20,6 +20,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeMap,
     io::{self, Cursor},
     sync::{
         Arc,
@@ -32,6 +33,33 @@ use tokio::sync::watch;
 
 /// How often a snapshot for which there was no disk space is written again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Begins an entry that holds a whole state. No version of a command has this first byte.
+const NEWER_STATE: &str = "~";
+
+/// Encodes an entry that replaces the group's state if `state` has a later revision. A rebuilt group
+/// needs it if another node has received a state that the survivor's log lacks.
+#[must_use]
+pub fn encode_newer_state<S: StateMachine>(state: &S) -> EncodedCommand {
+    let to_text = |(key, json)| {
+        (
+            key,
+            String::from_utf8(json).expect("state entries are JSON"),
+        )
+    };
+    let entries: BTreeMap<String, String> = state.entries().into_iter().map(to_text).collect();
+    let json = serde_json::to_string(&entries).expect("texts are plain data");
+    EncodedCommand(format!("{NEWER_STATE}{json}"))
+}
+
+fn decode_newer_state<S: StateMachine>(json: &str) -> Result<S, AnyError> {
+    let entries: BTreeMap<String, String> =
+        serde_json::from_str(json).map_err(|error| AnyError::new(&error))?;
+    let entries = entries
+        .into_iter()
+        .map(|(key, json)| (key, json.into_bytes()));
+    S::from_entries(&entries.collect()).map_err(|error| AnyError::new(&error))
+}
 
 /// A committed state, and the last entry that it contains.
 #[derive(Debug, Clone, Default)]
@@ -161,6 +189,11 @@ impl<S: StateMachine> StateMachineStore<S> {
         StateCloser(Arc::clone(&self.storage))
     }
 
+    /// The number of voters as of the last applied entry.
+    pub(super) fn voter_count(&self) -> usize {
+        self.marker.membership.voter_ids().count()
+    }
+
     /// The last applied entry.
     #[must_use]
     pub fn last_applied(&self) -> Option<LogId> {
@@ -185,6 +218,13 @@ impl<S: StateMachine> StateMachineStore<S> {
             EntryPayload::Blank => EncodedCommand::default(),
             EntryPayload::Membership(membership) => {
                 marker.membership = Membership::new(Some(log_id), membership);
+                EncodedCommand::default()
+            }
+            EntryPayload::Normal(command) if command.0.starts_with(NEWER_STATE) => {
+                let newer = decode_newer_state::<S>(&command.0[NEWER_STATE.len()..])?;
+                if newer.revision() > state.revision() {
+                    *state = newer;
+                }
                 EncodedCommand::default()
             }
             EntryPayload::Normal(command) => {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::state_machine::IdempotencyKey;
 use proto::id::{
-    Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
+    Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
     SourcePartition,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -25,6 +25,8 @@ impl Placement {
             PlacementCommand::Change { shard, .. } => Some(shard),
             PlacementCommand::SetPolicy(_)
             | PlacementCommand::Register(_)
+            | PlacementCommand::RegisterAfter { .. }
+            | PlacementCommand::AbandonNodes { .. }
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
             | PlacementCommand::Unregister { .. }
@@ -104,6 +106,17 @@ impl Placement {
                 Err(PlacementError::NodeRemoved(member.node))
             }
             PlacementCommand::Register(member) => self.register_node(member),
+            PlacementCommand::RegisterAfter { previous, node } => {
+                let registered = self.nodes.get(&node.node).map(|node| node.process_run);
+                if registered != previous && registered != Some(node.process_run) {
+                    return Err(PlacementError::RegistrationChanged(node.node));
+                }
+                self.execute(PlacementCommand::Register(node))
+            }
+            PlacementCommand::AbandonNodes { nodes } => {
+                self.abandon_nodes(&nodes);
+                Ok(())
+            }
             PlacementCommand::Drain {
                 node,
                 draining,
@@ -123,16 +136,17 @@ impl Placement {
                 shard,
                 expected,
                 change,
-            } => self.change_shard(shard, expected, change),
+            } => self.change_shard(shard, expected, change, Position(0)),
             PlacementCommand::ChangeMany { changes } => {
                 for ShardUpdate {
                     shard,
                     expected,
                     change,
+                    committed,
                 } in changes
                 {
                     let mut next = self.clone();
-                    match next.change_shard(shard, expected, change) {
+                    match next.change_shard(shard, expected, change, committed) {
                         Ok(()) => *self = next,
                         Err(refusal) => {
                             tracing::debug!(%shard, %refusal, "the change of a shard's configuration was refused");
@@ -213,6 +227,7 @@ impl Placement {
         shard: ShardId,
         expected: Option<(Incarnation, Epoch)>,
         change: ShardChange,
+        committed: Position,
     ) -> ApplyResult {
         let policy = self.policy.ok_or(PlacementError::NotInitialized)?;
         if shard.0 >= policy.shards {
@@ -239,7 +254,11 @@ impl Placement {
                 return Err(PlacementError::ConfigurationChanged);
             }
             (Some(present), change) => {
-                self.apply_change(ShardConfig::clone(&present), change, policy)?
+                let mut config = self.apply_change(ShardConfig::clone(&present), change, policy)?;
+                if config.in_sync.len() < present.in_sync.len() {
+                    config.committed = config.committed.max(committed);
+                }
+                config
             }
         };
         self.shards.insert(shard, Arc::new(config));
@@ -269,6 +288,7 @@ impl Placement {
             process_run,
             in_sync: members,
             joining: BTreeSet::new(),
+            committed: Position(0),
         })
     }
 
@@ -322,7 +342,11 @@ impl Placement {
             ShardChange::AcceptLoss {
                 survivor,
                 process_run,
+                kept_stores,
             } => {
+                config
+                    .in_sync
+                    .retain(|member| !kept_stores.contains(&member.store));
                 self.accept_loss(&mut config, survivor, process_run, policy)?;
             }
         }
@@ -403,12 +427,29 @@ impl Placement {
             .iter()
             .filter(|member| member.store != survivor.store && !policy.identified_by_process_run);
         self.retired_stores.extend(lost.map(|member| member.store));
-        config.incarnation = Incarnation(config.incarnation.0 + 1);
-        config.epoch = next_epoch(config.epoch);
+        begin_incarnation(config);
         (config.primary, config.process_run) = (survivor, process_run);
         config.in_sync = BTreeSet::from([survivor]);
-        config.joining.clear();
         Ok(())
+    }
+
+    /// Retires the stores of lost nodes, and continues their shards on the remaining in-sync replicas.
+    /// A shard without one stays as it is, until an operator chooses a log for it.
+    fn abandon_nodes(&mut self, lost: &BTreeSet<NodeId>) {
+        let stores = lost.iter().filter_map(|node| self.nodes.get(node)?.store);
+        self.retired_stores.extend(stores.collect::<Vec<_>>());
+        for (shard, present) in self.shards.clone() {
+            let is_affected = present.in_sync.iter().any(|it| lost.contains(&it.node));
+            let mut config = ShardConfig::clone(&present);
+            config.in_sync.retain(|member| self.is_current(*member));
+            let primary = config.in_sync.get(&config.primary);
+            let Some(&primary) = primary.or(config.in_sync.first()).filter(|_| is_affected) else {
+                continue;
+            };
+            (config.primary, config.process_run) = (primary, self.nodes[&primary.node].process_run);
+            begin_incarnation(&mut config);
+            self.shards.insert(shard, Arc::new(config));
+        }
     }
 
     fn check_is_current(&self, replica: ReplicaId) -> ApplyResult {
@@ -439,6 +480,13 @@ impl Placement {
 
 fn next_epoch(epoch: Epoch) -> Epoch {
     Epoch(epoch.0 + 1)
+}
+
+fn begin_incarnation(config: &mut ShardConfig) {
+    config.incarnation = Incarnation(config.incarnation.0 + 1);
+    config.epoch = next_epoch(config.epoch);
+    config.joining.clear();
+    config.committed = Position(0);
 }
 
 fn check_minimum(in_sync: &BTreeSet<ReplicaId>, policy: PlacementPolicy) -> ApplyResult {

@@ -5,11 +5,12 @@
 
 use super::{
     source::{CheckpointUpdate, SourceCommand},
-    state::{PlacementPolicy, RegisteredNode, ShardConfig},
+    state::{PlacementPolicy, RegisteredNode, ShardConfig, is_start},
 };
 use crate::state_machine::{self, IdempotencyKey};
 use proto::id::{
-    Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision, ShardId, SourceId, StoreId,
+    Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
+    StoreId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -21,8 +22,18 @@ pub enum PlacementCommand {
     /// Initializes the group, or adopts new numbers of replicas and in-sync replicas from the
     /// registry.
     SetPolicy(PlacementPolicy),
-    /// Registers a node, when it joins and after every start.
+    /// Registers a node, whichever process run is registered.
     Register(RegisteredNode),
+    /// Registers a new process run of a node, if `previous` is the registered one. A command of a
+    /// process that has ended may arrive late, and must not replace its successor. Since version 4.
+    RegisterAfter {
+        previous: Option<ProcessRunId>,
+        node: RegisteredNode,
+    },
+    /// Continues without nodes that are lost together with the group's majority. The group may have
+    /// lost its last changes too, so each shard with an in-sync replica on such a node begins a new
+    /// incarnation. Since version 4.
+    AbandonNodes { nodes: BTreeSet<NodeId> },
     /// Starts or ends the drain of a node.
     Drain {
         node: NodeId,
@@ -87,19 +98,19 @@ pub struct ShardUpdate {
     pub shard: ShardId,
     pub expected: Option<(Incarnation, Epoch)>,
     pub change: ShardChange,
+    /// A position that the proposer knows to be committed; see [`ShardConfig::committed`]. Since
+    /// version 4.
+    #[serde(default, skip_serializing_if = "is_start")]
+    pub committed: Position,
 }
 
 impl From<ShardUpdate> for PlacementCommand {
+    /// The command for a single change, which records no committed position.
     fn from(update: ShardUpdate) -> Self {
-        let ShardUpdate {
-            shard,
-            expected,
-            change,
-        } = update;
         Self::Change {
-            shard,
-            expected,
-            change,
+            shard: update.shard,
+            expected: update.expected,
+            change: update.change,
         }
     }
 }
@@ -159,6 +170,10 @@ pub enum ShardChange {
         survivor: ReplicaId,
         /// The process run of the survivor.
         process_run: ProcessRunId,
+        /// Stores that are not retired, because their logs are known to be no longer than the
+        /// survivor's. Since version 4.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        kept_stores: BTreeSet<StoreId>,
     },
 }
 
@@ -233,6 +248,9 @@ pub enum PlacementError {
     /// The epoch already belongs to this process run.
     #[error("the epoch already belongs to this process run")]
     SameProcessRun,
+    /// The node's registration is not the one that the command was made for.
+    #[error("another process run of node {0} has registered meanwhile; read the placement again")]
+    RegistrationChanged(NodeId),
     /// A shard needs the node.
     #[error("node {node} is needed by shard {shard}; drain it first")]
     StillNeeded {

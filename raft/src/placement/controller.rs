@@ -1,8 +1,9 @@
 //! The controller on the leader of a regional group: it turns reports and time into proposals.
 //!
 //! The state machine checks every proposal. A wrong or late one changes nothing, because every
-//! change contains the configuration that it was made for. Safety therefore does not depend on the
-//! decisions here. They determine which replica becomes primary, which one joins, and when.
+//! change contains the configuration that it was made for. The decisions here determine which replica
+//! becomes primary, which one joins, and when. Safety depends on only one of them: no intact member
+//! leaves an in-sync set before the primary has validated its log.
 
 mod balance;
 mod decide;
@@ -152,6 +153,10 @@ pub struct ReplicaLogEnd {
     pub epoch: Epoch,
     /// The position of the last entry.
     pub position: Position,
+    /// The commit point, if the log is validated: it is known to have everything that earlier process
+    /// runs acknowledged. That stays true until the process ends.
+    #[serde(default)]
+    pub validated_commit: Option<Position>,
 }
 
 /// An action for the driver.

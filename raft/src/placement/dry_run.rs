@@ -140,6 +140,7 @@ impl DryRunController<'_> {
                         incarnation: config.incarnation,
                         epoch: Epoch(1),
                         position: Position(1),
+                        validated_commit: Some(Position(1)),
                     };
                     (*shard, log)
                 })

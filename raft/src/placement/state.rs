@@ -3,8 +3,8 @@
 use super::source::SourceState;
 use crate::state_machine::IdempotencyKey;
 use proto::id::{
-    Epoch, Incarnation, NodeId, ProcessRunId, RegionId, ReplicaId, Revision, ShardId, SourceId,
-    SourcePartition, StoreId,
+    Epoch, Incarnation, NodeId, Position, ProcessRunId, RegionId, ReplicaId, Revision, ShardId,
+    SourceId, SourcePartition, StoreId,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -129,6 +129,15 @@ pub struct ShardConfig {
     pub in_sync: BTreeSet<ReplicaId>,
     /// The replicas that the controller has added and that are still catching up.
     pub joining: BTreeSet<ReplicaId>,
+    /// A position of this incarnation that was committed when a replica last left the in-sync set.
+    /// It exposes a remaining replica whose volume is replaced by an older copy.
+    #[serde(default, skip_serializing_if = "is_start")]
+    pub committed: Position,
+}
+
+/// Whether a position is the one before the first entry, which the stored forms leave out.
+pub(super) fn is_start(position: &Position) -> bool {
+    *position == Position(0)
 }
 
 impl Placement {

@@ -206,6 +206,7 @@ fn mutated_placement_commands_never_panic() {
         change_shard(Some(5), ShardChange::RemoveJoiner { joiner }),
         PlacementCommand::ChangeMany {
             changes: vec![ShardUpdate {
+                committed: proto::id::Position(0),
                 shard: ShardId(4),
                 expected: Some((Incarnation(1), Epoch(1))),
                 change: ShardChange::AddJoiner { joiner },

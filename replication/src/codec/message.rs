@@ -10,8 +10,8 @@ use crate::{
     context::MonotonicMicros,
     entry::LogEntry,
     message::{
-        AppendAck, AppendRequest, ClockEcho, CompleteRound, LogMismatch, ReplicaMessage,
-        ReplicaMessageBody,
+        AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch,
+        ReplicaMessage, ReplicaMessageBody,
     },
 };
 use bytes::Bytes;
@@ -28,9 +28,12 @@ const REQUEST_PROMISE: u8 = 2;
 const ACK: u8 = 3;
 const MISMATCH: u8 = 4;
 const REQUEST_CONFIGURATION: u8 = 6;
-/// The number 5 was a configuration without the replication factor.
-const CONFIGURATION: u8 = 7;
 const REQUEST_PROMISE_WITH_ORIGINS: u8 = 8;
+/// The numbers 5 and 7 were configurations with fewer fields.
+const CONFIGURATION: u8 = 9;
+const CONFLICT: u8 = 10;
+const REQUEST_LOG_END: u8 = 11;
+const LOG_END: u8 = 12;
 
 /// Encodes a message.
 #[must_use]
@@ -80,6 +83,15 @@ pub fn encode_message(message: &ReplicaMessage) -> Vec<u8> {
             out.extend(mismatch.session.to_le_bytes());
             out.extend(mismatch.resume_from.0.to_le_bytes());
         }
+        ReplicaMessageBody::Conflict { member } => {
+            out.push(CONFLICT);
+            put_member(&mut out, *member);
+        }
+        ReplicaMessageBody::RequestLogEnd { member } => {
+            out.push(REQUEST_LOG_END);
+            put_member(&mut out, *member);
+        }
+        ReplicaMessageBody::LogEnd(report) => put_log_end(&mut out, report),
         ReplicaMessageBody::Configuration(configuration) => {
             out.push(CONFIGURATION);
             put_configuration(&mut out, configuration);
@@ -102,6 +114,18 @@ fn put_append(out: &mut Vec<u8>, append: &AppendRequest) {
         out.extend((entry.bytes().len() as u32).to_le_bytes());
         out.extend_from_slice(entry.bytes());
     }
+}
+
+fn put_log_end(out: &mut Vec<u8>, report: &LogEndReport) {
+    out.push(LOG_END);
+    put_member(out, report.member);
+    out.extend(report.process_run.0.to_le_bytes());
+    out.push(u8::from(report.end.is_some()));
+    if let Some(end) = report.end {
+        put_log_position(out, end);
+    }
+    out.push(u8::from(report.is_validated));
+    out.extend(report.hlc.0.to_le_bytes());
 }
 
 fn put_round(out: &mut Vec<u8>, round: &CloseRound) {
@@ -156,6 +180,21 @@ pub fn decode_message(bytes: &Bytes) -> Result<ReplicaMessage, DecodeError> {
             process_run: ProcessRunId(reader.u64()?),
             session: reader.u32()?,
             resume_from: Position(reader.u64()?),
+        }),
+        CONFLICT => ReplicaMessageBody::Conflict {
+            member: read_member(reader)?,
+        },
+        REQUEST_LOG_END => ReplicaMessageBody::RequestLogEnd {
+            member: read_member(reader)?,
+        },
+        LOG_END => ReplicaMessageBody::LogEnd(LogEndReport {
+            member: read_member(reader)?,
+            process_run: ProcessRunId(reader.u64()?),
+            end: read_flag(reader)?
+                .then(|| read_log_position(reader))
+                .transpose()?,
+            is_validated: read_flag(reader)?,
+            hlc: Hlc(reader.u64()?),
         }),
         CONFIGURATION => ReplicaMessageBody::Configuration(read_configuration(reader)?),
         REQUEST_CONFIGURATION => ReplicaMessageBody::RequestConfiguration,

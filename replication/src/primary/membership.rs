@@ -14,7 +14,6 @@ use crate::{
     configuration::{ConfigProposal, MemberRole, ReplicaSetConfig},
     context::{MonotonicMicros, StepContext},
     effect::{InvariantViolation, ReplicaEffect},
-    limits::PROPOSAL_RETRY,
     replica_core::ReplicaCore,
 };
 use proto::id::{Position, ReplicaId};
@@ -43,8 +42,7 @@ impl Primary {
             return;
         }
         self.update_join_progress(core, now);
-        let recently = |at| now.since(at) < PROPOSAL_RETRY;
-        if self.proposed_at.is_some_and(recently) {
+        if self.has_proposed_recently(now) {
             return;
         }
         if let Some(proposal) = self.next_proposal(configuration, now) {

@@ -164,6 +164,15 @@ impl Peer {
         self.last_response_at = now;
     }
 
+    /// Records which process run has responded. The disk of a new one may lack entries that the
+    /// earlier one acknowledged, and these must be sent again.
+    pub(super) fn record_process_run(&mut self, process_run: ProcessRunId) {
+        let previous = self.process_run.replace(process_run);
+        if previous.is_some_and(|previous| previous != process_run) {
+            self.durable = Position(0);
+        }
+    }
+
     /// Records that the peer responded, so its connection works whatever was reported before. If
     /// the response is an old one, the next message reveals the gap.
     pub(super) fn mark_reachable(&mut self) {
@@ -185,7 +194,7 @@ impl Peer {
         now: MonotonicMicros,
         budget: &mut InFlightBudget,
     ) {
-        self.process_run = Some(ack.process_run);
+        self.record_process_run(ack.process_run);
         self.promised_round = self.promised_round.max(ack.promised_round);
         self.promised = self.promised.max(ack.promised);
         let is_newer = |clock: &ReportedClock| {

@@ -79,7 +79,7 @@ impl Primary {
         }
         let now = ctx.now.monotonic;
         peer.record_response(now);
-        peer.process_run = Some(mismatch.process_run);
+        peer.record_process_run(mismatch.process_run);
         if matches!(
             peer.transfer_mode,
             TransferMode::Snapshot | TransferMode::Reading(_)

@@ -117,6 +117,12 @@ impl ModelDisk {
         self.write_id = LogWriteId(0);
     }
 
+    /// Replaces the disk of a stopped node by a copy from a random earlier time.
+    pub fn roll_back(&mut self, rng: &mut Rng) {
+        self.synced = rng.between(0, self.records.len() as u64) as usize;
+        self.records.truncate(self.synced);
+    }
+
     /// Reads all records again, as a store does when it opens.
     pub fn recover(&mut self) -> RecoveredLog {
         let mut base = ShardCheckpoint::default();

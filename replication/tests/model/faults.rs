@@ -26,6 +26,7 @@ impl ReplicaSimulation {
             self.rng.index(3)
         };
         match self.rng.between(0, 10) {
+            0 if self.has_older_volumes => self.roll_back_disk(node),
             0..=3 => self.crash(node),
             4 => self.lose_disk(node),
             5 => return self.damage_store(node),
@@ -57,6 +58,20 @@ impl ReplicaSimulation {
         self.nodes[node].crash(&mut self.rng);
         self.record_state("crashed");
         self.restart_later(node);
+    }
+
+    /// Replaces a node's volume by an older copy, alone or with a restart of all nodes.
+    fn roll_back_disk(&mut self, node: usize) {
+        if !self.can_lose_data(node) {
+            return;
+        }
+        if self.rng.chance_per_mille(500) {
+            (0..3).for_each(|node| self.crash(node));
+            self.record_state("volume rolled back while all nodes were down");
+        }
+        self.crash(node);
+        self.nodes[node].disk.roll_back(&mut self.rng);
+        self.nodes[node].is_rolled_back = true;
     }
 
     fn restart_later(&mut self, node: usize) {
@@ -100,6 +115,7 @@ impl ReplicaSimulation {
             other != node
                 && other_node.member() == *member
                 && !other_node.is_incomplete
+                && !other_node.is_rolled_back
                 && !lost_memory
         };
         let sets = self.proposals.iter().map(|proposal| &proposal.in_sync);
@@ -234,7 +250,10 @@ impl ReplicaSimulation {
             process_run: self.nodes[self.index_of(chosen.node)].process_run,
         });
         // Usually removes unreachable replicas from the in-sync set, if enough remain.
-        if reachable.len() >= current.min_in_sync && !self.rng.chance_per_mille(300) {
+        let replica = self.nodes[self.index_of(chosen.node)].replica.as_ref();
+        let is_validated = replica.is_some_and(replication::ReplicaProtocol::is_validated);
+        if is_validated && reachable.len() >= current.min_in_sync && !self.rng.chance_per_mille(300)
+        {
             proposal.in_sync = reachable;
         }
         self.propose(proposal);

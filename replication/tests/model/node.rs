@@ -40,6 +40,8 @@ pub struct Node {
     /// The disk was wiped but kept its store id (only with an injected bug), or it is damaged. The
     /// replica does not count as a copy until it has left the in-sync set.
     pub is_incomplete: bool,
+    /// The volume is an older copy, and the replica has not caught up since.
+    pub is_rolled_back: bool,
     /// The last log write that was reported to the replica as written.
     pub written_through: LogWriteId,
     pub pending_bound: Hlc,
@@ -70,6 +72,7 @@ impl Node {
             is_paused: false,
             backlog: Vec::new(),
             is_incomplete: false,
+            is_rolled_back: false,
             written_through: LogWriteId(0),
             pending_bound: Hlc::ZERO,
             log_resets: 0,
@@ -167,6 +170,9 @@ impl Node {
                 replica.continue_after(ahead);
             }
             replica.step(&mut ctx, event, &mut effects);
+            // Entries that it has received again count once they are durable, as the commit shows.
+            let has_caught_up = replica.is_validated() && replica.complete_as_of().is_some();
+            self.is_rolled_back &= !has_caught_up;
         }
         effects
     }

@@ -1,7 +1,7 @@
 //! Simulates the region's placement group: one replica set configuration, which is changed by
 //! compare-and-set.
 
-use proto::id::{Epoch, Incarnation, ProcessRunId, ReplicaId, Revision};
+use proto::id::{Epoch, Incarnation, Position, ProcessRunId, ReplicaId, Revision};
 use replication::{ConfigProposal, FencingToken, PrimaryId, ReplicaSetConfig};
 
 pub struct PlacementGroup {
@@ -22,6 +22,7 @@ impl PlacementGroup {
                 process_run,
             },
             in_sync: vec![members[0]],
+            committed: Position(0),
             min_in_sync,
             replication_factor: members.len(),
             joining: members[1..].to_vec(),

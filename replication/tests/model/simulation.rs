@@ -133,6 +133,8 @@ pub struct ReplicaSimulation {
     pub rng: Rng,
     pub fault_rates: ReplicaFaultRates,
     pub faults_ended: bool,
+    /// Whether the faults include volumes that are replaced by older copies.
+    pub has_older_volumes: bool,
     pub nodes: Vec<Node>,
     pub placement_group: PlacementGroup,
     pub oracle: Oracle,
@@ -172,6 +174,7 @@ impl ReplicaSimulation {
             now: 0,
             fault_rates,
             faults_ended: false,
+            has_older_volumes: identity == MemberIdentity::Disk && seed % 2 == 0,
             placement_group: PlacementGroup::new(&members, process_run, 1),
             nodes,
             oracle: Oracle::default(),

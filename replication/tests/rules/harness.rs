@@ -16,7 +16,10 @@ use replication::{
     ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId,
     StepContext, StepTime,
     closed_timestamps::CloseRound,
-    message::{AppendAck, AppendRequest, CompleteRound, LogMismatch, ReplicaMessageBody},
+    message::{
+        AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch,
+        ReplicaMessageBody,
+    },
     write::{PreparedRow, ReplyId, ShardWrite, ShardWriteOutcome, WriteOrder},
 };
 
@@ -58,6 +61,7 @@ pub fn configuration(epoch: u32, primary: u64, in_sync: &[u64]) -> ReplicaSetCon
             process_run: ProcessRunId(1),
         },
         in_sync: in_sync.iter().map(|node| member(*node)).collect(),
+        committed: Position(0),
         min_in_sync: 1,
         replication_factor: 2,
         joining: joining.map(member).collect(),
@@ -194,8 +198,32 @@ impl ReplicaHarness {
         effects
     }
 
+    /// Applies a configuration. If the replica validates its log, the other members have empty ones.
     pub fn configure(&mut self, configuration: ReplicaSetConfig) -> Vec<ReplicaEffect> {
-        self.step(ReplicaEvent::Configuration(configuration))
+        let fence = configuration.fence;
+        let mut effects = self.step(ReplicaEvent::Configuration(configuration));
+        for member in log_end_requests(&effects) {
+            effects.extend(self.report_log_end(member, fence, Some(LogPosition::default())));
+        }
+        effects
+    }
+
+    /// Receives the log end of a member that has restarted too.
+    pub fn report_log_end(
+        &mut self,
+        member: ReplicaId,
+        fence: FencingToken,
+        end: Option<LogPosition>,
+    ) -> Vec<ReplicaEffect> {
+        let body = ReplicaMessageBody::LogEnd(LogEndReport {
+            member,
+            process_run: ProcessRunId(1),
+            end,
+            is_validated: false,
+            hlc: Hlc::ZERO,
+        });
+        let (from, message) = (member.node, ReplicaMessage { fence, body });
+        self.step(ReplicaEvent::Message { from, message })
     }
 
     pub fn can_be_dropped(&self) -> bool {
@@ -203,7 +231,7 @@ impl ReplicaHarness {
     }
 
     pub fn is_readable(&self) -> bool {
-        self.replica.is_readable(self.now)
+        self.replica.is_readable()
     }
 
     /// Advances the time in ticks of 50 ms.
@@ -248,6 +276,30 @@ impl ReplicaHarness {
             last_complete_round: CompleteRound::default(),
         };
         self.receive(2, epoch, ReplicaMessageBody::Append(append))
+    }
+
+    /// Receives a complete close round from the primary, node 2, whose log ends at `end`. It proves
+    /// that this process run has everything that was acknowledged.
+    pub fn complete_close_round(&mut self, epoch: u32, end: LogPosition) {
+        let request = ReplicaMessageBody::RequestClosePromise {
+            member: member(1),
+            session: 0,
+            round: close_round(1, end.position.0, Hlc::from_millis(WALL_MILLIS)),
+            echo: Some(ClockEcho {
+                process_run: ProcessRunId(1),
+                instant: self.now,
+            }),
+        };
+        self.receive(2, epoch, request);
+        let append = AppendRequest {
+            member: member(1),
+            session: 0,
+            previous: end,
+            entries: Vec::new(),
+            committed: end.position,
+            last_complete_round: complete_round(1),
+        };
+        self.receive(2, epoch, ReplicaMessageBody::Append(append));
     }
 
     /// Reports that everything appended so far is written, but not synced.
@@ -387,6 +439,16 @@ pub fn message_bodies(effects: &[ReplicaEffect], to: u64) -> Vec<&ReplicaMessage
         _ => None,
     });
     sent.collect()
+}
+
+/// The members that are asked where their logs end.
+pub fn log_end_requests(effects: &[ReplicaEffect]) -> Vec<ReplicaId> {
+    let bodies = (2..=3).flat_map(|node| message_bodies(effects, node));
+    let requests = bodies.filter_map(|body| match body {
+        ReplicaMessageBody::RequestLogEnd { member } => Some(*member),
+        _ => None,
+    });
+    requests.collect()
 }
 
 pub fn append_requests(effects: &[ReplicaEffect], to: u64) -> Vec<&AppendRequest> {

@@ -149,6 +149,7 @@ fn rows_of_a_snapshot_are_readable_from_the_end_of_its_scan() {
         }),
     );
     harness.complete_syncs();
+    harness.complete_close_round(3, log_position(2, 41));
     assert!(harness.is_readable());
 }
 

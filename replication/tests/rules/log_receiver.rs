@@ -241,7 +241,12 @@ fn commit_point_advances_only_through_compared_entries() {
 #[test]
 fn replica_that_left_the_configuration_is_not_readable() {
     let mut harness = secondary(0);
-    assert!(harness.is_readable());
+    assert!(
+        !harness.is_readable(),
+        "its volume may be older than the shard"
+    );
+    harness.complete_close_round(2, log_position(0, 0));
+    assert!(harness.is_readable() && harness.replica.is_validated());
     let mut without_it = configuration(3, 2, &[2, 3]);
     without_it.joining.clear();
     harness.configure(without_it);
@@ -285,19 +290,12 @@ fn restarted_replica_is_readable_once_earlier_writes_are_committed_again() {
 }
 
 #[test]
-fn restarted_replica_without_a_quorum_is_readable_after_a_timeout() {
+fn restarted_replica_without_a_quorum_stays_unreadable() {
     let mut harness = ReplicaHarness::with_tail(entries(1));
     let mut previous_run = configuration(2, 1, &[1]);
     previous_run.primary.process_run.0 += 1;
     harness.configure(previous_run);
-    harness.advance_time(9_900);
-    assert!(!harness.is_readable());
-    harness.advance_time(100);
+    harness.advance_time(60_000);
     assert_eq!(harness.replica.role(), ReplicaRole::Idle);
-    assert!(harness.is_readable());
-    assert_eq!(
-        harness.replica.staleness(harness.now),
-        None,
-        "the staleness of its rows is unknown"
-    );
+    assert!(!harness.is_readable(), "lookups would not see entry 1");
 }

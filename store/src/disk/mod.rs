@@ -122,6 +122,31 @@ pub fn is_resource_exhausted(error: &io::Error) -> bool {
     )
 }
 
+/// Reads a small file completely; `None` if it does not exist.
+pub fn read_file(disk: &dyn Disk, path: &str) -> io::Result<Option<Vec<u8>>> {
+    let file = match disk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; usize::try_from(file.size_bytes()?).map_err(io::Error::other)?];
+    file.read_at(0, &mut bytes)?;
+    Ok(Some(bytes))
+}
+
+/// Replaces the file `name` in `directory` durably. A crash leaves either the new file or the old one.
+pub fn replace_file(disk: &dyn Disk, directory: &str, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let unfinished = format!("{directory}/{name}-new");
+    match disk.delete(&unfinished) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let file = disk.create(&unfinished, 0)?;
+    file.write_at(0, bytes)?;
+    file.sync()?;
+    disk.rename(&unfinished, &format!("{directory}/{name}"))?;
+    disk.sync_dir(directory)
+}
+
 /// The number of reads at the start of the list that lie in one file and close together. At least
 /// one.
 fn count_adjacent(reads: &[BatchRead]) -> usize {

@@ -50,6 +50,7 @@ pub(super) fn discard_segments(
                 directory.path(*id, "base"),
                 directory.path(*id, reason.extension()),
             );
+            directory.manifest.remove(*id)?;
             directory.disk().rename(&from, &to)?;
             delete_if_exists(directory, &hint_path(directory, *id))?;
         }

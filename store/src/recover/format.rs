@@ -1,67 +1,40 @@
 //! Checks and writes the file that contains the format version of a store's directory.
 
-use crate::{disk::Disk, error::StoreOpenError};
-use std::io;
+use crate::{
+    disk::{Disk, read_file, replace_file},
+    error::StoreOpenError,
+};
 
 /// The format version of the directory as a whole: which files exist and how they relate.
 /// - 2: shard states contain stream starts, and shards may have a snapshot attachment.
 /// - 3: the store's id is stored in a file and in the headers of segments.
-const FORMAT: u32 = 3;
+/// - 4: a manifest lists the segments. An earlier release would delete segments that stay listed.
+const FORMAT: u32 = 4;
+const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "atoll store ";
 
 /// Creates the file if it does not exist, and refuses a directory that a later version wrote.
 pub(super) fn check_format(disk: &dyn Disk, directory: &str) -> Result<(), StoreOpenError> {
-    let path = format!("{directory}/FORMAT");
-    match disk.open(&path) {
-        Ok(file) => {
-            let mut bytes = vec![
-                0;
-                file.size_bytes()
-                    .map_err(StoreOpenError::with_context("reading the format"))?
-                    as usize
-            ];
-            file.read_at(0, &mut bytes)
-                .map_err(StoreOpenError::with_context("reading the format"))?;
-            let text = String::from_utf8_lossy(&bytes);
-            let found = text
-                .trim_end()
-                .strip_prefix(FORMAT_PREFIX)
-                .and_then(|number| number.parse::<u32>().ok());
-            match found {
-                Some(found) if found > FORMAT => Err(StoreOpenError::NewerFormat {
-                    directory: directory.to_owned(),
-                    found,
-                    known: FORMAT,
-                }),
-                Some(FORMAT) => Ok(()),
-                // All existing files can be read as they are. New files use the current format.
-                Some(_) => write_format(disk, directory, &path),
-                None => Err(StoreOpenError::UnknownFormat { path }),
-            }
+    let path = format!("{directory}/{FORMAT_FILE}");
+    let bytes =
+        read_file(disk, &path).map_err(StoreOpenError::with_context("reading the format"))?;
+    let parse = |bytes: Vec<u8>| {
+        let text = String::from_utf8(bytes).ok()?;
+        text.trim_end().strip_prefix(FORMAT_PREFIX)?.parse().ok()
+    };
+    match bytes.map(parse) {
+        Some(Some(FORMAT)) => Ok(()),
+        Some(Some(found)) if found > FORMAT => Err(StoreOpenError::NewerFormat {
+            directory: directory.to_owned(),
+            found,
+            known: FORMAT,
+        }),
+        Some(None) => Err(StoreOpenError::UnknownFormat { path }),
+        // All existing files can be read as they are. New files use the current format.
+        Some(Some(_)) | None => {
+            let text = format!("{FORMAT_PREFIX}{FORMAT}\n");
+            replace_file(disk, directory, FORMAT_FILE, text.as_bytes())
+                .map_err(StoreOpenError::with_context("writing the format"))
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_format(disk, directory, &path)
-        }
-        Err(error) => Err(StoreOpenError::with_context("reading the format")(error)),
     }
-}
-
-fn write_format(disk: &dyn Disk, directory: &str, path: &str) -> Result<(), StoreOpenError> {
-    write_format_file(disk, directory, path)
-        .map_err(StoreOpenError::with_context("writing the format"))
-}
-
-/// Writes the file under a temporary name first: an incomplete file would make the directory
-/// unusable.
-fn write_format_file(disk: &dyn Disk, directory: &str, path: &str) -> io::Result<()> {
-    let unfinished = format!("{directory}/FORMAT-new");
-    match disk.delete(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = disk.create(&unfinished, 0)?;
-    file.write_at(0, format!("{FORMAT_PREFIX}{FORMAT}\n").as_bytes())?;
-    file.sync()?;
-    disk.rename(&unfinished, path)?;
-    disk.sync_dir(directory)
 }

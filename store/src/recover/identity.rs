@@ -6,12 +6,12 @@
 //! store and are discarded.
 
 use crate::{
-    disk::Disk,
+    disk::{Disk, read_file, replace_file},
     error::StoreOpenError,
     segment::{SegmentDirectory, SegmentHeader},
 };
 use proto::id::StoreId;
-use std::{collections::BTreeSet, io};
+use std::collections::BTreeSet;
 
 const ID_FILE: &str = "ID";
 const ID_PREFIX: &str = "atoll store id ";
@@ -77,17 +77,9 @@ pub(super) fn resolve_identity(
 /// Reads the id from the file. A corrupt file counts as missing, because the segments contain the
 /// id too.
 pub(super) fn read_id(disk: &dyn Disk, directory: &str) -> Result<Option<StoreId>, StoreOpenError> {
-    let read = || -> io::Result<Option<StoreId>> {
-        let file = match disk.open(&format!("{directory}/{ID_FILE}")) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let mut bytes = vec![0; usize::try_from(file.size_bytes()?).map_err(io::Error::other)?];
-        file.read_at(0, &mut bytes)?;
-        Ok(decode_id(&bytes))
-    };
-    read().map_err(StoreOpenError::with_context("reading the store's id"))
+    let bytes = read_file(disk, &format!("{directory}/{ID_FILE}"));
+    let bytes = bytes.map_err(StoreOpenError::with_context("reading the store's id"))?;
+    Ok(bytes.and_then(|bytes| decode_id(&bytes)))
 }
 
 /// Makes the id durable and sets it as the owner of all files that are created from now on.
@@ -100,23 +92,9 @@ pub(super) fn persist_identity(
     if stored_id == Some(id) {
         return Ok(());
     }
-    write_id_file(directory, id).map_err(StoreOpenError::with_context("writing the store's id"))
-}
-
-/// Writes the file under a temporary name first, so that a crash leaves either the new file or the
-/// old one.
-fn write_id_file(directory: &SegmentDirectory, id: StoreId) -> io::Result<()> {
     let (disk, folder) = (directory.disk(), &directory.settings().directory);
-    let unfinished = format!("{folder}/{ID_FILE}-new");
-    match disk.delete(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = disk.create(&unfinished, 0)?;
-    file.write_at(0, encode_id(id).as_bytes())?;
-    file.sync()?;
-    disk.rename(&unfinished, &format!("{folder}/{ID_FILE}"))?;
-    directory.sync()
+    replace_file(&**disk, folder, ID_FILE, encode_id(id).as_bytes())
+        .map_err(StoreOpenError::with_context("writing the store's id"))
 }
 
 fn encode_id(id: StoreId) -> String {

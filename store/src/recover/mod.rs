@@ -20,7 +20,7 @@ use crate::{
     config::StoreConfig,
     disk::Disk,
     error::StoreOpenError,
-    segment::{CorruptRange, ScannedGroup, SegmentLogWriter, WriteGroup},
+    segment::{CorruptRange, ScannedGroup, SegmentId, SegmentLogWriter, WriteGroup},
     state::{RecentRequest, ShardHealth, ShardState},
     store::{LogProgress, Store, counters::AtomicStoreCounters, maintenance::MaintenanceState},
     tail::TailCache,
@@ -88,6 +88,13 @@ impl Store {
         Self::open_with_id(disk, settings, candidates)
     }
 
+    /// The segments whose files were missing when the store was opened. Any shard may have had rows
+    /// in them, so all shards need a new copy. Empty once the store has recorded that.
+    #[must_use]
+    pub fn missing_segments(&self) -> Vec<SegmentId> {
+        self.directory.missing_segments()
+    }
+
     /// Opens the store in `settings.directory` of `disk`, and creates it if it does not exist. The
     /// store's files contain its id; `candidates` determines the id if they do not.
     pub fn open_with_id(
@@ -140,7 +147,13 @@ impl Store {
         identity::persist_identity(opened.writer.directory(), identity.id, store_id)?;
         let store = Arc::new(new_store(settings, &opened.writer));
         // Base segments contain the rows that compaction, repairs and snapshots copied.
-        let base_scan = files::open_base_segments(&store, &hints, &identity)?;
+        let mut base_scan = files::open_base_segments(&store, &hints, &identity)?;
+        if !identity.is_new && !store.missing_segments().is_empty() {
+            base_scan.losses.push(files::CorruptionLoss {
+                shard: None,
+                through_group: u64::MAX,
+            });
+        }
         let log_segments = files::add_log_segments(&store, &opened.segments, &hints);
         let mut replayed = replay::replay(&store, &log_segments, &groups, &opened.corrupt_ranges);
         drop(groups);

@@ -1,7 +1,7 @@
 //! A directory of segment files: it assigns ids, prepares spare files and deletes old segments. The
 //! log's writer and the background steps share it.
 
-use super::{Segment, SegmentDisposal, SegmentId, SegmentLogConfig};
+use super::{Segment, SegmentDisposal, SegmentId, SegmentLogConfig, manifest::Manifest};
 use crate::disk::{Disk, is_resource_exhausted};
 use parking_lot::Mutex;
 use std::{
@@ -16,6 +16,7 @@ use std::{
 pub struct SegmentDirectory {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) settings: SegmentLogConfig,
+    pub(crate) manifest: Manifest,
     next_id: AtomicU64,
     new_file_owner: AtomicU64,
     spares: Mutex<Vec<String>>,
@@ -35,6 +36,7 @@ impl SegmentDirectory {
         spares: Vec<String>,
     ) -> Self {
         Self {
+            manifest: Manifest::new(Arc::clone(&disk), &settings.directory),
             disk,
             settings,
             next_id: AtomicU64::new(next_id),
@@ -64,6 +66,13 @@ impl SegmentDirectory {
     #[must_use]
     pub fn owner(&self) -> u64 {
         self.new_file_owner.load(Ordering::Relaxed)
+    }
+
+    /// The segments that the manifest lists and whose files were not found when the log was opened.
+    /// Empty once the log has continued without them.
+    #[must_use]
+    pub fn missing_segments(&self) -> Vec<SegmentId> {
+        self.manifest.missing()
     }
 
     /// Returns an id that no other segment of this directory has, had or will have.
@@ -129,6 +138,7 @@ impl SegmentDirectory {
     /// durable on return. Readers that still have the segment open continue to read the deleted
     /// file.
     pub fn remove_segment(&self, segment: Arc<Segment>) -> io::Result<()> {
+        self.manifest.remove(segment.id)?;
         let needs_spare = self.settings.disposal == SegmentDisposal::Reused
             && self.spares.lock().len() < self.settings.spare_count;
         let has_spare_size = segment.size_bytes() == self.settings.segment_bytes;

@@ -52,6 +52,7 @@ mod directory;
 mod error;
 mod file;
 mod group;
+mod manifest;
 mod open;
 mod scan;
 mod sealed;

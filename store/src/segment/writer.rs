@@ -35,6 +35,8 @@ pub struct SegmentWriteBatch {
     directory: Arc<SegmentDirectory>,
     ops: Vec<WriteOp>,
     last_segment: Option<Arc<Segment>>,
+    /// The segments that the batch has started. The manifest lists them once they are durable.
+    started_segments: Vec<SegmentId>,
     bytes: u64,
     last_group: u64,
     poisoned: Arc<AtomicBool>,
@@ -234,7 +236,12 @@ impl SegmentLogWriter {
             WriteOp::Start { .. } => 0,
             WriteOp::Write { groups, .. } => groups.iter().map(|group| group.len() as u64).sum(),
         });
+        let started_segments = ops.iter().filter_map(|op| match op {
+            WriteOp::Start { segment, .. } => Some(segment.id),
+            WriteOp::Write { .. } => None,
+        });
         SegmentWriteBatch {
+            started_segments: started_segments.collect(),
             bytes: bytes.sum(),
             is_finished: ops.is_empty(),
             directory: Arc::clone(&self.directory),
@@ -297,6 +304,7 @@ impl SegmentWriteBatch {
             "batches are written in order before they are merged"
         );
         self.bytes += earlier.bytes;
+        self.started_segments.append(&mut earlier.started_segments);
         earlier.is_finished = true;
     }
 
@@ -309,6 +317,12 @@ impl SegmentWriteBatch {
         );
         if let Some(last) = self.last_segment.clone() {
             self.poison_on_error("syncing a segment", sync(&last))?;
+        }
+        for id in &self.started_segments {
+            // A store begins each segment with the states of its shards, which record what they lost.
+            let manifest = &self.directory.manifest;
+            let updated = manifest.add(*id).and_then(|()| manifest.remove_missing());
+            self.poison_on_error("updating the manifest", updated)?;
         }
         self.is_finished = true;
         Ok(SyncReceipt {

@@ -243,3 +243,31 @@ fn store_on_a_real_disk_gets_a_new_id_without_its_log_or_files() {
     delete_files_with("");
     assert_eq!((open(10), open(11)), (10, 10), "without any files");
 }
+
+#[test]
+fn deleted_newest_segment_makes_shards_unusable_until_the_file_returns() {
+    let disk = FaultDisk::new(1);
+    // Each opening that writes begins a segment.
+    for key in 1..=2 {
+        let (_, mut writer, _) = open(&disk);
+        write(&mut writer, SHARD, &[put(key, 10)]);
+        writer.sync().unwrap();
+        disk.kill_process();
+    }
+    let names = disk.list("store").unwrap();
+    let newest = names.iter().rfind(|name| name.ends_with(".log")).unwrap();
+    let path = format!("store/{newest}");
+    let reopen = || {
+        let (store, _, recovered) = open(&disk);
+        let state = (
+            store.missing_segments().len(),
+            recovered.shards[&SHARD].needs_snapshot(),
+        );
+        disk.kill_process();
+        state
+    };
+    disk.rename(&path, "elsewhere").unwrap();
+    assert_eq!([reopen(), reopen()], [(1, true); 2]);
+    disk.rename("elsewhere", &path).unwrap();
+    assert_eq!(reopen(), (0, false));
+}

@@ -7,6 +7,7 @@ use super::{
         ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame,
         write_queued_frames,
     },
+    server::SECOND_PROCESS,
 };
 use crate::security::{PeerProof, PeerSecurity};
 use bytes::Bytes;
@@ -267,7 +268,11 @@ pub(super) fn check_hello_response(
     security: &PeerSecurity,
 ) -> io::Result<NodeId> {
     let refused = |text: String| io::Error::new(io::ErrorKind::PermissionDenied, text);
+    let process_runs = security.process_runs();
     if !matches!(frame.kind, FrameKind::Hello | FrameKind::Removed) {
+        if frame.payload == SECOND_PROCESS {
+            process_runs.record_refusal();
+        }
         return Err(refused(
             String::from_utf8_lossy(&frame.payload).into_owned(),
         ));
@@ -291,6 +296,13 @@ pub(super) fn check_hello_response(
     if frame.kind == FrameKind::Removed {
         security.removed_nodes().insert(hello.node);
         return Err(refused("this node was removed from the cluster".into()));
+    }
+    if process_runs.hears_other_run(other, response.process_run) {
+        return Err(refused(format!("a second process answers as node {other}")));
+    }
+    // A node is among its own seeds.
+    if other != hello.node {
+        process_runs.record_acceptance();
     }
     Ok(other)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     context::{LocalNode, NonMember, PeerHandler},
-    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES},
+    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
         write_queued_frames,
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     network::{Connection, Listener, accept_next},
-    security::{AcceptedPeerConnection, PeerProof, RemovedNodeSet},
+    security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use net::connection_limits::ConnectionTasks;
@@ -39,6 +39,9 @@ const NON_MEMBER_FRAME_BYTES: usize = 256 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The response to a connection without TLS in a secure cluster.
 pub(super) const TLS_REQUIRED: &str = "the node belongs to a secure cluster and requires TLS; a node joins with a token in cluster.join_token_file (`atoll token create --role join`)";
+
+/// The response to a process whose node is already connected with another process.
+pub(super) const SECOND_PROCESS: &str = "another process with this node's id is connected";
 
 /// Accepts connections until the future is dropped. `max_handshakes` is the maximum number of
 /// connections whose caller is not known to be a member of the cluster.
@@ -88,6 +91,8 @@ struct PeerSession {
     node: NodeId,
     peer: ConnectingPeer,
     removed_nodes: RemovedNodeSet,
+    /// Only for metadata, whose few frames show well enough that the caller runs.
+    run: Option<Arc<ConnectedRun>>,
 }
 
 /// Returns `None` if the connection was rejected.
@@ -122,6 +127,10 @@ async fn complete_handshake(
     } else {
         FrameKind::Hello
     };
+    let is_watched =
+        hello.class == TrafficClass::Metadata && matches!(peer, ConnectingPeer::Member);
+    let process_runs = local_node.security.process_runs();
+    let run = is_watched.then(|| process_runs.add(hello.node, hello.process_run));
     let mut frame = Frame::without_payload(kind);
     frame.payload = local_node.hello(hello.node, hello.class).encode();
     write_frame(&mut writer, &frame).await?;
@@ -131,6 +140,7 @@ async fn complete_handshake(
         node: hello.node,
         peer,
         removed_nodes,
+        run,
     }))
 }
 
@@ -139,7 +149,7 @@ impl PeerSession {
         let (responses, mut queue) = mpsc::channel(QUEUED_RESPONSES);
         tokio::select! {
             written = write_queued_frames(self.writer, &mut queue) => written,
-            read = handle_frames(&mut self.reader, self.node, self.peer, &responses, &handler) => read,
+            read = handle_frames(&mut self.reader, self.node, self.peer, self.run.as_deref(), &responses, &handler) => read,
             () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
         }
     }
@@ -210,6 +220,12 @@ fn admit(
             local_node.node, hello.target
         ));
     }
+    let process_runs = local_node.security.process_runs();
+    if matches!(peer, ConnectingPeer::Member)
+        && process_runs.hears_other_run(hello.node, hello.process_run)
+    {
+        return Err(SECOND_PROCESS.into());
+    }
     Ok((hello, peer))
 }
 
@@ -217,6 +233,7 @@ async fn handle_frames(
     reader: &mut ConnectionReader,
     from: NodeId,
     peer: ConnectingPeer,
+    run: Option<&ConnectedRun>,
     responses: &mpsc::Sender<Frame>,
     handler: &Arc<dyn PeerHandler>,
 ) -> io::Result<()> {
@@ -228,6 +245,7 @@ async fn handle_frames(
             inline_count = 0;
         }
         let frame = read_frame_limited(reader, max_bytes).await?;
+        run.inspect(|run| run.record_frame());
         let is_allowed = match peer {
             ConnectingPeer::Member => true,
             ConnectingPeer::NonMember(non_member) => {

@@ -49,6 +49,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub struct PeerSecurity {
     state: Arc<RwLock<PeerSecurityState>>,
     removed_nodes: RemovedNodeSet,
+    process_runs: super::ProcessRunTable,
 }
 
 impl fmt::Debug for PeerSecurity {
@@ -161,6 +162,12 @@ impl TimeProvider for CertificateClock {
 }
 
 impl PeerSecurity {
+    /// Refuses second processes of nodes, and tells whether this process is one.
+    #[must_use]
+    pub const fn process_runs(&self) -> &super::ProcessRunTable {
+        &self.process_runs
+    }
+
     #[must_use]
     pub const fn removed_nodes(&self) -> &RemovedNodeSet {
         &self.removed_nodes

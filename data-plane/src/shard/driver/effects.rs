@@ -57,8 +57,13 @@ impl ShardDriver {
                 Ok(())
             }
             ReplicaEffect::Propose(proposal) => {
+                let committed = self.replicas.get(&shard).map(|it| it.committed().position);
                 // The task that receives proposals ends with the node.
-                let _ = self.proposals.send(ShardProposal { shard, proposal });
+                let _ = self.proposals.send(ShardProposal {
+                    shard,
+                    proposal,
+                    committed: committed.unwrap_or_default(),
+                });
                 Ok(())
             }
             ReplicaEffect::RaiseClockBound { above } => self

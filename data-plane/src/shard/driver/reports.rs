@@ -51,7 +51,7 @@ impl ShardDriver {
         };
         let to_status = |shard: ShardId, replica: &ReplicaProtocol| ReplicaStatus {
             role: replica.role(),
-            is_readable: replica.is_readable(now),
+            is_readable: replica.is_readable(),
             complete_as_of: replica.staleness(now).map(|staleness| now.since(staleness)),
             origins: self.complete_as_of_by_region(shard),
         };
@@ -66,10 +66,11 @@ impl ShardDriver {
     /// Publishes at once that the last commit made a shard readable, so that a client whose write
     /// was acknowledged can read it.
     pub(super) fn publish_newly_readable(&mut self, shard: ShardId) {
-        let now = MonotonicMicros(self.now.monotonic_micros());
-        let is_readable = |replica: &ReplicaProtocol| replica.is_readable(now);
         if !self.status_table.is_readable(shard)
-            && self.replicas.get(&shard).is_some_and(is_readable)
+            && self
+                .replicas
+                .get(&shard)
+                .is_some_and(ReplicaProtocol::is_readable)
         {
             self.publish_status();
         }
@@ -83,6 +84,7 @@ impl ShardDriver {
             end: replica.log_end(),
             committed: replica.committed(),
             is_damaged: replica.is_damaged(),
+            is_validated: replica.is_validated(),
             links: self.link_reports(*shard),
             outboxes: self.outbox_reports(*shard),
         };

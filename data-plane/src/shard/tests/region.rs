@@ -30,6 +30,7 @@ impl TestRegionalGroup {
             epoch: Epoch(1),
         };
         let configuration = ReplicaSetConfig {
+            committed: proto::id::Position(0),
             fence,
             revision: Revision(1),
             primary: PrimaryId {

@@ -220,6 +220,7 @@ pub(crate) fn placement(primary: u64, epoch: u32) -> Arc<Placement> {
         process_run: None,
     };
     let config = Arc::new(ShardConfig {
+        committed: Position(0),
         incarnation: Incarnation(1),
         epoch: Epoch(epoch),
         primary: replica(primary),

@@ -14,6 +14,7 @@ fn replica(node: u64) -> ReplicaId {
 
 fn check(process_run: u64, in_sync: &[u64], expected: &ShardChange) {
     let config = ShardConfig {
+        committed: proto::id::Position(0),
         incarnation: Incarnation(1),
         epoch: Epoch(4),
         primary: replica(1),

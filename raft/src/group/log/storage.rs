@@ -14,6 +14,7 @@ use crate::group::{
 };
 use openraft::{
     AsyncRuntime as _, LogState as LogEnds, OptionalSend, RaftLogReader,
+    entry::RaftPayload as _,
     storage::{LogFlushed, RaftLogStorage},
 };
 use parking_lot::{Mutex, RwLock};
@@ -93,6 +94,22 @@ impl RaftLog {
             blocking,
             is_stopping: Arc::default(),
         })
+    }
+
+    /// The number of voters according to the newest entry that names them, if the log has one.
+    pub(crate) fn voter_count(&self) -> Option<usize> {
+        let view = self.view.read();
+        let mut entries = view.entries.values().rev();
+        entries.find_map(|entry| Some(entry.get_membership()?.voter_ids().count()))
+    }
+
+    /// Makes a member that was the leader of other voters start as a candidate. openraft would let it
+    /// lead on in its old term, and with an older volume it would give old log ids to new entries.
+    pub(crate) fn give_up_leadership(&self, node: u64) {
+        let vote = &mut self.view.write().state.vote;
+        if let Some(vote) = vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {
+            vote.committed = false;
+        }
     }
 
     /// The last entry, including purged ones.

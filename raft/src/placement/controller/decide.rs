@@ -6,7 +6,7 @@ use crate::placement::{
     command::{ShardChange, ShardUpdate},
     state::{PlacementPolicy, ShardConfig},
 };
-use proto::id::{Epoch, Incarnation, NodeId, ReplicaId, ShardId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, ReplicaId, ShardId};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -83,15 +83,48 @@ impl PlacementController {
         now_millis: u64,
         shard: ShardId,
         expected: Option<(Incarnation, Epoch)>,
-        change: ShardChange,
+        mut change: ShardChange,
         effects: &mut Vec<ControllerEffect>,
     ) {
+        // A primary that has not validated its log may have an older volume, and the member that
+        // would leave may be the only intact one.
+        let mut committed = None;
+        if let ShardChange::Promote {
+            new_primary,
+            removed,
+            ..
+        } = &mut change
+        {
+            committed = self.log_end(*new_primary, shard).validated_commit;
+            removed.retain(|member| committed.is_some() || self.has_lost_data(*member, shard));
+        } else if let ShardChange::Shrink { .. } = change {
+            committed = self.validated_commit_of_primary(shard);
+            if committed.is_none() {
+                return;
+            }
+        }
         self.proposed_at_millis.insert(shard, now_millis);
         effects.push(ControllerEffect::ChangeShard(ShardUpdate {
             shard,
             expected,
             change,
+            committed: committed.unwrap_or_default(),
         }));
+    }
+
+    fn validated_commit_of_primary(&self, shard: ShardId) -> Option<Position> {
+        let config = self.placement.shards.get(&shard)?;
+        let report = &self.reports.get(&config.primary.node)?.report;
+        let is_primary = report.process_run == config.process_run;
+        report
+            .logs
+            .get(&shard)?
+            .validated_commit
+            .filter(|_| is_primary)
+    }
+
+    fn has_lost_data(&self, member: ReplicaId, shard: ShardId) -> bool {
+        !self.placement.is_current(member) || self.is_damaged(member, shard)
     }
 
     /// Records since when shards have too few replicas.
@@ -192,8 +225,7 @@ impl PlacementController {
         let is_lost = |member: &&ReplicaId| {
             **member != new_primary
                 && (!self.is_healthy(round.now_millis, member.node)
-                    || !self.placement.is_current(**member)
-                    || self.is_damaged(**member, shard))
+                    || self.has_lost_data(**member, shard))
         };
         let mut lost_replica_ids: Vec<_> = config.in_sync.iter().filter(is_lost).collect();
         // If the minimum of the in-sync set allows to remove only some of them, remove damaged
@@ -230,7 +262,8 @@ impl PlacementController {
         })
     }
 
-    /// The in-sync member with the longest log among those that can become primary now.
+    /// The in-sync member with the longest log among those that can become primary now. A validated
+    /// log comes first, because its replica need not wait for other members.
     pub(super) fn select_new_primary(
         &self,
         round: &DecisionRound,
@@ -254,8 +287,10 @@ impl PlacementController {
         });
         eligible
             .max_by_key(|member| {
+                let end = self.log_end(**member, shard);
                 (
-                    self.log_end(**member, shard),
+                    end.validated_commit.is_some(),
+                    (end.incarnation, end.epoch, end.position),
                     Reverse((round.replica_counts.primary_count(member.node), member.node)),
                 )
             })

@@ -29,6 +29,8 @@ pub(super) struct ControllerHarness {
     stopping: BTreeSet<u64>,
     /// Nodes whose disks have lost data of the first shard.
     damaged: BTreeSet<u64>,
+    /// The nodes that have restarted and not validated their logs.
+    unvalidated: BTreeSet<u64>,
     /// The nodes that lack disk space.
     pub(super) full_disks: BTreeMap<u64, DiskSpace>,
     pub(super) wrong_clocks: BTreeSet<u64>,
@@ -44,6 +46,7 @@ impl ControllerHarness {
             nodes_without_logs: Vec::new(),
             stopping: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            unvalidated: BTreeSet::new(),
             full_disks: BTreeMap::new(),
             wrong_clocks: BTreeSet::new(),
         };
@@ -70,12 +73,18 @@ impl ControllerHarness {
             incarnation: Incarnation(1),
             epoch: Epoch(1),
             position: Position(position),
+            validated_commit: (!self.unvalidated.contains(&node)).then_some(Position(position)),
         };
-        let logs = if self.nodes_without_logs.contains(&node) {
+        let mut logs = if self.nodes_without_logs.contains(&node) {
             BTreeMap::new()
         } else {
             [(ShardId(0), end)].into()
         };
+        for (shard, config) in &self.placement.shards {
+            if config.in_sync.iter().any(|it| it.node == NodeId(node)) {
+                logs.insert(*shard, end);
+            }
+        }
         let is_damaged = self.damaged.contains(&node);
         self.step(ControllerEvent::Report(NodeStatusReport {
             node: NodeId(node),

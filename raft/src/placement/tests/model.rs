@@ -271,6 +271,7 @@ impl RegionModel {
                     incarnation: Incarnation(1),
                     epoch,
                     position,
+                    validated_commit: Some(Position(0)),
                 },
             )
         });

@@ -63,6 +63,7 @@ fn promote(node: u64, process_run: u64, removed: &[ReplicaId]) -> ShardChange {
 fn refused_change_does_not_prevent_the_others_of_a_command() {
     let mut placement = region(3, policy(4, 2, 1));
     let create = |shard| ShardUpdate {
+        committed: proto::id::Position(0),
         shard: ShardId(shard),
         expected: None,
         change: ShardChange::Create {
@@ -254,6 +255,7 @@ fn retired_store_cannot_register_again() {
 fn accepted_loss_starts_an_incarnation_and_retires_the_lost_stores() {
     let mut placement = placement_with_shard(2, 1);
     let accept = ShardChange::AcceptLoss {
+        kept_stores: [].into(),
         survivor: replica(3, 103),
         process_run: ProcessRunId(203),
     };
@@ -423,6 +425,7 @@ fn accepted_loss_retires_no_store_if_memory_counts_as_durable() {
         change(
             Some((1, 1)),
             ShardChange::AcceptLoss {
+                kept_stores: [].into(),
                 survivor,
                 process_run,
             },

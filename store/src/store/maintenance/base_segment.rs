@@ -117,6 +117,7 @@ impl Store {
             .write(&self.directory, id)?;
         let segment = writer.publish("base")?;
         self.directory.sync()?;
+        self.directory.manifest.add(id)?;
         let hint = HintFile::open(
             self.directory.disk().as_ref(),
             &hint_path(&self.directory, id),

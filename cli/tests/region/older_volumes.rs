@@ -1,0 +1,203 @@
+//! Volumes that are older than they seem: snapshots, deleted segments and clones. Also the way out
+//! of a majority that is lost for good.
+
+use serde_json::{Value as Json, json};
+use std::{fs, ops::Range};
+use test_harness::{
+    process::{atoll, wait_for},
+    single_region::SingleRegionCluster,
+};
+
+const ROWS: i64 = 400;
+
+fn write(cluster: &SingleRegionCluster, node: usize, ids: Range<i64>) -> Json {
+    let rows = ids.map(|id| json!({ "id": id, "a": id })).collect();
+    cluster.write_rows(node, "state", &rows)
+}
+
+/// Looks up all rows through a node. Returns how many are present, or `None` without an answer.
+/// Fails if a row is reported as absent or has another value.
+#[track_caller]
+fn count_present(cluster: &SingleRegionCluster, node: usize) -> Option<i64> {
+    let ids: Vec<i64> = (0..ROWS).collect();
+    let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids }, "deadline": "1s" });
+    let (200, response) = cluster.try_post(node, "/v1/lookup", &body)? else {
+        return None;
+    };
+    let feature = &response["features"][0];
+    let is_present = |id: &&i64| {
+        let (status, value) = (
+            &feature["statuses"][**id as usize],
+            &feature["values"][**id as usize],
+        );
+        assert!(
+            value == **id || status == "UNAVAILABLE",
+            "row {id} is {status} at node {node}"
+        );
+        value == **id
+    };
+    Some(ids.iter().filter(is_present).count() as i64)
+}
+
+#[track_caller]
+fn wait_for_all_rows(cluster: &SingleRegionCluster) {
+    wait_for("all rows at all nodes", || {
+        let counts: Vec<_> = SingleRegionCluster::nodes()
+            .map(|node| count_present(cluster, node))
+            .collect();
+        counts
+            .iter()
+            .all(|count| *count == Some(ROWS))
+            .then_some(())
+    });
+}
+
+/// Kills all nodes at one instant, so that none of them changes an in-sync set.
+fn cut_power(cluster: &mut SingleRegionCluster) {
+    SingleRegionCluster::nodes()
+        .for_each(|node| cluster.signal(node, rustix::process::Signal::KILL));
+    SingleRegionCluster::nodes().for_each(|node| cluster.kill(node));
+}
+
+#[test]
+fn older_volume_answers_nothing_until_the_intact_replica_returns() {
+    let mut cluster = SingleRegionCluster::start();
+    write(&cluster, 0, 0..ROWS / 2);
+    let snapshot = cluster.snapshot_volume(1);
+    // The node may have left in-sync sets while it was suspended.
+    cluster.wait_until_balanced();
+    write(&cluster, 0, ROWS / 2..ROWS);
+    cut_power(&mut cluster);
+    cluster.restore_volume(1, &snapshot);
+
+    // These two are a majority, but only node 0 has the newest rows of its shards on node 1.
+    cluster.restart(1);
+    cluster.restart(2);
+    let present = wait_for("the rows that nodes 1 and 2 share", || {
+        count_present(&cluster, 2);
+        count_present(&cluster, 1).filter(|count| *count > 0)
+    });
+    assert!(present < ROWS);
+    cluster.restart(0);
+    wait_for_all_rows(&cluster);
+    cluster.wait_until_fully_replicated();
+    wait_for_all_rows(&cluster);
+}
+
+#[test]
+fn deleted_newest_segment_is_noticed_and_costs_no_row() {
+    let mut cluster = SingleRegionCluster::start();
+    write(&cluster, 0, 0..ROWS / 2);
+    // Each start begins a segment.
+    cluster.restart(1);
+    cluster.wait_until_fully_replicated();
+    cluster.wait_until_balanced();
+    write(&cluster, 0, ROWS / 2..ROWS);
+    cut_power(&mut cluster);
+    let files = fs::read_dir(cluster.data_dir(1).join("store")).unwrap();
+    let files = files.map(|file| file.unwrap().path());
+    let newest = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+    fs::remove_file(newest.max().unwrap()).unwrap();
+
+    SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
+    wait_for_all_rows(&cluster);
+    assert!(
+        cluster
+            .read_log(1)
+            .contains("segment files of the store are missing")
+    );
+    cluster.wait_until_fully_replicated();
+    wait_for_all_rows(&cluster);
+}
+
+#[test]
+fn second_process_on_a_copy_stops_and_the_first_one_continues() {
+    let cluster = SingleRegionCluster::start();
+    let snapshot = cluster.snapshot_volume(1);
+    cluster.wait_until_balanced();
+    let mut copy = cluster.start_from_snapshot(1, &snapshot);
+    let token = write(&cluster, 1, 0..ROWS);
+    let status = wait_for("the copy to stop", || copy.exit_status());
+    let log = fs::read_to_string(snapshot.path().join("eu-1.log")).unwrap();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("a copy of the other's data directory"),
+        "{log}"
+    );
+    assert!(!log.contains("this node is registered"), "{log}");
+    let ids: Vec<i64> = (0..ROWS).collect();
+    assert_eq!(
+        cluster.lookup(1, &ids, &token)["features"][0]["values"],
+        json!(ids)
+    );
+}
+
+/// Runs a command at node 2. Returns the exit status and the output.
+fn run_at_survivor(cluster: &SingleRegionCluster, arguments: &[&str]) -> (Option<i32>, Json) {
+    let mut command = atoll();
+    command.args(["--output", "json"]).args(arguments);
+    let output = command
+        .args(["--gateway", &cluster.grpc_address(2)])
+        .output()
+        .unwrap();
+    let printed = serde_json::from_slice(&output.stdout);
+    let errors = || String::from_utf8_lossy(&output.stderr).into();
+    (output.status.code(), printed.unwrap_or_else(|_| errors()))
+}
+
+#[test]
+fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
+    let mut cluster = SingleRegionCluster::start();
+    assert_eq!(
+        run_at_survivor(&cluster, &["recover", "--group", "eu"]),
+        (Some(0), json!({ "group": null }))
+    );
+    write(&cluster, 0, 0..ROWS);
+    cut_power(&mut cluster);
+    cluster.restart(2);
+    wait_for("the survivor to answer", || {
+        let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [0] }, "deadline": "100ms" });
+        let (status, response) = cluster.try_post(2, "/v1/lookup", &body)?;
+        (status == 200 || response.to_string().contains("UNAVAILABLE")).then_some(())
+    });
+    assert_eq!(count_present(&cluster, 2).unwrap_or(0), 0);
+
+    let (status, plan) = run_at_survivor(&cluster, &["recover", "--group", "eu"]);
+    assert_eq!(status, Some(1), "{plan}");
+    assert_eq!(plan["group"]["survivor"], "eu-2");
+    assert_eq!(plan["group"]["lost_nodes"], json!(["eu-0", "eu-1"]));
+    let accept = |what, name| {
+        let (status, output) = run_at_survivor(
+            &cluster,
+            &["recover", what, name, "--accept-loss", "--cluster", "lab"],
+        );
+        assert_eq!(status, Some(0), "{output}");
+    };
+    accept("--group", "eu");
+    let kept = wait_for("the survivor's rows", || {
+        count_present(&cluster, 2).filter(|count| *count > ROWS / 2)
+    });
+    assert!(
+        kept < ROWS,
+        "the other shards are unavailable until their loss is accepted too"
+    );
+    accept("--region", "eu");
+    accept("--group", "global");
+
+    write(&cluster, 2, 0..ROWS);
+    assert_eq!(count_present(&cluster, 2), Some(ROWS));
+    let definitions = cluster.data_dir(2).with_file_name("later.yaml");
+    let entity = "{ name: other, keys: [{ name: id, type: int64 }] }";
+    fs::write(
+        &definitions,
+        format!("project: later\nentities: [{entity}]\n"),
+    )
+    .unwrap();
+    for arguments in [
+        &["apply", definitions.to_str().unwrap(), "--yes"],
+        &["node", "remove", "eu-0"],
+    ] {
+        let (status, output) = run_at_survivor(&cluster, arguments);
+        assert_eq!(status, Some(0), "{output}");
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps out a second process with the id of a running node, as when a volume is cloned.
+//!
+//! A node refuses such a process while it hears the first one. A process that has ended is silent,
+//! so a restart is not delayed for long. A process that stays refused stops.
+
+use parking_lot::Mutex;
+use proto::id::{NodeId, ProcessRunId};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::{sync::watch, time::Instant};
+
+/// A process that was silent for this long no longer keeps another one out. Idle connections send
+/// three pings in this time.
+const SILENCE: Duration = Duration::from_millis(1_300);
+/// A process that no node has ever accepted stops after it was refused for this long.
+const NEW_PROCESS_PATIENCE: Duration = Duration::from_secs(4);
+/// The same for other processes. It is longer, so that the first process outlasts a copy that has
+/// reached a restarted node before it.
+const ACCEPTED_PROCESS_PATIENCE: Duration = Duration::from_secs(15);
+/// Refusals that are further apart have separate causes. Connections are tried again each second.
+const REFUSAL_GAP: Duration = Duration::from_secs(3);
+
+/// The process runs of other nodes that this node hears, and the refusals of its own run. Clones
+/// share their state.
+#[derive(Clone, Default)]
+pub struct ProcessRunTable {
+    connections: Arc<Mutex<Vec<Weak<ConnectedRun>>>>,
+    own_run: Arc<watch::Sender<OwnRun>>,
+}
+
+/// A connection from another node. It keeps other runs of that node out until it is dropped.
+pub(crate) struct ConnectedRun {
+    node: NodeId,
+    process_run: ProcessRunId,
+    heard_at: Mutex<Instant>,
+}
+
+#[derive(Default)]
+struct OwnRun {
+    was_accepted: bool,
+    /// The first and the last refusal of the latest series.
+    refusals: Option<(Instant, Instant)>,
+}
+
+impl ConnectedRun {
+    pub(crate) fn record_frame(&self) {
+        *self.heard_at.lock() = Instant::now();
+    }
+}
+
+impl ProcessRunTable {
+    /// Whether another process with the id `node` was heard a moment ago.
+    pub(crate) fn hears_other_run(&self, node: NodeId, process_run: ProcessRunId) -> bool {
+        let connections = self.connections.lock();
+        connections.iter().filter_map(Weak::upgrade).any(|other| {
+            other.node == node
+                && other.process_run != process_run
+                && other.heard_at.lock().elapsed() < SILENCE
+        })
+    }
+
+    pub(crate) fn add(&self, node: NodeId, process_run: ProcessRunId) -> Arc<ConnectedRun> {
+        let connection = Arc::new(ConnectedRun {
+            node,
+            process_run,
+            heard_at: Mutex::new(Instant::now()),
+        });
+        let mut connections = self.connections.lock();
+        connections.retain(|connection| connection.strong_count() > 0);
+        connections.push(Arc::downgrade(&connection));
+        connection
+    }
+
+    /// Records that another node has accepted this process.
+    pub(crate) fn record_acceptance(&self) {
+        self.own_run.send_modify(|run| run.was_accepted = true);
+    }
+
+    /// Records that another node has refused this process, because it hears another one.
+    pub(crate) fn record_refusal(&self) {
+        let now = Instant::now();
+        self.own_run.send_modify(|run| {
+            let series = run.refusals.filter(|(_, last)| now - *last < REFUSAL_GAP);
+            run.refusals = Some((series.map_or(now, |(first, _)| first), now));
+        });
+    }
+
+    /// Waits until this process, of the node `me`, has to stop. Returns the reason.
+    pub async fn wait_until_refused(&self, me: NodeId) -> String {
+        let must_stop = |run: &OwnRun| {
+            let patience = if run.was_accepted {
+                ACCEPTED_PROCESS_PATIENCE
+            } else {
+                NEW_PROCESS_PATIENCE
+            };
+            let refusals = run.refusals;
+            refusals.is_some_and(|(first, last)| last - first >= patience)
+        };
+        // This table owns the sender, so the wait cannot fail.
+        let _ = self.own_run.subscribe().wait_for(must_stop).await;
+        describe_second_process(me, "other nodes are connected to it")
+    }
+}
+
+/// Tells an operator why a process of `node` stops. `evidence` says how it knows of the other one.
+#[must_use]
+pub fn describe_second_process(node: NodeId, evidence: &str) -> String {
+    format!(
+        "another process runs as node {node}: {evidence}. One of the two uses a copy of the other's data directory, so this \
+         one stops. Start a new node with an empty data directory, never with a copy"
+    )
+}
