@@ -23,6 +23,7 @@ mod election_timer;
 mod elections;
 mod handle;
 mod outcome;
+mod validation;
 
 pub use client::RaftGroupClient;
 pub use config::{RaftGroupConfig, RaftGroupStorage, RaftTiming};

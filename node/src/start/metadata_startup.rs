@@ -267,6 +267,9 @@ impl MetadataStartup<'_> {
         else {
             return Ok(());
         };
+        if member.has_missing_segments() {
+            return Ok(());
+        }
         if !member.is_initialized().await? {
             member.initialize(self.self_as_only_voter()).await?;
         }

@@ -12,26 +12,28 @@ use super::{
     config::RaftTiming,
     election_timer::{ElectionStep, ElectionTimer},
     log::RaftLog,
-    network::{RaftPeerConnector, RaftRequest, RaftResponse},
+    network::{MemberDescription, RaftMemberError, RaftPeerConnector, RaftRequest, RaftResponse},
     runtime::RaftRng,
-    types::{LogId, PeerAddress, Types, to_node_id},
+    types::{LogId, NO_NODE, PeerAddress, Types, Vote, to_node_id},
+    validation::VoterValidation,
 };
-use openraft::{Raft, RaftMetrics, ServerState};
+use openraft::{
+    Raft, RaftMetrics, ServerState,
+    raft::{AppendEntriesResponse, InstallSnapshotResponse, VoteRequest, VoteResponse},
+};
 use parking_lot::Mutex;
 use proto::id::NodeId;
 use rand::Rng;
 use std::{
     cmp::Reverse,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 use tokio::{
     sync::watch,
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
 /// Members wait up to this much longer than each other before they ask for an election.
@@ -39,6 +41,8 @@ const MAX_JITTER: Duration = Duration::from_millis(100);
 /// During a leadership transfer, the target sends a pre-vote this long after its lease expires, and
 /// retries at this interval, because the others may have heard the leader a little later.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a member that has restarted asks the other voters until it is validated.
+const VALIDATION_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Elections {
     raft: Raft<Types>,
@@ -47,6 +51,7 @@ pub(super) struct Elections {
     node: NodeId,
     timing: RaftTiming,
     timer: Mutex<ElectionTimer>,
+    pub(super) validation: Mutex<VoterValidation>,
     started_at: Instant,
     /// Whether the member heard the leader, or voted for one, recently. openraft does not know: it
     /// names the last leader until the next election, even after a restart or without a majority.
@@ -72,7 +77,9 @@ impl Elections {
         node: NodeId,
         timing: RaftTiming,
     ) -> Self {
+        let is_restart = log.last().is_some() || log.has_missing_segments();
         Self {
+            validation: Mutex::new(VoterValidation::new(node, is_restart)),
             raft,
             log,
             connector,
@@ -114,9 +121,105 @@ impl Elections {
         }
     }
 
+    /// Asks the other voters for their votes and logs until [`VoterValidation`] has enough of them, or
+    /// the group stops. `describe` returns this member's own description.
+    pub(super) async fn validate(&self, describe: impl Fn() -> MemberDescription) {
+        let RaftPeerConnector { network, group } = &self.connector;
+        let mut calls = JoinSet::new();
+        let mut asked = BTreeSet::new();
+        let mut next_round = Instant::now();
+        while self.raft.metrics().borrow().running_state.is_ok() {
+            let own = describe();
+            let peers = {
+                let mut validation = self.validation.lock();
+                validation.record(self.node, own);
+                if validation.try_finish(self.now()) {
+                    let silent = validation.silent_voters();
+                    if !silent.is_empty() {
+                        tracing::warn!(
+                            %group,
+                            ?silent,
+                            "this node joins its metadata group without having compared its log with all voters"
+                        );
+                    }
+                    return;
+                }
+                validation.peers()
+            };
+            // A voter that is slow to respond gets no second call, and delays no other one.
+            if Instant::now() >= next_round {
+                next_round = Instant::now() + VALIDATION_INTERVAL;
+                for (node, peer) in peers.into_iter().filter(|(node, _)| asked.insert(*node)) {
+                    let call = network.call(node, &peer, *group, RaftRequest::Describe);
+                    let limit = self.timing.election;
+                    calls.spawn(async move { (node, timeout(limit, call).await) });
+                }
+            }
+            match timeout_at(next_round, calls.join_next()).await {
+                Ok(Some(Ok((node, response)))) => {
+                    asked.remove(&node);
+                    if let Ok(Ok(RaftResponse::Describe(description))) = response {
+                        self.validation.lock().record(node, description);
+                    }
+                }
+                Ok(_) | Err(_) => sleep_until(next_round).await,
+            }
+        }
+    }
+
+    /// Refuses a request of a leader or candidate that may break a promise of an earlier run.
+    pub(super) fn refuse_for_earlier_run(&self, request: &RaftRequest) -> Option<RaftResponse> {
+        let validation = self.validation.lock();
+        let higher_vote = |vote: &Vote| {
+            let highest = validation.highest_vote();
+            highest.filter(|highest| highest.leader_id > vote.leader_id)
+        };
+        match request {
+            RaftRequest::Append(_) if !validation.may_follow() => {
+                Some(RaftResponse::Append(Err(RaftMemberError::Stopped)))
+            }
+            RaftRequest::Snapshot(_) if !validation.may_follow() => {
+                Some(RaftResponse::Snapshot(Err(RaftMemberError::Stopped)))
+            }
+            RaftRequest::Append(request) => higher_vote(&request.vote)
+                .map(|vote| RaftResponse::Append(Ok(AppendEntriesResponse::HigherVote(vote)))),
+            RaftRequest::Snapshot(request) => higher_vote(&request.vote)
+                .map(|vote| RaftResponse::Snapshot(Ok(InstallSnapshotResponse { vote }))),
+            RaftRequest::Vote(request)
+                if !validation.may_support(request.last_log_id, self.now()) =>
+            {
+                Some(RaftResponse::Vote(Err(RaftMemberError::Stopped)))
+            }
+            RaftRequest::Vote(request) => higher_vote(&request.vote).map(|vote| {
+                RaftResponse::Vote(Ok(VoteResponse {
+                    vote,
+                    vote_granted: false,
+                    last_log_id: self.log.last(),
+                }))
+            }),
+            _ => None,
+        }
+    }
+
+    fn may_support(&self, last_log: Option<LogId>) -> bool {
+        self.validation.lock().may_support(last_log, self.now())
+    }
+
+    /// Moves this member to the highest term in which it may have voted, so that it becomes a
+    /// candidate only in a later one. Returns whether it has that term now.
+    async fn reach_highest_term(&self) -> bool {
+        let term = |vote: Option<Vote>| vote.map_or(0, |vote| vote.leader_id.term);
+        let highest = term(self.validation.lock().highest_vote());
+        if term(self.log.vote()) >= highest {
+            return true;
+        }
+        let request = VoteRequest::new(Vote::new(highest, NO_NODE), self.log.last());
+        matches!(self.raft.vote(request).await, Ok(vote) if vote.vote_granted)
+    }
+
     /// Sends heartbeats while this member leads, and starts elections while it follows, until the
     /// group stops.
-    pub(super) async fn run(self: Arc<Self>) {
+    pub(super) async fn run(&self) {
         let mut metrics = self.raft.metrics();
         loop {
             let has_role = |now: &RaftMetrics<u64, PeerAddress>| {
@@ -198,6 +301,9 @@ impl Elections {
     /// Asks the other voters whether they would elect this member. Returns whether a majority
     /// agrees.
     async fn run_pre_vote(&self) -> bool {
+        if !self.may_support(self.log.last()) {
+            return false;
+        }
         let others = self.other_voters();
         let majority = others.len().div_ceil(2) + 1;
         let mut calls = JoinSet::new();
@@ -225,7 +331,7 @@ impl Elections {
 
     /// Whether this member would vote for a candidate with this last log entry.
     pub(super) fn handle_pre_vote(&self, candidate_last_log: Option<LogId>) -> bool {
-        if self.log.last() > candidate_last_log {
+        if self.log.last() > candidate_last_log || !self.may_support(candidate_last_log) {
             return false;
         }
         let (state, since_quorum) = {
@@ -248,6 +354,9 @@ impl Elections {
 
     /// Becomes a candidate, and waits for the outcome. Returns whether this member leads now.
     pub(super) async fn elect(&self) -> bool {
+        if !self.may_support(self.log.last()) || !self.reach_highest_term().await {
+            return false;
+        }
         let mut metrics = self.raft.metrics();
         let (term, previous_leader) = {
             let metrics = metrics.borrow();

@@ -5,14 +5,15 @@
 )]
 
 mod rebuild;
+mod voters;
 
 use super::{
     RaftGroupConfig, RaftGroupStorage,
     elections::Elections,
     log::{DurableSnapshotIndex, LogStopHandle, RaftLog},
     network::{
-        LeaderRequestError, PeerNetwork, RaftCallError, RaftPeerConnector, RaftRequest,
-        RaftResponse,
+        LeaderRequestError, PeerNetwork, RaftCallError, RaftMemberError, RaftPeerConnector,
+        RaftRequest, RaftResponse,
     },
     outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus},
     snapshot::SnapshotFiles,
@@ -21,16 +22,12 @@ use super::{
 };
 use crate::state_machine::{StateMachine, VersionedCommand};
 use openraft::{
-    ChangeMembers, Raft, ServerState,
+    Raft, ServerState,
     error::{CheckIsLeaderError, ClientWriteError, Fatal, ForwardToLeader, RaftError},
     raft::AppendEntriesResponse,
 };
 use proto::id::NodeId;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::segment::SegmentLogConfig;
 use tokio::{
     sync::watch,
@@ -54,6 +51,8 @@ pub struct RaftGroup<S: StateMachine> {
     committed: watch::Receiver<CommittedState<S>>,
     closer: StateCloser,
     log_stop: LogStopHandle,
+    /// Why this member's state differs from that of the group, if it does.
+    divergence: watch::Sender<Option<String>>,
 }
 
 impl<S: StateMachine> Clone for RaftGroup<S> {
@@ -68,6 +67,7 @@ impl<S: StateMachine> Clone for RaftGroup<S> {
             committed: self.committed.clone(),
             closer: self.closer.clone(),
             log_stop: self.log_stop.clone(),
+            divergence: self.divergence.clone(),
         }
     }
 }
@@ -140,8 +140,7 @@ impl<S: StateMachine> RaftGroup<S> {
         let raft = raft.map_err(|error| raft_error("start the group")(&error))?;
         let (peers, timing) = (connector.clone(), settings.timing);
         let elections = Arc::new(Elections::new(raft.clone(), log, peers, node, timing));
-        tokio::spawn(Arc::clone(&elections).run());
-        Ok(Self {
+        let group = Self {
             raft,
             id,
             node,
@@ -151,7 +150,27 @@ impl<S: StateMachine> RaftGroup<S> {
             committed,
             closer,
             log_stop,
-        })
+            divergence: watch::Sender::new(None),
+        };
+        // The metrics name the voters only after openraft has handled its first message.
+        group.is_initialized().await?;
+        let validation = &group.elections.validation;
+        validation.lock().record(node, group.describe());
+        let member = group.clone();
+        tokio::spawn(async move {
+            member.elections.validate(|| member.describe()).await;
+            let elections = Arc::clone(&member.elections);
+            drop(member);
+            elections.run().await;
+        });
+        Ok(group)
+    }
+
+    /// Whether segments of this member's log were missing when it started. It has been a member
+    /// before, even if it is not initialized.
+    #[must_use]
+    pub fn has_missing_segments(&self) -> bool {
+        self.elections.log.has_missing_segments()
     }
 
     /// Initializes the group with its first voters. Exactly one node does this once; another
@@ -160,6 +179,11 @@ impl<S: StateMachine> RaftGroup<S> {
         &self,
         voters: BTreeMap<NodeId, PeerAddress>,
     ) -> Result<(), RaftGroupError> {
+        if self.has_missing_segments() {
+            let reason =
+                "segments of its raft log are missing; put the files back, or restore a backup";
+            return Err(raft_error("initialize the group")(&reason));
+        }
         let voters: BTreeMap<u64, PeerAddress> = voters
             .into_iter()
             .map(|(node, peer)| (node.0, peer))
@@ -311,7 +335,8 @@ impl<S: StateMachine> RaftGroup<S> {
     }
 
     async fn handle_until(&self, request: RaftRequest, deadline: Instant) -> RaftResponse {
-        if let Some(refusal) = self.refuse_former_group(&request) {
+        let refusal = self.refuse_former_group(&request);
+        if let Some(refusal) = refusal.or_else(|| self.elections.refuse_for_earlier_run(&request)) {
             return refusal;
         }
         match request {
@@ -320,6 +345,10 @@ impl<S: StateMachine> RaftGroup<S> {
                 RaftResponse::Rebuild(self.rebuild(address, commands).await)
             }
             RaftRequest::Append(request) => {
+                if let Err(error) = self.elections.log.check_committed_entries(&request) {
+                    self.divergence.send_replace(Some(error.to_string()));
+                    return RaftResponse::Append(Err(RaftMemberError::Stopped));
+                }
                 let _in_progress = self.elections.begin_message();
                 let response = self.raft.append_entries(request).await;
                 if !matches!(response, Err(_) | Ok(AppendEntriesResponse::HigherVote(_))) {
@@ -396,88 +425,6 @@ impl<S: StateMachine> RaftGroup<S> {
     /// now. The present leader continues meanwhile.
     pub async fn transfer_leadership(&self) -> bool {
         self.elections.transfer_leadership().await
-    }
-
-    /// Adds a node that replicates the log without a vote. Only works on the leader.
-    pub async fn add_learner(&self, node: NodeId, peer: PeerAddress) -> Result<(), RaftGroupError> {
-        let result = self.raft.add_learner(node.0, peer, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("add a learner")(&error))
-    }
-
-    /// Sets the group's voters. New voters first catch up; previous voters that are not listed
-    /// leave the group. Only works on the leader.
-    pub async fn change_voters(
-        &self,
-        voters: BTreeMap<NodeId, PeerAddress>,
-    ) -> Result<(), RaftGroupError> {
-        let current_voters = self.status().voters;
-        for (node, peer) in &voters {
-            if !current_voters.contains(node) {
-                let result = self.raft.add_learner(node.0, peer.clone(), true).await;
-                result.map_err(|error| raft_error("catch up a new voter")(&error))?;
-            }
-        }
-        let ids: BTreeSet<u64> = voters.keys().map(|node| node.0).collect();
-        let result = self.raft.change_membership(ids, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("change the voters")(&error))
-    }
-
-    /// Completes a change of voters that was interrupted, for example by an election. Until then the
-    /// group is in Raft's *joint consensus*: it needs a majority of the old voters too, so the loss
-    /// of a single one can stop it. Only works on the leader.
-    pub async fn complete_voter_change(&self) -> Result<(), RaftGroupError> {
-        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
-        if membership.membership().get_joint_config().len() < 2 {
-            return Ok(());
-        }
-        // openraft adds these to the new voters, and drops the old ones.
-        let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let result = self.raft.change_membership(no_change, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("complete a change of voters")(&error))
-    }
-
-    /// Records the new addresses of voters. Ignores other nodes. Only works on the leader.
-    pub async fn update_addresses(
-        &self,
-        peers: &BTreeMap<NodeId, PeerAddress>,
-    ) -> Result<(), RaftGroupError> {
-        let voters = self.voters();
-        let moved = peers.iter().filter(|(node, peer)| {
-            let current = voters.get(node);
-            current.is_some_and(|current| current.address != peer.address)
-        });
-        let moved: BTreeMap<u64, PeerAddress> =
-            moved.map(|(node, peer)| (node.0, peer.clone())).collect();
-        if moved.is_empty() {
-            return Ok(());
-        }
-        // openraft warns that a wrong address can lead to two leaders. It cannot here, because a node
-        // refuses connections that are meant for another one.
-        let change = ChangeMembers::SetNodes(moved);
-        let result = self.raft.change_membership(change, true).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("update the addresses of voters")(&error))
-    }
-
-    /// The voters and their addresses.
-    #[must_use]
-    pub fn voters(&self) -> BTreeMap<NodeId, PeerAddress> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let membership = metrics.membership_config.membership();
-        let is_voter = |id: &u64| membership.voter_ids().any(|voter| voter == *id);
-        membership
-            .nodes()
-            .filter(|(id, _)| is_voter(id))
-            .map(|(id, peer)| (to_node_id(*id), peer.clone()))
-            .collect()
     }
 
     /// The status of the group, as this member sees it.
@@ -557,6 +504,23 @@ impl<S: StateMachine> RaftGroup<S> {
     /// Waits until the group stops because of an error, such as an unsupported command or a failed
     /// disk. The node must then stop.
     pub async fn wait_for_failure(&self) -> String {
+        let mut divergence = self.divergence.subscribe();
+        let diverges = async {
+            // This member owns the sender, so the wait cannot fail.
+            let reason = divergence.wait_for(Option::is_some).await;
+            reason
+                .ok()
+                .and_then(|reason| reason.clone())
+                .unwrap_or_default()
+        };
+        tokio::select! {
+            biased;
+            reason = diverges => reason,
+            reason = self.wait_for_fatal_error() => reason,
+        }
+    }
+
+    async fn wait_for_fatal_error(&self) -> String {
         let mut metrics = self.raft.metrics();
         loop {
             let fatal = metrics.borrow_and_update().running_state.clone().err();

@@ -64,6 +64,8 @@ pub enum RaftRequest {
 pub struct MemberDescription {
     /// The last entry of its log.
     pub last_log: Option<LogId>,
+    /// Its last vote.
+    pub vote: Option<Vote>,
     /// The revision of its committed state.
     pub revision: Revision,
     pub voters: BTreeMap<NodeId, PeerAddress>,
@@ -109,7 +111,7 @@ pub enum RaftResponse {
 pub enum RaftMemberError<E = Infallible> {
     /// The member refused the request.
     Refused(E),
-    /// The group has stopped on the member, which logs the cause.
+    /// The group has stopped on the member, which logs the cause, or the member abstains.
     Stopped,
 }
 
@@ -212,11 +214,13 @@ impl RaftPeerConnection {
         &self,
         error: RaftMemberError<E>,
     ) -> Rpc<RaftError<u64, E>> {
-        let error = match error {
-            RaftMemberError::Refused(error) => RaftError::APIError(error),
-            RaftMemberError::Stopped => RaftError::Fatal(Fatal::Stopped),
-        };
-        RemoteError::new(self.target, error).into()
+        match error {
+            RaftMemberError::Refused(error) => {
+                RemoteError::new(self.target, RaftError::APIError(error)).into()
+            }
+            // After any other error, openraft would call again without a pause.
+            RaftMemberError::Stopped => Unreachable::new(&Fatal::<u64>::Stopped).into(),
+        }
     }
 
     fn unexpected_response<E: std::error::Error>(&self) -> Rpc<E> {

@@ -4,6 +4,7 @@
 mod applied;
 mod cluster;
 mod cluster_harness;
+mod older_volumes;
 mod power;
 mod storage;
 

@@ -85,3 +85,6 @@ pub type SnapshotMeta = openraft::SnapshotMeta<u64, PeerAddress>;
 pub type StorageError = openraft::StorageError<u64>;
 /// A storage error before it is boxed into [`StorageError`].
 pub type StorageIoError = openraft::StorageIOError<u64>;
+
+/// The candidate of a vote that only raises the term. No node has this id.
+pub(super) const NO_NODE: u64 = 0;

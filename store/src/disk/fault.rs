@@ -129,6 +129,24 @@ impl FaultDisk {
         self.state.lock().restart_process();
     }
 
+    /// Returns a new disk with the durable data of this one, like a snapshot of a volume.
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        let mut tree = self.state.lock().tree.clone();
+        tree.apply_power_loss(|| false);
+        let snapshot = Self::new(0);
+        snapshot.state.lock().tree = tree;
+        snapshot
+    }
+
+    /// Replaces all files with those of a snapshot. Open files become invalid.
+    pub fn restore(&self, snapshot: &Self) {
+        let tree = snapshot.state.lock().tree.clone();
+        let mut state = self.state.lock();
+        state.tree = tree;
+        state.restart_process();
+    }
+
     /// Flips one bit of a file, on the device and in its cache.
     ///
     /// # Panics

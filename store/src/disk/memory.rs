@@ -41,7 +41,7 @@ pub(super) enum NameChange {
 }
 
 /// All files, with their current names and their names after a power loss.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct FileTree {
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) names: BTreeMap<String, u64>,

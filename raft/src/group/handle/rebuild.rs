@@ -9,7 +9,7 @@ use crate::{
     group::{
         network::{MemberDescription, RaftMemberError, RaftRequest, RaftResponse},
         outcome::RaftGroupStatus,
-        types::{EncodedCommand, EntryPayload, LogId, PeerAddress, RaftEntry, Vote},
+        types::{EncodedCommand, EntryPayload, LogId, NO_NODE, PeerAddress, RaftEntry, Vote},
     },
     state_machine::StateMachine,
 };
@@ -21,13 +21,12 @@ use std::{collections::BTreeMap, iter};
 
 /// The number of low bits of a term that count elections.
 const ELECTION_BITS: u32 = 32;
-/// The leader that the entries of a rebuild name. No node has this id.
-const NO_NODE: u64 = 0;
 
 impl<S: StateMachine> RaftGroup<S> {
     pub(super) fn describe(&self) -> MemberDescription {
         MemberDescription {
             last_log: self.elections.log.last(),
+            vote: self.elections.log.vote(),
             revision: self.committed_state().state.revision(),
             voters: self.voters(),
         }
@@ -64,6 +63,7 @@ impl<S: StateMachine> RaftGroup<S> {
             Err(error) => return Err(error.to_string()),
         }
         tracing::warn!(group = %self.id, "this node is the only voter of the rebuilt metadata group");
+        self.elections.validation.lock().trust_disk();
         self.elections.elect().await;
         let has_applied_all = |status: &RaftGroupStatus| {
             status.is_leader && status.applied_index >= status.last_index

@@ -56,6 +56,12 @@ pub enum LogFileError {
         /// The index found.
         found: u64,
     },
+    /// The leader has another entry at an index that this member has committed.
+    #[error(
+        "the leader lacks entry {0} of the raft log, which this node has committed: a voter was started from an older \
+         volume while this node was down; {REPLACE_ADVICE}"
+    )]
+    CommittedEntryLost(u64),
     /// A record was rejected.
     #[error("append to the raft log: {0}")]
     Append(#[from] GroupAppendError),
@@ -77,6 +83,7 @@ impl LogFileError {
 pub(super) struct RaftLogReplay {
     pub(super) state: LogState,
     pub(super) entries: BTreeMap<u64, RaftEntry>,
+    pub(super) has_missing_segments: bool,
 }
 
 /// The writer, and the state needed to delete old segments.
@@ -123,7 +130,19 @@ impl LogFile {
         if count > 0 {
             return Err(LogFileError::Damaged { directory, count });
         }
-        let mut replayed = RaftLogReplay::default();
+        let missing = opened.writer.directory().missing_segments();
+        if !missing.is_empty() {
+            tracing::error!(
+                directory,
+                count = missing.len(),
+                "segments of the raft log are missing; this node gets their entries from the other voters, \
+                 and if there are none, the files must be put back"
+            );
+        }
+        let mut replayed = RaftLogReplay {
+            has_missing_segments: !missing.is_empty(),
+            ..RaftLogReplay::default()
+        };
         let mut highest: BTreeMap<u64, u64> = BTreeMap::new();
         for (segment, write_group) in &groups {
             let record = LogRecord::decode(write_group.payload())?;

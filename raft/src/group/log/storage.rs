@@ -15,6 +15,7 @@ use crate::group::{
 use openraft::{
     AsyncRuntime as _, LogState as LogEnds, OptionalSend, RaftLogReader,
     entry::RaftPayload as _,
+    raft::AppendEntriesRequest,
     storage::{LogFlushed, RaftLogStorage},
 };
 use parking_lot::{Mutex, RwLock};
@@ -41,6 +42,7 @@ pub struct RaftLog {
     file: SharedLogFile,
     blocking: BlockingExecutor,
     is_stopping: Arc<AtomicBool>,
+    has_missing_segments: bool,
 }
 
 /// Ends writes that wait for disk space.
@@ -93,7 +95,41 @@ impl RaftLog {
             file: Arc::new(Mutex::new(file)),
             blocking,
             is_stopping: Arc::default(),
+            has_missing_segments: replayed.has_missing_segments,
         })
+    }
+
+    /// Whether segments that the manifest lists were missing when the log was opened.
+    pub(crate) const fn has_missing_segments(&self) -> bool {
+        self.has_missing_segments
+    }
+
+    /// Fails if a current leader has another entry at an index that this member has committed.
+    /// openraft assumes that such entries are equal, and does not compare them.
+    pub(crate) fn check_committed_entries(
+        &self,
+        request: &AppendEntriesRequest<Types>,
+    ) -> Result<(), LogFileError> {
+        let view = self.view.read();
+        let own_vote = view.state.vote.unwrap_or_default();
+        if request.vote.leader_id < own_vote.leader_id {
+            return Ok(());
+        }
+        let differs = |log_id: &LogId| {
+            let own = view.entries.get(&log_id.index).map(|entry| entry.log_id);
+            own.is_some_and(|own| own != *log_id)
+                && Some(log_id.index) <= view.state.committed.map(|id| id.index)
+        };
+        let sent = request.entries.iter().map(|entry| entry.log_id);
+        match request.prev_log_id.into_iter().chain(sent).find(differs) {
+            Some(log_id) => Err(LogFileError::CommittedEntryLost(log_id.index)),
+            None => Ok(()),
+        }
+    }
+
+    /// The last vote of this member.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.view.read().state.vote
     }
 
     /// The number of voters according to the newest entry that names them, if the log has one.

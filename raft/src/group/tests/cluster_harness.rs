@@ -26,6 +26,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 struct RaftTestNetworkState {
     members: BTreeMap<NodeId, RaftGroup<Placement>>,
     disconnected: BTreeSet<NodeId>,
+    /// The members that no entries, heartbeats or candidates reach.
+    without_entries: BTreeSet<NodeId>,
 }
 
 pub(super) struct RaftTestCluster {
@@ -55,7 +57,9 @@ impl PeerNetwork for TestPeerNetwork {
                 let state = state.lock();
                 let is_disconnected =
                     state.disconnected.contains(&from) || state.disconnected.contains(&target);
-                (!is_disconnected)
+                let is_dropped = state.without_entries.contains(&target)
+                    && matches!(request, RaftRequest::Append(_) | RaftRequest::Vote(_));
+                (!is_disconnected && !is_dropped)
                     .then(|| state.members.get(&target).cloned())
                     .flatten()
             };
@@ -147,6 +151,14 @@ impl RaftTestCluster {
 
     pub(super) fn disconnect(&self, node: NodeId) {
         self.state.lock().disconnected.insert(node);
+    }
+
+    pub(super) fn drop_entries_for(&self, node: NodeId) {
+        self.state.lock().without_entries.insert(node);
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> &FaultDisk {
+        &self.disks[&node]
     }
 
     pub(super) fn reconnect_all(&self) {
