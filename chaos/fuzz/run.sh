@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Fuzzes Atoll's decoders of foreign input and stored files. Needs a nightly toolchain and cargo-fuzz.
+#
+#   chaos/fuzz/run.sh [SECONDS [TARGET...]]
+#
+# Each target runs for SECONDS (60), from the valid files of the tests. An input that fails is saved in
+# artifacts/. The fuzzer also stops at panics that `proto::panic_guard` would catch in a node.
+set -euo pipefail
+
+cd "$(dirname "${BASH_SOURCE[0]}")"
+root=../..
+seconds="${1:-60}"
+targets=("${@:2}")
+fuzz() { cargo +nightly fuzz "$1" --fuzz-dir . "${@:2}"; }
+[[ ${#targets[@]} -gt 0 ]] || mapfile -t targets < <(fuzz list)
+
+mkdir -p corpus/{avro_schema,definition_file,link_record,log_entry,store_file,topic_record}
+cp "$root"/examples/shop/*.yaml corpus/definition_file/
+cp "$root"/proto/tests/golden/link-* corpus/link_record/
+cp "$root"/proto/tests/golden/{entry,record}-* corpus/log_entry/
+cp "$root"/store/tests/golden/* corpus/store_file/
+number=0
+while read -r value; do
+    base64 --decode <<<"$value" >"corpus/topic_record/recorded-$((++number))"
+done < <(sed -n 's/.*"value": *"\([A-Za-z0-9+/=]*\)".*/\1/p' "$root"/ingest/tests/records/*.jsonl)
+# The first recorded value is Avro after a zero byte and four bytes of its schema's id.
+{ cat "$root/ingest/tests/records/click.avsc"; printf '\0'; tail -c +6 corpus/topic_record/recorded-1; } \
+    >corpus/avro_schema/click
+
+for target in "${targets[@]}"; do
+    # These crates have no unsafe code, so a sanitizer would only slow them down.
+    fuzz run --sanitizer none --debug-assertions "$target" -- -max_total_time="$seconds" -timeout=10
+done
