@@ -143,12 +143,20 @@ impl Cluster {
     /// Starts a node that is not running. If it has its data, it continues as the same node.
     /// Otherwise it joins the cluster as a new node.
     pub fn start_node(&mut self, index: usize) -> Result<()> {
-        let others = (0..self.nodes.len()).filter(|other| *other != index);
-        let seeds: Vec<String> = others
-            .map(|other| self.nodes[other].peer_address())
-            .collect();
-        let config = build_node_config(&self.nodes[index], &seeds);
+        let config = build_node_config(&self.nodes[index], &self.seeds_of(index));
         self.start_process(index, &config)
+    }
+
+    /// Starts a process from [`NodeProcess::twin_in`], with the seeds of the node `index`.
+    pub fn start_twin(&self, index: usize, twin: &mut NodeProcess) -> Result<()> {
+        twin.spawn(&self.atoll, &build_node_config(twin, &self.seeds_of(index)))
+    }
+
+    fn seeds_of(&self, index: usize) -> Vec<String> {
+        let others = (0..self.nodes.len()).filter(|other| *other != index);
+        others
+            .map(|other| self.nodes[other].peer_address())
+            .collect()
     }
 
     /// Waits until a node is ready for traffic, and records the time.

@@ -35,3 +35,4 @@ pub mod rounds;
 pub mod schema_change;
 pub mod slow_clients;
 pub mod slow_disk;
+pub mod volumes;

@@ -13,7 +13,7 @@ use chaos::{
     one_way, operations,
     regions::{self, RegionFault, TransportArgument},
     report::RunReport,
-    requests, rounds, schema_change, slow_clients, slow_disk, virtual_network,
+    requests, rounds, schema_change, slow_clients, slow_disk, virtual_network, volumes,
 };
 use clap::{Args, Parser, Subcommand};
 use sim::{checker, history::History};
@@ -78,6 +78,21 @@ enum Scenario {
     },
     /// Add, drain, remove, wipe and restart nodes under load
     Operations {
+        /// Directory for logs and the history. Without it they are saved only after a violation, in
+        /// a temporary directory
+        #[arg(long)]
+        output: Option<PathBuf>,
+        #[command(flatten)]
+        size: ClusterArguments,
+    },
+    /// Put back an older volume, delete the newest segments and start a clone of a node, under load
+    Volumes {
+        /// Number of times that each of the three faults is injected
+        #[arg(long, default_value_t = 3)]
+        rounds: usize,
+        /// Seconds of writes before each power cut, and by which the last node returns later
+        #[arg(long, default_value_t = 15)]
+        pause_seconds: u64,
         /// Directory for logs and the history. Without it they are saved only after a violation, in
         /// a temporary directory
         #[arg(long)]
@@ -385,6 +400,19 @@ fn run(scenario: Scenario) -> Result<RunReport> {
             shape: size.shape(),
             load: size.load(),
             time_between_operations: Duration::from_secs(5),
+            recovery_timeout: size.recovery_timeout(),
+            output_dir: output,
+        }),
+        Scenario::Volumes {
+            rounds,
+            pause_seconds,
+            output,
+            size,
+        } => volumes::run(&volumes::VolumesOptions {
+            shape: size.shape(),
+            load: size.load(),
+            round_count: rounds,
+            pause: Duration::from_secs(pause_seconds),
             recovery_timeout: size.recovery_timeout(),
             output_dir: output,
         }),

@@ -66,30 +66,40 @@ pub enum InjectedBug {
     InTransitCountsAsLost,
 }
 
-/// The injected bug, if any.
+/// The injected bugs, if any.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BugInjection {
+    /// One bit for each [`InjectedBug`].
     #[cfg(feature = "injected-bugs")]
-    bug: Option<InjectedBug>,
+    bugs: u64,
 }
 
 impl BugInjection {
     /// No bug: all rules apply.
     pub const NONE: Self = Self {
         #[cfg(feature = "injected-bugs")]
-        bug: None,
+        bugs: 0,
     };
 
     /// Disables one rule.
     #[cfg(feature = "injected-bugs")]
     #[must_use]
     pub const fn with(bug: InjectedBug) -> Self {
-        Self { bug: Some(bug) }
+        Self::NONE.and(bug)
+    }
+
+    /// Disables another rule, which would hide the effect of the first one.
+    #[cfg(feature = "injected-bugs")]
+    #[must_use]
+    pub const fn and(self, bug: InjectedBug) -> Self {
+        Self {
+            bugs: self.bugs | 1 << bug as u8,
+        }
     }
 
     #[cfg(feature = "injected-bugs")]
     pub(crate) fn has(self, bug: InjectedBug) -> bool {
-        self.bug == Some(bug)
+        self.bugs & 1 << bug as u8 != 0
     }
 
     #[cfg(not(feature = "injected-bugs"))]

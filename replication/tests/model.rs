@@ -126,7 +126,7 @@ fn assert_detected(name: &str, bug: ReplicaSimulationBug) {
         if let Some(contradiction) = contradiction.filter(|found| !found.starts_with("no recovery"))
         {
             println!("{name} is detected by seed {seed}: {contradiction}");
-            let without_bug = run(seed, ReplicaSimulationBug::Nothing).violation;
+            let without_bug = run(seed, bug.baseline()).violation;
             assert_eq!(without_bug, None, "seed {seed} fails without {name} too");
             return;
         }
@@ -148,7 +148,7 @@ detected_bugs! {
     restarted_replica_trusts_its_disk: ReplicaSimulationBug::Core(InjectedBug::RestartedLogIsTrusted);
     commits_do_not_wait_for_joining_replica: ReplicaSimulationBug::Core(InjectedBug::JoiningReplicaNotRequired);
     new_primary_commits_without_epoch_entry: ReplicaSimulationBug::Core(InjectedBug::NoEpochEntry);
-    acknowledgement_of_old_epoch_counts: ReplicaSimulationBug::Core(InjectedBug::OldEpochAckCounts);
+    acknowledgement_of_old_epoch_counts: ReplicaSimulationBug::WithoutValidation(Some(InjectedBug::OldEpochAckCounts));
     unsynced_entries_count_although_nodes_restart: ReplicaSimulationBug::UnsyncedEntriesCount;
     wiped_disk_keeps_its_store_id: ReplicaSimulationBug::WipedDiskKeepsStoreId;
     entries_are_applied_before_commit: ReplicaSimulationBug::Core(InjectedBug::AppliedBeforeCommit);

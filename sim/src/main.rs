@@ -127,6 +127,7 @@ enum ReplicationBugArgument {
     RestartKeepsEpoch,
     JoinerNotNeeded,
     NoEpochEntry,
+    RestartedLogIsTrusted,
     OldEpochAckCounts,
     WipedDiskKeepsStoreId,
     IndexBeforeCommit,
@@ -140,6 +141,9 @@ impl ReplicationBugArgument {
             }
             Self::JoinerNotNeeded => {
                 RegionInjectedBug::Replication(InjectedBug::JoiningReplicaNotRequired)
+            }
+            Self::RestartedLogIsTrusted => {
+                RegionInjectedBug::Replication(InjectedBug::RestartedLogIsTrusted)
             }
             Self::NoEpochEntry => RegionInjectedBug::Replication(InjectedBug::NoEpochEntry),
             Self::OldEpochAckCounts => {

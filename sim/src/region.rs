@@ -1,6 +1,6 @@
 //! Simulates a region of three real nodes with their gateways. Clients write and look up rows
 //! through all gateways while nodes crash, lose power during a write, are paused, are partitioned
-//! from each other one way or both ways, lose a disk and have wrong clocks.
+//! from each other one way or both ways, lose a disk, get an older volume and have wrong clocks.
 //!
 //! When all faults are healed, every shard must get in sync again and every gateway must accept
 //! writes. Then all rows are read back through every gateway and from every disk, and the checker
@@ -20,6 +20,7 @@ mod scenario_driver;
 mod scripted_scenarios;
 mod sequential_faults;
 mod status;
+mod volume_faults;
 
 pub use crate::outcome::RunError;
 pub use coverage::RareStateCounts;
@@ -42,13 +43,14 @@ use crate::{
 use ::node::config::Durability;
 pub use fault_generator::{ScenarioName, UnknownScenarioError};
 use fault_triggers::FaultTriggers;
-use faults::NODES;
 pub use faults::RegionFaults;
+use faults::{NODES, VolumeFaultKind};
 use proto::limits::REQUEST_ID_WINDOW;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;
 use scripted_scenarios::ScriptedScenario;
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
+use volume_faults::{COPY_HOST, VolumeFaultContext};
 
 /// The outcome of a run.
 pub type RegionOutcome = outcome::RunOutcome<RareStateCounts>;
@@ -154,7 +156,11 @@ impl RegionScenario {
     const fn bug_injection(&self) -> BugInjection {
         match self.injected_bug {
             Some(RegionInjectedBug::Replication(bug)) => BugInjection::with(bug),
-            Some(RegionInjectedBug::WipedDiskKeepsStoreId) | None => BugInjection::NONE,
+            // The validation of a restarted log is a second guard against an empty disk.
+            Some(RegionInjectedBug::WipedDiskKeepsStoreId) => {
+                BugInjection::with(InjectedBug::RestartedLogIsTrusted)
+            }
+            None => BugInjection::NONE,
         }
     }
 
@@ -238,6 +244,7 @@ fn simulate(scenario: &RegionScenario, node_log: &NodeLog) -> Result<RegionOutco
         region.disk_loss_kind(DiskLossKind::Store),
         Rc::clone(&region.rare_states),
     );
+    region.add_volume_fault(&mut simulation, node_log, &scenario_driver);
     region.add_clients(&mut simulation, node_log, &scenario_driver);
     let schedule = region.planned_faults.schedule.clone();
     let isolated_primary_count = Rc::<RefCell<usize>>::default();
@@ -326,7 +333,7 @@ impl SimulatedRegion {
         let replicas_per_shard = self.scenario.replicas_per_shard();
         for (index, machine) in self.machines.iter().enumerate() {
             let host = node::node_name(index);
-            let storage = std::sync::Arc::new(machine.clone());
+            let storage = Arc::new(machine.clone());
             let mut node_components =
                 build_components(self.scenario.seed, &host, &self.clocks[index], storage);
             node_components.injected_bug = self.scenario.bug_injection();
@@ -341,6 +348,37 @@ impl SimulatedRegion {
                 run_in_region(machine.clone(), settings, config, node_components.clone())
             });
         }
+    }
+
+    /// Adds the host of a second process, or the client that damages a volume.
+    fn add_volume_fault(
+        &self,
+        simulation: &mut Simulation,
+        node_log: &NodeLog,
+        driver: &ScenarioDriver,
+    ) {
+        let Some(fault) = self.planned_faults.volume_fault else {
+            return;
+        };
+        let context = VolumeFaultContext {
+            fault,
+            machine: self.machines[fault.host.0].clone(),
+            node_log: node_log.clone(),
+            rare_states: Rc::clone(&self.rare_states),
+        };
+        if fault.kind != VolumeFaultKind::SecondProcess {
+            return simulation.add_client("volumes", context.damage_volume());
+        }
+        let (scenario, driver) = (self.scenario, driver.clone());
+        let window = scenario.log_retention().deduplication_window();
+        let (_, host) = COPY_HOST;
+        simulation.add_host(host, move || {
+            let config = region_node_config(fault.host.0, NODES, scenario.durability, window);
+            let components = move |copy| {
+                build_components(scenario.seed, host, &HostClock::default(), Arc::new(copy))
+            };
+            context.clone().run_copy(config, components, driver.clone())
+        });
     }
 
     /// The views to define. With an injected bug, no tombstones are collected, because the log
@@ -456,6 +494,7 @@ impl SimulatedRegion {
     /// Applies a fault to the disks and clocks of the hosts.
     fn apply_fault(&self, fault: HostFault) {
         match fault {
+            HostFault::Crash(host) if host == COPY_HOST.0 => {}
             HostFault::Crash(Host(host))
             | HostFault::LoseDisk(Host(host))
             | HostFault::LoseStore(Host(host)) => {

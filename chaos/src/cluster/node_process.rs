@@ -80,6 +80,11 @@ impl NodeProcess {
         })
     }
 
+    /// Creates a node with the same name, other ports and its files in `folder`. It is not started yet.
+    pub fn twin_in(&self, folder: &Path) -> Result<Self> {
+        Self::from_spec(self.spec.clone(), NodeHost::loopback(), folder)
+    }
+
     /// Lets the node use other ports from its next start on.
     pub fn change_ports(&mut self) -> Result<()> {
         self.port = find_free_ports(PORTS_PER_NODE)?;

@@ -24,6 +24,10 @@ use std::collections::BTreeMap;
 pub enum ReplicaSimulationBug {
     Nothing,
     Core(InjectedBug),
+    /// Restarted logs are not validated, and no volume is rolled back. Without another bug, this
+    /// violates nothing. The validation is a second guard against some bugs, and would hide them.
+    WithoutValidation(Option<InjectedBug>),
+    /// It implies [`Self::WithoutValidation`].
     WipedDiskKeepsStoreId,
     /// Entries in memory count as durable although members are identified by their disks.
     UnsyncedEntriesCount,
@@ -174,7 +178,9 @@ impl ReplicaSimulation {
             now: 0,
             fault_rates,
             faults_ended: false,
-            has_older_volumes: identity == MemberIdentity::Disk && seed % 2 == 0,
+            has_older_volumes: identity == MemberIdentity::Disk
+                && seed.is_multiple_of(2)
+                && bug.baseline() == ReplicaSimulationBug::Nothing,
             placement_group: PlacementGroup::new(&members, process_run, 1),
             nodes,
             oracle: Oracle::default(),
@@ -221,11 +227,15 @@ impl ReplicaSimulation {
     }
 
     pub fn bug_injection(&self) -> BugInjection {
+        let trusted = BugInjection::with(InjectedBug::RestartedLogIsTrusted);
         match self.bug {
             ReplicaSimulationBug::Core(bug) => BugInjection::with(bug),
-            ReplicaSimulationBug::Nothing
-            | ReplicaSimulationBug::WipedDiskKeepsStoreId
-            | ReplicaSimulationBug::UnsyncedEntriesCount => BugInjection::NONE,
+            ReplicaSimulationBug::WithoutValidation(Some(bug)) => trusted.and(bug),
+            ReplicaSimulationBug::WithoutValidation(None)
+            | ReplicaSimulationBug::WipedDiskKeepsStoreId => trusted,
+            ReplicaSimulationBug::Nothing | ReplicaSimulationBug::UnsyncedEntriesCount => {
+                BugInjection::NONE
+            }
         }
     }
 
@@ -444,5 +454,17 @@ const fn member_identity(seed: u64, bug: ReplicaSimulationBug) -> MemberIdentity
         ReplicaSimulationBug::UnsyncedEntriesCount => MemberIdentity::Disk,
         _ if seed % 3 == 2 => MemberIdentity::ProcessRun,
         _ => MemberIdentity::Disk,
+    }
+}
+
+impl ReplicaSimulationBug {
+    /// The same simulation without the bug.
+    pub const fn baseline(self) -> Self {
+        match self {
+            Self::WithoutValidation(_) | Self::WipedDiskKeepsStoreId => {
+                Self::WithoutValidation(None)
+            }
+            Self::Nothing | Self::Core(_) | Self::UnsyncedEntriesCount => Self::Nothing,
+        }
     }
 }

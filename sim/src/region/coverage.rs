@@ -95,11 +95,17 @@ pub const REFILLED: &str = "lost disk, then snapshots";
 pub const DISK_REPLACED_IN_SYNC: &str = "disk replaced while in sync";
 /// A disk was lost while its host was joining a shard.
 pub const JOINING_DISK_LOST: &str = "disk of a joining replica lost";
+/// A host restarted with an older snapshot of its volume.
+pub const VOLUME_ROLLED_BACK: &str = "volume rolled back";
+/// A host restarted without the newest segments of its store or of its Raft logs.
+pub const SEGMENTS_DELETED: &str = "newest segments deleted";
+/// A second process started from a copy of a volume, and stopped.
+pub const SECOND_PROCESS_STOPPED: &str = "second process from a copy";
 /// A host lost unsynced writes in a crash.
 pub const UNSYNCED_WRITES_LOST: &str = "crash that lost unsynced writes";
 
 /// All states, in the order in which they are printed.
-pub const ALL_STATES: [&str; 25] = [
+pub const ALL_STATES: [&str; 28] = [
     CRASH,
     POWER_LOSS,
     PAUSE,
@@ -110,6 +116,9 @@ pub const ALL_STATES: [&str; 25] = [
     REFILLED,
     DISK_REPLACED_IN_SYNC,
     JOINING_DISK_LOST,
+    VOLUME_ROLLED_BACK,
+    SEGMENTS_DELETED,
+    SECOND_PROCESS_STOPPED,
     UNSYNCED_WRITES_LOST,
     NEW_EPOCH,
     PROMOTION,

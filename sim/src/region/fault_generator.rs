@@ -20,7 +20,7 @@ use crate::{
     faults::{FaultSchedule, Host, HostFault, PowerLoss},
     random::Random,
 };
-use random_scenarios::RANDOM_SCENARIOS;
+use random_scenarios::{RANDOM_SCENARIOS, VOLUME_SCENARIOS};
 use scenario::RandomScenario;
 use std::{ops::Range, str::FromStr, time::Duration};
 
@@ -41,7 +41,8 @@ fn format_scenario_names() -> String {
 
 /// The names of all random and scripted scenarios.
 fn scenario_names() -> impl Iterator<Item = &'static str> {
-    let random = RANDOM_SCENARIOS.iter().map(|(name, _)| *name);
+    let random = RANDOM_SCENARIOS.iter().chain(&VOLUME_SCENARIOS);
+    let random = random.map(|(name, _)| *name);
     let scripted = SCRIPTED_SCENARIOS.iter().map(|scenario| scenario.name);
     random.chain(scripted)
 }
@@ -69,8 +70,8 @@ impl FromStr for ScenarioName {
 }
 
 /// The percentage of seeds that lose a disk. A disk loss needs time without faults before it, so it
-/// is not part of the random choice of scenarios.
-const DISK_LOSS_PERCENT: u64 = 60;
+/// is not part of the random choice of scenarios. The other seeds get a fault of a volume.
+const DISK_LOSS_PERCENT: u64 = 50;
 /// The percentage of seeds that get random faults for the complete run.
 const RANDOM_FAULTS_PERCENT: u64 = 20;
 
@@ -104,6 +105,7 @@ pub fn generate(
         schedule,
         power_losses,
         lost_disk: faults.lost_disk,
+        volume_fault: faults.volume_fault,
         client_pauses: faults.client_pauses,
         triggers: faults.triggers,
     }
@@ -122,6 +124,9 @@ fn mix_random_scenarios(random: &mut Random, fault_period: &Range<Duration>) -> 
         let mut scenario = RandomScenario::new(faults.now);
         if has_disk_loss && number == disk_loss_index {
             random_scenarios::add_random_disk_loss(random, &mut scenario);
+        } else if number == disk_loss_index {
+            let index = random.next_below(VOLUME_SCENARIOS.len() as u64) as usize;
+            VOLUME_SCENARIOS[index].1(random, &mut scenario);
         } else {
             let index = random.next_below(RANDOM_SCENARIOS.len() as u64) as usize;
             RANDOM_SCENARIOS[index].1(random, &mut scenario);
@@ -143,6 +148,7 @@ fn repeat_random_scenario(
     let mut faults = RandomScenario::new(fault_period.start);
     let named_scenario = RANDOM_SCENARIOS
         .iter()
+        .chain(&VOLUME_SCENARIOS)
         .find(|(known_name, _)| *known_name == name);
     let (_, add_faults) = named_scenario.expect("the name is that of a random scenario");
     loop {

@@ -25,6 +25,26 @@ pub struct DiskLoss {
     pub is_replaced_quickly: bool,
 }
 
+/// A fault of the volume of a host. A run has at most one, and then loses no disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeFault {
+    pub host: Host,
+    pub kind: VolumeFaultKind,
+    /// When the snapshot of the volume is taken.
+    pub snapshot_at: Duration,
+    pub at: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VolumeFaultKind {
+    /// The snapshot replaces the volume while the host is down.
+    RolledBack,
+    /// The newest segments of each log in a folder are deleted while the host is down.
+    SegmentsDeleted { folder: &'static str, count: usize },
+    /// Another host starts from the snapshot while the first one runs.
+    SecondProcess,
+}
+
 /// A pause of a client. A call that has no response when the pause begins stays open in the
 /// history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +72,7 @@ pub struct RegionFaults {
     /// The power losses, in chronological order.
     pub power_losses: Vec<PowerLoss>,
     pub lost_disk: Option<DiskLoss>,
+    pub volume_fault: Option<VolumeFault>,
     /// The pauses of clients.
     pub client_pauses: Vec<ClientPause>,
     /// The triggers that isolate primaries, in chronological order.
@@ -71,6 +92,11 @@ impl fmt::Display for RegionFaults {
                 "{check_seconds:.6} lose-disk {} if the other nodes have all its data",
                 loss.host
             )?;
+        }
+        if let Some(fault) = self.volume_fault {
+            let (at, snapshot_at) = (fault.at.as_secs_f64(), fault.snapshot_at.as_secs_f64());
+            let VolumeFault { host, kind, .. } = fault;
+            writeln!(f, "{at:.6} {kind:?} {host}, snapshot at {snapshot_at:.6}")?;
         }
         for ClientPause { client, span } in &self.client_pauses {
             let (start, end) = (span.start.as_secs_f64(), span.end.as_secs_f64());

@@ -171,7 +171,7 @@ async fn have_others_settled_leader(host: usize) -> bool {
 
 /// Returns whether the newest configuration of each shard has an in-sync replica on another node
 /// than `node`.
-fn has_other_in_sync_replicas(lines: &[NodeLogLine], node: Option<NodeId>) -> bool {
+pub fn has_other_in_sync_replicas(lines: &[NodeLogLine], node: Option<NodeId>) -> bool {
     let mut newest = BTreeMap::<u64, (u64, bool)>::new();
     for line in lines
         .iter()

@@ -81,6 +81,7 @@ pub fn generate(seed: u64, times: &FaultTimes) -> RegionFaults {
         schedule: FaultSchedule::new(events),
         power_losses: Vec::new(),
         lost_disk: None,
+        volume_fault: None,
         client_pauses: Vec::new(),
         triggers: Vec::new(),
     }

@@ -55,7 +55,7 @@ pub struct SimulatedMachine {
     has_power_loss: Arc<AtomicBool>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct MachineIdentity {
     node: Option<NodeId>,
     store: Option<StoreId>,
@@ -130,12 +130,7 @@ impl SimulatedMachine {
             |path: &str| loss_kind == DiskLossKind::Everything || path.starts_with("store/");
         for (path, _) in self.disk.files() {
             if is_lost(&path) {
-                let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
-                let deleted = self
-                    .disk
-                    .delete(&path)
-                    .and_then(|()| self.disk.sync_dir(directory));
-                deleted.expect("the disk of a stopped machine has no scheduled fault");
+                self.delete_file(&path);
             }
         }
         let mut identity = self.identity();
@@ -149,6 +144,43 @@ impl SimulatedMachine {
             DiskLossKind::Store => identity.store = None,
             DiskLossKind::StoreButNotItsId => {}
         }
+    }
+
+    /// Returns another machine with the identity and the durable files of this one.
+    #[must_use]
+    pub fn snapshot_volume(&self) -> Self {
+        Self {
+            disk: self.disk.snapshot(),
+            identity: Arc::new(Mutex::new(self.identity().clone())),
+            ..Self::new(0)
+        }
+    }
+
+    /// Puts the files of a snapshot back while the machine is down.
+    pub fn restore_volume(&self, snapshot: &Self) {
+        self.disk.restore(&snapshot.disk);
+    }
+
+    /// Deletes the `count` newest segments of each log below `folder` while the machine is down.
+    pub fn delete_newest_segments(&self, folder: &str, count: usize) {
+        let mut deleted = BTreeMap::<String, usize>::new();
+        for (path, _) in self.disk.files().into_iter().rev() {
+            let is_segment = Path::new(&path).extension() == Some("log".as_ref());
+            if is_segment && path.starts_with(folder) {
+                let deleted = deleted.entry(directory_of(&path).to_owned()).or_default();
+                if *deleted < count {
+                    self.delete_file(&path);
+                    *deleted += 1;
+                }
+            }
+        }
+    }
+
+    fn delete_file(&self, path: &str) {
+        let deleted = self.disk.delete(path);
+        deleted
+            .and_then(|()| self.disk.sync_dir(directory_of(path)))
+            .expect("the disk of a stopped machine has no scheduled fault");
     }
 
     /// Whether the disk of this machine was lost completely.
@@ -168,6 +200,10 @@ impl SimulatedMachine {
     fn identity(&self) -> MutexGuard<'_, MachineIdentity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn directory_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
 impl StorageProvider for SimulatedMachine {

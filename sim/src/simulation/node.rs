@@ -61,20 +61,26 @@ pub fn region_node_config(
     node.store.deduplication_window.0 = dedup_window;
     let name = node_name(index);
     let other_nodes = (0..node_count).filter(|other| *other != index);
-    let address = |offset: u16| Some(format!("{name}:{}", GRPC_PORT + offset));
     node.cluster.seeds = other_nodes
         .map(|other| format!("{}:{}", node_name(other), GRPC_PORT + 2))
         .collect();
-    node.advertise = AdvertiseSection {
+    node.advertise = advertise_host(&name);
+    node.node.zone = format!("zone-{}", index + 1);
+    node.node.name = name;
+    node
+}
+
+/// The addresses of a node on this host.
+#[must_use]
+pub fn advertise_host(host: &str) -> AdvertiseSection {
+    let address = |offset: u16| Some(format!("{host}:{}", GRPC_PORT + offset));
+    AdvertiseSection {
         grpc: address(0),
         http: address(1),
         peer: address(2),
         link: address(3),
         gossip: address(4),
-    };
-    node.node.zone = format!("zone-{}", index + 1);
-    node.node.name = name;
-    node
+    }
 }
 
 /// The configuration of the node with this index in a cluster of several regions. It knows the

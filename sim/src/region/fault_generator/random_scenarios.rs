@@ -9,7 +9,13 @@ use super::{
 use crate::{
     faults::{Host, HostFault},
     random::Random,
-    region::faults::{DiskLoss, FaultTrigger, NODES, random_duration, shuffle_hosts},
+    region::{
+        faults::{
+            DiskLoss, FaultTrigger, NODES, VolumeFault, VolumeFaultKind, random_duration,
+            shuffle_hosts,
+        },
+        volume_faults::COPY_LIFETIME,
+    },
 };
 use std::{ops::Range, time::Duration};
 
@@ -58,6 +64,13 @@ pub const RANDOM_SCENARIOS: [NamedScenario; 14] = [
     ("successive-outages", successive_outages),
     ("all-crash", all_crash),
     ("short-random-faults", short_random_faults),
+];
+
+/// The scenarios with a fault of a volume. Only the first such fault of a run takes place.
+pub const VOLUME_SCENARIOS: [NamedScenario; 3] = [
+    ("volume-rolled-back", volume_rolled_back),
+    ("newest-segments-deleted", newest_segments_deleted),
+    ("second-process-from-a-copy", second_process_from_a_copy),
 ];
 
 /// Hosts lose power and restart before another replica is promoted. A restarted primary may lack
@@ -304,6 +317,71 @@ fn replace_disk(random: &mut Random, scenario: &mut RandomScenario) {
     let outage = outage..outage + random_duration(random, 2_000_000..4_000_000);
     scenario.disable_host(OutageKind::random(random), other, &outage);
     scenario.now = outage.end;
+}
+
+fn volume_rolled_back(random: &mut Random, scenario: &mut RandomScenario) {
+    damage_volume(random, scenario, VolumeFaultKind::RolledBack);
+}
+
+fn newest_segments_deleted(random: &mut Random, scenario: &mut RandomScenario) {
+    let folder = ["store/", "raft/", ""][random.next_below(3) as usize];
+    let count = 1 + random.next_below(2) as usize;
+    let kind = VolumeFaultKind::SegmentsDeleted { folder, count };
+    damage_volume(random, scenario, kind);
+}
+
+/// A host restarts with a volume that lacks acknowledged writes, while it is still in the in-sync
+/// sets. In half of the cases it also lacks Raft entries that only one other voter has. Mostly all
+/// hosts restart, and that voter last.
+fn damage_volume(random: &mut Random, scenario: &mut RandomScenario, kind: VolumeFaultKind) {
+    let [host, intact, behind] = shuffle_hosts(random);
+    let snapshot_at = scenario.now + random_duration(random, 0..3_000_000);
+    scenario.add_quiet_period(random, RECOVERY_TIME);
+    let behind_from = scenario.now;
+    let is_behind = random.next_chance(50);
+    let is_alone = !is_behind && random.next_chance(50);
+    if is_behind {
+        scenario.add_quiet_period(random, NOTICED_OUTAGE);
+    }
+    let crash = scenario.now;
+    let at = crash + Duration::from_millis(20);
+    let mut crash_until = |host, from, micros| {
+        let restart = at + random_duration(random, micros);
+        scenario.crash_host(host, from..restart);
+        scenario.now = scenario.now.max(restart);
+    };
+    crash_until(host, crash, 10_000..900_000);
+    if !is_alone {
+        crash_until(behind, behind_from, 10_000..2_000_000);
+        crash_until(intact, crash, 10_000..6_000_000);
+    }
+    scenario.volume_fault = Some(VolumeFault {
+        host,
+        kind,
+        snapshot_at,
+        at,
+    });
+}
+
+/// A second process starts from a snapshot of a running host. In half of the cases another host
+/// restarts meanwhile, and may hear the second process first.
+fn second_process_from_a_copy(random: &mut Random, scenario: &mut RandomScenario) {
+    let [host, other, _] = shuffle_hosts(random);
+    let snapshot_at = scenario.now + random_duration(random, 0..3_000_000);
+    scenario.add_quiet_period(random, 3_000_000..5_000_000);
+    let at = scenario.now;
+    if random.next_chance(50) {
+        let crash = at + random_duration(random, 0..2_000_000);
+        let restart = crash + random_duration(random, 30_000..2_000_000);
+        scenario.crash_host(other, crash..restart);
+    }
+    scenario.now = at + COPY_LIFETIME;
+    scenario.volume_fault = Some(VolumeFault {
+        host,
+        kind: VolumeFaultKind::SecondProcess,
+        snapshot_at,
+        at,
+    });
 }
 
 impl RandomScenario {

@@ -4,7 +4,7 @@
 use crate::{
     faults::{Host, HostFault, ScheduledFault},
     random::Random,
-    region::faults::{ClientPause, DiskLoss, FaultTrigger, NODES, random_duration},
+    region::faults::{ClientPause, DiskLoss, FaultTrigger, NODES, VolumeFault, random_duration},
 };
 use std::{ops::Range, time::Duration};
 
@@ -21,6 +21,7 @@ pub struct RandomScenario {
     pub triggers: Vec<FaultTrigger>,
     /// The disk that is lost in the scenario, if any.
     pub lost_disk: Option<DiskLoss>,
+    pub volume_fault: Option<VolumeFault>,
 }
 
 /// How a host becomes unavailable.
@@ -56,6 +57,7 @@ impl RandomScenario {
             client_pauses: Vec::new(),
             triggers: Vec::new(),
             lost_disk: None,
+            volume_fault: None,
         }
     }
 
@@ -66,6 +68,7 @@ impl RandomScenario {
         self.client_pauses.extend(scenario.client_pauses);
         self.triggers.extend(scenario.triggers);
         self.lost_disk = self.lost_disk.or(scenario.lost_disk);
+        self.volume_fault = self.volume_fault.or(scenario.volume_fault);
     }
 
     /// Adds a random time without faults.
