@@ -27,6 +27,8 @@ use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
 const MAX_PREPARE_RETRIES: u8 = 3;
 /// How long a refused caller should wait before it retries.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// A write with less time than this may not be tried again, so it waits for no repair.
+const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 /// How long a caller should wait if a disk is full. Compaction or an operator must free space
 /// first.
@@ -156,7 +158,7 @@ impl ShardDriver {
                 .and_then(|prepared| self.check_prepared(write, *prepared))
                 .unwrap_or_else(|| self.prepare(write, rows.clone())),
         };
-        if logged_rows.is_none() && self.waits_for_repair(&prepared, write.part().shard) {
+        if logged_rows.is_none() && self.waits_for_repair(&prepared, write) {
             let error = RequestError::new(
                 ErrorReason::Damaged,
                 "the stored row is damaged and waits for repair from another replica; try again",
@@ -183,10 +185,21 @@ impl ShardDriver {
     }
 
     /// Whether a row could not be merged because the stored row is damaged, and another replica may
-    /// still repair it. If no replica can, only the damaged row is rejected.
-    fn waits_for_repair(&self, prepared: &PreparedPart, shard: ShardId) -> bool {
+    /// still repair it in time. Otherwise only the damaged row is rejected.
+    fn waits_for_repair(&self, prepared: &PreparedPart, write: &PartWriteRequest) -> bool {
         let is_damaged = |row: &RowRejection| row.error.reason == ErrorReason::Damaged;
+        let has_time = || {
+            let remaining = write
+                .batch
+                .deadline
+                .0
+                .saturating_sub(self.now.monotonic_micros());
+            // The reader of a topic tries again after the deadline, and must not skip the row.
+            Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.reader.is_some()
+        };
+        let shard = write.part().shard;
         prepared.outcome.rejected.iter().any(is_damaged)
+            && has_time()
             && !self.writer.store().unrepairable_shards().contains(&shard)
     }
 

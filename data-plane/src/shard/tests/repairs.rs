@@ -62,6 +62,16 @@ async fn write_to_a_corrupt_row_waits_for_repair_from_the_secondary() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn corrupt_row_that_is_not_repaired_by_the_deadline_is_rejected_alone() {
+    let mut cluster = new_cluster().await;
+    cluster.nodes[0].corrupt_rows(&[7]);
+    let mut batch = cluster.request(6..9, &|_| set(&[(0, 5)]));
+    std::sync::Arc::get_mut(&mut batch).unwrap().deadline = gateway::deadline::Deadline(0);
+    let outcome = cluster.send(&batch).await.outcome;
+    assert_eq!((outcome.accepted, outcome.rejected.len()), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn row_that_is_corrupt_on_every_replica_is_rejected_alone() {
     let mut cluster = new_cluster().await;
     cluster.nodes[..2]
