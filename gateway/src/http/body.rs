@@ -10,6 +10,7 @@ use crate::{Gateway, admission::PendingRequest, error::ApiError};
 use axum::{
     body::Bytes,
     extract::{FromRequest, Request},
+    http::Version,
 };
 use proto::{
     limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY, ROW_BYTES},
@@ -33,8 +34,13 @@ impl FromRequest<Arc<Gateway>> for TextBody {
 
     async fn from_request(request: Request, gateway: &Arc<Gateway>) -> Result<Self, HttpError> {
         let mut pending = gateway.admission().pending_requests().start();
-        let bytes = read_body::read_body(request.into_body(), &mut pending).await?;
-        Ok(Self(bytes, pending))
+        let is_http2 = request.version() == Version::HTTP_2;
+        let mut body = request.into_body();
+        let bytes = read_body::read_body(&mut body, &mut pending).await;
+        if bytes.is_err() && is_http2 {
+            tokio::spawn(read_body::discard(body));
+        }
+        Ok(Self(bytes?, pending))
     }
 }
 

@@ -8,12 +8,15 @@ use crate::{
 use axum::body::{Body, Bytes, HttpBody};
 use http_body_util::BodyExt;
 use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
-use std::pin::pin;
-use tokio::time::sleep;
+use std::{pin::pin, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// How long a client has to notice that its body was refused.
+const DISCARD_TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// Reads a complete body, or returns an error if it is too large or too slow, or if the gateway has
 /// no memory for it. Its bytes count towards `pending`.
-pub async fn read_body(mut body: Body, pending: &mut PendingRequest) -> Result<Bytes, ApiError> {
+pub async fn read_body(body: &mut Body, pending: &mut PendingRequest) -> Result<Bytes, ApiError> {
     if body.size_hint().lower() > MESSAGE_BYTES as u64 {
         return Err(too_large());
     }
@@ -57,6 +60,13 @@ pub async fn read_body(mut body: Body, pending: &mut PendingRequest) -> Result<B
     Ok(if rest.is_empty() { first } else { rest.into() })
 }
 
+/// Reads the rest of a refused body for a while. If its HTTP/2 stream were reset at once, some clients,
+/// such as curl 7.88, would report that and not the response.
+pub async fn discard(mut body: Body) {
+    let read_to_end = async { while let Some(Ok(_)) = body.frame().await {} };
+    let _ = timeout(DISCARD_TIME_LIMIT, read_to_end).await;
+}
+
 fn too_large() -> ApiError {
     let message =
         format!("the request body has more than {MESSAGE_BYTES} bytes; split the request");
@@ -68,7 +78,7 @@ mod tests {
     use super::*;
     use crate::admission::{MAX_PENDING_REQUEST_BYTES, PendingRequests};
     use futures::stream;
-    use std::{convert::Infallible, time::Duration};
+    use std::convert::Infallible;
 
     /// A body that arrives in pieces with an interval of `seconds`.
     fn slow_body(pieces: usize, bytes: usize, seconds: u64) -> Body {
@@ -80,8 +90,8 @@ mod tests {
         Body::from_stream(stream::unfold(pieces, piece))
     }
 
-    async fn read_body(body: Body) -> Result<Bytes, ApiError> {
-        super::read_body(body, &mut PendingRequests::default().start()).await
+    async fn read_body(mut body: Body) -> Result<Bytes, ApiError> {
+        super::read_body(&mut body, &mut PendingRequests::default().start()).await
     }
 
     #[tokio::test(start_paused = true)]
@@ -100,7 +110,7 @@ mod tests {
         let mut other = requests.start();
         other.add_bytes(MAX_PENDING_REQUEST_BYTES).unwrap();
         let read = async |pieces| {
-            super::read_body(slow_body(pieces, 1 << 10, 0), &mut requests.start()).await
+            super::read_body(&mut slow_body(pieces, 1 << 10, 0), &mut requests.start()).await
         };
         assert_eq!(read(10).await.unwrap().len(), 10 << 10);
         let error = read(1 << 10).await.unwrap_err();

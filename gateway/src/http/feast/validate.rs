@@ -18,9 +18,12 @@ pub struct BodyValidator {
 impl BodyValidator {
     /// Reads a body and parses its JSON. The body counts as pending until the second value is
     /// dropped.
-    pub async fn read(gateway: &Gateway, body: Body) -> Result<(Self, PendingRequest), FeastError> {
+    pub async fn read(
+        gateway: &Gateway,
+        mut body: Body,
+    ) -> Result<(Self, PendingRequest), FeastError> {
         let mut pending = gateway.admission().pending_requests().start();
-        let bytes = read_body::read_body(body, &mut pending).await?;
+        let bytes = read_body::read_body(&mut body, &mut pending).await?;
         let value_count = bytes.iter().filter(|byte| **byte == b',').count();
         pending.add_bytes(value_count * VALUE_BYTES)?;
         Self::parse(&bytes).map(|validator| (validator, pending))
