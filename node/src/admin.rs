@@ -52,7 +52,7 @@ use gateway::{
 pub(crate) use lag::OutboxBacklog;
 pub(crate) use lag::{NodeLagReport, ReportedLinkState};
 use lag_collector::LagCollector;
-use proto::id::{NodeId, Revision};
+use proto::id::{NodeId, Revision, ShardId};
 use raft::{group::RaftGroupStatus, placement::Placement};
 use replica_positions::{PositionCollector, PositionReport};
 use shard_counts::ShardCounts;
@@ -538,7 +538,12 @@ impl AdminHandler {
         nearly_full
     }
 
-    fn warnings(&self, placement: &Placement, blocked_streams: Vec<String>) -> Vec<String> {
+    fn warnings(
+        &self,
+        placement: &Placement,
+        unvalidated: BTreeSet<(ShardId, NodeId)>,
+        blocked_streams: Vec<String>,
+    ) -> Vec<String> {
         let [global, regional] = self.groups();
         let group_health = |(name, status): (String, RaftGroupStatus), impact| GroupHealth {
             name,
@@ -565,6 +570,7 @@ impl AdminHandler {
             storage_quotas: check_storage_quotas(&self.liveness, &self.global.catalog()),
             region_notes: self.region_operation_notes(),
             blocked_streams,
+            unvalidated,
             remote_nodes: self.remote_node_names(),
             wrong_clocks: self.nodes_with_wrong_clocks(),
             unreadable_shards: count_unreadable_shards(placement, own_node, &statuses),

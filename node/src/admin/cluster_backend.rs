@@ -1,21 +1,45 @@
 //! Answers the gateway's queries about the cluster, which it serves over gRPC and HTTP.
 
-use super::{AdminHandler, failure_tolerance, nodes_with_store, shard_counts::ShardCounts, shards};
+use super::{
+    AdminHandler, failure_tolerance, nodes_with_store, replica_positions::LogValidity,
+    shard_counts::ShardCounts, shards,
+};
 use data_plane::lookup::RemoteRowCache;
 use gateway::{
     cluster::{ClusterBackend, ErasureRetention},
     error::ApiError,
 };
 use proto::{
-    id::{RegionId, ResidencyId, ShardId},
+    id::{NodeId, RegionId, ResidencyId, ShardId},
     reason::ErrorReason,
 };
 use raft::{
-    placement::ShardConfig,
+    placement::{Placement, ShardConfig},
     registry::{definition::RemoteReads, region::Region, state::ALL_REGIONS},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wire::v1;
+
+impl AdminHandler {
+    /// Asks the nodes that are alive which of their replicas may lack acknowledged writes.
+    async fn find_unvalidated_replicas(
+        &self,
+        placement: &Placement,
+        alive: &BTreeSet<NodeId>,
+    ) -> BTreeSet<(ShardId, NodeId)> {
+        let mut nodes = nodes_with_store(placement);
+        nodes.retain(|node| alive.contains(node));
+        let reports = self.position_collector.collect(nodes).await.into_iter();
+        reports
+            .flat_map(|(node, report)| {
+                let replicas = report.replicas.into_iter();
+                replicas
+                    .filter(|(_, position)| position.validity != LogValidity::Validated)
+                    .map(move |(shard, _)| (shard, node))
+            })
+            .collect()
+    }
+}
 
 #[tonic::async_trait]
 impl ClusterBackend for AdminHandler {
@@ -29,8 +53,11 @@ impl ClusterBackend for AdminHandler {
             )
         })?;
         let alive = self.present_members(&placement);
-        let counts = ShardCounts::from_placement(&placement, &alive);
-        let blocked_streams = self.describe_blocked_streams(&placement, &alive).await;
+        let (unvalidated, blocked_streams) = tokio::join!(
+            self.find_unvalidated_replicas(&placement, &alive),
+            self.describe_blocked_streams(&placement, &alive)
+        );
+        let counts = ShardCounts::without_replicas(&placement, &alive, &unvalidated);
         Ok(v1::StatusResponse {
             safety: failure_tolerance::describe_failure_tolerance(&placement, &alive),
             moves: self.replica_moves(&placement).await,
@@ -45,7 +72,7 @@ impl ClusterBackend for AdminHandler {
                 .into_iter()
                 .map(|(name, status)| self.group_status(name, &status, &placement))
                 .collect(),
-            warnings: self.warnings(&placement, blocked_streams),
+            warnings: self.warnings(&placement, unvalidated, blocked_streams),
             shards: counts.shards,
             shards_without_primary: counts.without_primary,
             shards_under_replicated: counts.under_replicated,

@@ -1,6 +1,6 @@
 //! Counts the region's shards that lack a primary or replicas. Pure.
 
-use proto::id::{NodeId, ReplicaId};
+use proto::id::{NodeId, ReplicaId, ShardId};
 use raft::placement::Placement;
 use std::collections::BTreeSet;
 
@@ -22,6 +22,16 @@ impl ShardCounts {
     /// replaced, but it does not count.
     #[must_use]
     pub fn from_placement(placement: &Placement, alive: &BTreeSet<NodeId>) -> Self {
+        Self::without_replicas(placement, alive, &BTreeSet::new())
+    }
+
+    /// Like [`Self::from_placement`], but the replicas in `unusable` do not count either.
+    #[must_use]
+    pub fn without_replicas(
+        placement: &Placement,
+        alive: &BTreeSet<NodeId>,
+        unusable: &BTreeSet<(ShardId, NodeId)>,
+    ) -> Self {
         let (copies, shards) = placement.policy.map_or((1, 0), |policy| {
             (usize::from(policy.copies), u32::from(policy.shards))
         });
@@ -33,9 +43,12 @@ impl ShardCounts {
             fewest_in_sync: 0,
         };
         let mut fewest = (unplaced > 0 || shards == 0).then_some(0);
-        let is_available =
-            |replica: &ReplicaId| placement.is_current(*replica) && alive.contains(&replica.node);
-        for config in placement.shards.values() {
+        for (shard, config) in &placement.shards {
+            let is_available = |replica: &ReplicaId| {
+                placement.is_current(*replica)
+                    && alive.contains(&replica.node)
+                    && !unusable.contains(&(*shard, replica.node))
+            };
             let available = config
                 .in_sync
                 .iter()

@@ -61,10 +61,15 @@ impl UsageMeter {
     fn measure(&self) -> NodeUsage {
         let now_micros = self.clocks.clock().now().monotonic_micros();
         let statuses = self.table.read();
-        let complete_through = statuses.values().map(|status| status.complete_as_of);
+        let placement = self.region.placement();
+        // A replica that has moved away, or is still joining, answers no lookups.
+        let in_sync = placement.shards.iter().filter(|(_, config)| {
+            let mut members = config.in_sync.iter();
+            members.any(|member| member.node == self.region.node_id())
+        });
+        let complete_through = in_sync.map(|(shard, _)| statuses.get(*shard)?.complete_as_of);
         // If the staleness of one shard is unknown, the maximum is unknown too.
         let staleness_base = complete_through.min().flatten();
-        let placement = self.region.placement();
         let unreachable = self.clocks.reachability().unreachable_nodes(&placement);
         NodeUsage {
             store_bytes: self.store.used_bytes(),
