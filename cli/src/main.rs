@@ -28,9 +28,11 @@ fn use_colors() -> bool {
 /// Writes the log to standard error. `RUST_LOG` sets the level. The output of a command goes to
 /// standard output.
 fn init_logging(is_server: bool) {
-    // openraft's replication logs every message that an unreachable node does not answer.
+    // openraft's replication logs every message that an unreachable node does not answer. It also
+    // logs refused changes of voters, which the node reports itself and tries again.
     let default = if is_server {
-        "info,openraft=error,openraft::replication=off,sled=warn,chitchat=error"
+        "info,openraft=error,openraft::replication=off,openraft::raft::impl_raft_blocking_write=off,\
+         sled=warn,chitchat=error"
     } else {
         "error,openraft=off"
     };

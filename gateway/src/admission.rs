@@ -9,6 +9,7 @@
 //! In addition, each project has a quota. The modules `queue` and `quota` only decide: they read
 //! no clock and start no tasks.
 
+mod call_memory;
 mod lookup_memory;
 mod memory;
 mod metrics;
@@ -17,6 +18,7 @@ pub mod quota;
 mod scans;
 mod start_limiter;
 
+pub use call_memory::CallMemory;
 pub use lookup_memory::{LookupMemory, LookupMemoryError};
 pub use memory::{
     MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, PendingRequest, PendingRequests,
@@ -166,27 +168,6 @@ type AdmissionSender = oneshot::Sender<AdmissionSignal>;
 enum AdmissionSignal {
     Admitted,
     Expired,
-}
-
-/// The memory that the calls of a node share.
-#[derive(Clone)]
-pub struct CallMemory {
-    pub requests: PendingRequests,
-    pub responses: Arc<PendingResponses>,
-    /// The number of scans that may run at once.
-    pub max_scans: usize,
-}
-
-impl CallMemory {
-    /// The limits of a node with plenty of memory.
-    #[must_use]
-    pub fn largest(clock: &Arc<dyn Clock>) -> Self {
-        Self {
-            requests: PendingRequests::default(),
-            responses: PendingResponses::new(MAX_PENDING_RESPONSE_BYTES, Arc::clone(clock)),
-            max_scans: MAX_SCANS,
-        }
-    }
 }
 
 /// Admission control of one gateway. [`AdmissionController::admit`] admits a call, which holds its

@@ -25,7 +25,8 @@ use data_plane::{
     clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
     maintenance::expiry,
     metadata::{
-        MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
+        MetadataGroups, group::MetadataGroup, region_directory::RegionDirectory,
+        registry_client::RegistryClient,
     },
 };
 use futures::future::BoxFuture;
@@ -46,7 +47,7 @@ use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
 use tokio::sync::watch;
 use transport::{
     components::{Clock, Components, Socket},
-    peer::Mesh,
+    peer::{LocalNode, Mesh},
     security::{GossipAuthentication, NodeIdentity},
     storage::NodeStorage,
 };
@@ -148,17 +149,7 @@ async fn run(
         &mut background,
     )?;
     let me = node_registration::own_member(settings, &peering.me, files.store_id);
-    let (failure_sender, registration_failure) = watch::channel(None);
-    let (local_node, failure) = (peering.me.clone(), failure_sender.clone());
-    background.spawn(async move {
-        let process_runs = local_node.security.process_runs();
-        failure.send_replace(Some(process_runs.wait_until_refused(local_node.node).await));
-    });
-    background.spawn(node_registration::maintain_registration(
-        groups.regional.clone(),
-        me.clone(),
-        failure_sender,
-    ));
+    let registration_failure = keep_registered(&me, &peering.me, &groups.regional, &mut background);
     let node = peering.me.node;
     let cluster = JoinedCluster {
         id: peering.cluster(),
@@ -228,6 +219,27 @@ async fn run(
         groups: cluster.groups,
         storage,
     })
+}
+
+/// Keeps the node registered in its region. Returns where the reason appears if it has to stop.
+fn keep_registered(
+    me: &RegisteredNode,
+    local_node: &LocalNode,
+    regional: &MetadataGroup<Placement>,
+    background: &mut BackgroundTasks,
+) -> watch::Receiver<Option<String>> {
+    let (failure, receiver) = watch::channel(None);
+    background.spawn(node_registration::maintain_registration(
+        regional.clone(),
+        me.clone(),
+        failure.clone(),
+    ));
+    let local_node = local_node.clone();
+    background.spawn(async move {
+        let process_runs = local_node.security.process_runs();
+        failure.send_replace(Some(process_runs.wait_until_refused(local_node.node).await));
+    });
+    receiver
 }
 
 /// Answers health checks with the reason, and nothing else, until the process is stopped. A process

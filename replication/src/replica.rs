@@ -158,7 +158,7 @@ impl ReplicaProtocol {
             ReplicaEvent::Durable { through } => self.core.log.update_synced(*through),
             ReplicaEvent::Written { through } => self.core.log.update_written(*through),
             ReplicaEvent::StoreDamaged => {
-                (self.core.damaged, self.core.is_outdated) = (true, false)
+                (self.core.damaged, self.core.is_outdated) = (true, false);
             }
             ReplicaEvent::SnapshotAborted => self.core.pending_snapshot = None,
             ReplicaEvent::SnapshotInstalled {

@@ -216,7 +216,8 @@ fn operate_cluster(runbook: &mut Runbook) {
     ];
     let output = runbook.run_block("monitoring", "check.sh names", &without_installation);
     assert!(output.contains("exported: all"), "{output}");
-    runbook.run_block("troubleshooting", "atoll quota set", &[]);
+    runbook.run_block("troubleshooting", "--stored-rows", &[]);
+    runbook.run_block("troubleshooting", "--lookups-per-second", &[]);
     runbook.run_block("troubleshooting", "atoll debug bundle", &[]);
     runbook.run_block("troubleshooting", "atoll recover", &[]);
     runbook.run_block("erase-data", "atoll erase", &[]);

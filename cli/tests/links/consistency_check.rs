@@ -25,8 +25,8 @@ fn oldest_hint_file(cluster: &MultiRegionCluster) -> PathBuf {
     })
 }
 
-/// A segment of a stopped node's store is deleted together with its hint file, as by a damaged file
-/// system or by an operator. Nothing on that disk shows that rows are missing.
+/// A segment of a stopped node's store is deleted together with its hint file and its entry in the
+/// manifest. Nothing on that disk shows that rows are missing.
 #[test]
 fn rows_missing_on_one_disk_are_found_and_restored() {
     let mut cluster = start_cluster(&direct_settings());
@@ -46,7 +46,9 @@ fn rows_missing_on_one_disk_are_found_and_restored() {
     let hint_file = oldest_hint_file(&cluster);
     cluster.kill(REGION_B, 0);
     fs::remove_file(hint_file.with_extension("log")).unwrap();
-    fs::remove_file(hint_file).unwrap();
+    let segment = hint_file.file_stem().unwrap().display();
+    fs::remove_file(hint_file.with_file_name(format!("manifest-{segment}"))).unwrap();
+    fs::remove_file(&hint_file).unwrap();
     cluster.restart(REGION_B, 0);
     cluster.wait_until_fully_replicated(REGION_B);
 

@@ -218,6 +218,7 @@ fn check_values(test: &mut AlertTest) {
         .map(|code| format!("atoll_requests_total{{method=\"lookup\",code=\"{code}\"}}"));
     let gib = f64::from(1 << 30);
     let open_files = after.value(0, "process_max_fds") * 0.9;
+    let index_bytes = after.value(0, "atoll_store_limit_bytes{kind=\"index\"}") * 0.7;
     let values = [
         ("AtollInternalErrors", internal_errors.as_str(), 1.0),
         ("AtollOverloaded", overloads.as_str(), 9.0),
@@ -234,7 +235,7 @@ fn check_values(test: &mut AlertTest) {
         ("AtollResponsesUnread", "atoll_pending_response_bytes", gib),
         ("AtollDescriptorsLow", "process_open_fds", open_files),
         ("AtollDiskFilling", "atoll_store_free_bytes", 0.0),
-        ("AtollIndexFilling", "atoll_store_index_bytes", 4.0 * gib),
+        ("AtollIndexFilling", "atoll_store_index_bytes", index_bytes),
         (
             "AtollStoreCorruption",
             "atoll_store_corrupt_rows_total",

@@ -155,16 +155,13 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     write(&cluster, 0, 0..ROWS);
     cut_power(&mut cluster);
     cluster.restart(2);
-    wait_for("the survivor to answer", || {
-        let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [0] }, "deadline": "100ms" });
-        let (status, response) = cluster.try_post(2, "/v1/lookup", &body)?;
-        (status == 200 || response.to_string().contains("UNAVAILABLE")).then_some(())
+    let (status, plan) = wait_for("the survivor to answer", || {
+        let (status, plan) = run_at_survivor(&cluster, &["recover", "--group", "eu"]);
+        plan.is_object().then_some((status, plan))
     });
     assert_eq!(count_present(&cluster, 2).unwrap_or(0), 0);
-
-    let (status, plan) = run_at_survivor(&cluster, &["recover", "--group", "eu"]);
     assert_eq!(status, Some(1), "{plan}");
-    assert_eq!(plan["group"]["survivor"], "eu-2");
+    assert_eq!(plan["group"]["survivor"], "eu-2", "{plan}");
     assert_eq!(plan["group"]["lost_nodes"], json!(["eu-0", "eu-1"]));
     let accept = |what, name| {
         let (status, output) = run_at_survivor(

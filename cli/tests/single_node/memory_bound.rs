@@ -162,7 +162,7 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
         assert_eq!(
             run_command(&node, "load", view, "--file", &file)["accepted"],
             ROWS
-        )
+        );
     };
     load("pages");
 

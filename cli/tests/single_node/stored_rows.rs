@@ -104,15 +104,7 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
     assert!(refusal.contains("4000 stored bytes"), "{refusal}");
     let deletion = json!({ "project": "lab", "view": "state", "keys": [{ "id": 1 }] });
     assert_eq!(node.post_ok("/v1/delete", &deletion)["accepted"], 1);
-    let erase = [
-        "erase",
-        "--project",
-        "lab",
-        "--entity",
-        "thing",
-        "id=99999",
-        "--yes",
-    ];
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "id=99999"];
     node.atoll(&erase).expect_success();
 
     set_quota("--stored-bytes", "none");

@@ -13,7 +13,7 @@ use crate::{
     peer::{
         encoding::{decode_unversioned, encode_unversioned},
         methods::{PeerCall, PeerCallHandler},
-        reachability::{ProbeOutcome, ReachabilityMap},
+        reachability::{ReachabilityMap, ReachabilityOutcome},
     },
 };
 use async_trait::async_trait;
@@ -251,9 +251,9 @@ impl ClockOffsets {
         });
         self.record_sample(node, sample);
         let outcome = match sample {
-            Some(_) => ProbeOutcome::Answer,
-            None if mesh.was_refused(node, TrafficClass::Metadata) => ProbeOutcome::Refusal,
-            None => ProbeOutcome::Silence,
+            Some(_) => ReachabilityOutcome::Answer,
+            None if mesh.was_refused(node, TrafficClass::Metadata) => ReachabilityOutcome::Refusal,
+            None => ReachabilityOutcome::Silence,
         };
         let now_micros = self.clock.machine_reading().monotonic_micros();
         self.reachability.lock().record(member, outcome, now_micros);

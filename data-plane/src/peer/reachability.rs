@@ -13,7 +13,7 @@ const UNREACHABLE_AFTER_MICROS: u64 = 4_000_000;
 
 /// How a call to another node ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProbeOutcome {
+pub enum ReachabilityOutcome {
     Answer,
     /// The node's machine refused the connection, so its process does not run.
     Refusal,
@@ -31,14 +31,19 @@ struct ProbeFailures {
     process_run: ProcessRunId,
     first_micros: u64,
     last_micros: u64,
-    last_outcome: ProbeOutcome,
+    last_outcome: ReachabilityOutcome,
 }
 
 impl ReachabilityMap {
     /// Records how a call to a member ended.
-    pub fn record(&mut self, member: &RegisteredNode, outcome: ProbeOutcome, now_micros: u64) {
+    pub fn record(
+        &mut self,
+        member: &RegisteredNode,
+        outcome: ReachabilityOutcome,
+        now_micros: u64,
+    ) {
         let earlier = self.0.remove(&member.node);
-        if outcome == ProbeOutcome::Answer {
+        if outcome == ReachabilityOutcome::Answer {
             return;
         }
         let earlier = earlier.filter(|failures| failures.process_run == member.process_run);
@@ -74,11 +79,11 @@ impl ReachabilityMap {
             peers.map(|member| self.lasting_failure(member))
         };
         peers().all(|failure| failure.is_some())
-            && peers().any(|failure| failure == Some(ProbeOutcome::Silence))
+            && peers().any(|failure| failure == Some(ReachabilityOutcome::Silence))
     }
 
     /// The last outcome of a member that is unreachable. Failures of an earlier process do not count.
-    fn lasting_failure(&self, member: &RegisteredNode) -> Option<ProbeOutcome> {
+    fn lasting_failure(&self, member: &RegisteredNode) -> Option<ReachabilityOutcome> {
         let failures = self.0.get(&member.node)?;
         let failed_for_micros = failures.last_micros.saturating_sub(failures.first_micros);
         let is_lasting = failures.process_run == member.process_run
@@ -89,7 +94,7 @@ impl ReachabilityMap {
 
 #[cfg(test)]
 mod tests {
-    use super::{ProbeOutcome::*, *};
+    use super::{ReachabilityOutcome::*, *};
     use proto::id::StoreId;
     use raft::placement::state::NodeAddresses;
     use std::sync::Arc;
@@ -139,7 +144,7 @@ mod tests {
     }
 
     /// `others` has the lasting outcome of the calls to each other member.
-    fn is_cut_off(others: &[(u64, ProbeOutcome)]) -> bool {
+    fn is_cut_off(others: &[(u64, ReachabilityOutcome)]) -> bool {
         let mut map = ReachabilityMap::default();
         let mut numbers = vec![ME.0];
         for (number, outcome) in others {

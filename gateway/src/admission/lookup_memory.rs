@@ -126,7 +126,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn large_lookups_share_the_limit_and_leave_room_for_small_ones() {
+    fn large_lookups_share_the_limit_and_leave_space_for_small_ones() {
         let responses = PendingResponses::new(16 * MIB, Arc::<SteppedClock>::default());
         let start = || LookupMemory::new(&responses);
         let (first, second) = (start(), start());

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn scans_that_nobody_reads_make_room_for_another() {
+    async fn scans_that_nobody_reads_make_space_for_another() {
         let clock = Arc::<SteppedClock>::default();
         let (controller, mut scans) = start_all_scans(&clock).await;
         clock.0.store(MAX_IDLE_MICROS, Ordering::Relaxed);

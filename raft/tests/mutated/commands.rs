@@ -302,6 +302,8 @@ fn mutated_registry_commands_never_panic() {
         ..settings("us")
     };
     let quota = Quota {
+        stored_bytes: Some(1 << 30),
+        stored_rows: Some(1_000),
         lookups: Some(100),
         rows: None,
         bytes: Some(1 << 20),

@@ -13,7 +13,7 @@ use proto::{
 use replication::{
     MonotonicMicros, ReplicaMessage, ShardCheckpoint,
     codec::{decode_checkpoint, decode_message, encode_checkpoint, encode_message},
-    message::{AppendAck, AppendRequest, ClockEcho, LogMismatch, ReplicaMessageBody},
+    message::{AppendAck, AppendRequest, ClockEcho, LogEndReport, LogMismatch, ReplicaMessageBody},
 };
 
 fn messages() -> Vec<ReplicaMessage> {
@@ -60,6 +60,15 @@ fn messages() -> Vec<ReplicaMessage> {
         }),
         ReplicaMessageBody::Configuration(configuration(4, 2, &[1, 2])),
         ReplicaMessageBody::RequestConfiguration,
+        ReplicaMessageBody::Conflict { member: by_run },
+        ReplicaMessageBody::RequestLogEnd { member: member(2) },
+        ReplicaMessageBody::LogEnd(LogEndReport {
+            member: member(2),
+            process_run: ProcessRunId(4),
+            end: Some(log_position(3, 9)),
+            is_validated: true,
+            hlc: Hlc(70),
+        }),
     ];
     let fence = fence(4);
     bodies.map(|body| ReplicaMessage { fence, body }).into()

@@ -266,8 +266,8 @@ fn deleted_newest_segment_makes_shards_unusable_until_the_file_returns() {
         disk.kill_process();
         state
     };
-    disk.rename(&path, "elsewhere").unwrap();
+    disk.rename(&path, "moved").unwrap();
     assert_eq!([reopen(), reopen()], [(1, true); 2]);
-    disk.rename("elsewhere", &path).unwrap();
+    disk.rename("moved", &path).unwrap();
     assert_eq!(reopen(), (0, false));
 }

@@ -1208,24 +1208,44 @@ class OutboxLag(_message.Message):
     def __init__(self, regions: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., entries: _Optional[int] = ..., bytes: _Optional[int] = ..., blocked: _Optional[_Iterable[_Union[BlockedLinks, _Mapping]]] = ...) -> None: ...
 
 class RecoverRequest(_message.Message):
-    __slots__ = ("region", "shards", "accept_loss_of", "request_id")
+    __slots__ = ("region", "shards", "accept_loss_of", "request_id", "group", "lost_nodes")
     REGION_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     ACCEPT_LOSS_OF_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LOST_NODES_FIELD_NUMBER: _ClassVar[int]
     region: str
     shards: _containers.RepeatedScalarFieldContainer[int]
     accept_loss_of: str
     request_id: bytes
-    def __init__(self, region: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., accept_loss_of: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    group: str
+    lost_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, region: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., accept_loss_of: _Optional[str] = ..., request_id: _Optional[bytes] = ..., group: _Optional[str] = ..., lost_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RecoverResponse(_message.Message):
-    __slots__ = ("shards", "cluster_name")
+    __slots__ = ("shards", "cluster_name", "group")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
     shards: _containers.RepeatedCompositeFieldContainer[RecoveredShard]
     cluster_name: str
-    def __init__(self, shards: _Optional[_Iterable[_Union[RecoveredShard, _Mapping]]] = ..., cluster_name: _Optional[str] = ...) -> None: ...
+    group: RecoveredGroup
+    def __init__(self, shards: _Optional[_Iterable[_Union[RecoveredShard, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., group: _Optional[_Union[RecoveredGroup, _Mapping]] = ...) -> None: ...
+
+class RecoveredGroup(_message.Message):
+    __slots__ = ("survivor", "revision", "lost_nodes", "continued_shards", "lost_shards")
+    SURVIVOR_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    LOST_NODES_FIELD_NUMBER: _ClassVar[int]
+    CONTINUED_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    LOST_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    survivor: str
+    revision: int
+    lost_nodes: _containers.RepeatedScalarFieldContainer[str]
+    continued_shards: _containers.RepeatedScalarFieldContainer[int]
+    lost_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, survivor: _Optional[str] = ..., revision: _Optional[int] = ..., lost_nodes: _Optional[_Iterable[str]] = ..., continued_shards: _Optional[_Iterable[int]] = ..., lost_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RecoveredShard(_message.Message):
     __slots__ = ("shard", "node", "position", "unreachable_nodes", "incarnation", "error")

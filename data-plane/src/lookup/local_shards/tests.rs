@@ -4,6 +4,7 @@
 use super::*;
 use crate::shard::ReplicaStatus;
 use bytes::Bytes;
+use gateway::admission::LookupMemory;
 use gateway::deadline::Deadline;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},

@@ -93,9 +93,21 @@ impl<S: StateMachine> MetadataGroup<S> {
         node: NodeId,
         address: &PeerAddress,
     ) -> Option<Option<MemberDescription>> {
-        self.0.mesh.suggest_address(node, &address.address);
+        if node != self.0.me {
+            self.0.mesh.suggest_address(node, &address.address);
+            self.adopt_newer_state(node).await?;
+        }
+        let call = self.call_member(node, address, RaftRequest::Describe);
+        match timeout(ANSWER_TIMEOUT, call).await {
+            Ok(Ok(RaftResponse::Describe(description))) => Some(Some(description)),
+            _ => Some(None),
+        }
+    }
+
+    /// Returns `None` if the node does not answer.
+    async fn adopt_newer_state(&self, node: NodeId) -> Option<()> {
         let deadline = Instant::now() + ANSWER_TIMEOUT;
-        while node != self.0.me {
+        loop {
             let query = StateQuery {
                 known: self.latest().revision(),
                 wait: Duration::ZERO,
@@ -105,15 +117,10 @@ impl<S: StateMachine> MetadataGroup<S> {
                 if let Some(state) = state {
                     self.update_latest(Arc::new(state));
                 }
-                break;
+                return Some(());
             }
             // A call fails at once while the connection is being opened again.
             sleep(RETRY_PAUSE).await;
-        }
-        let call = self.call_member(node, address, RaftRequest::Describe);
-        match timeout(ANSWER_TIMEOUT, call).await {
-            Ok(Ok(RaftResponse::Describe(description))) => Some(Some(description)),
-            _ => Some(None),
         }
     }
 

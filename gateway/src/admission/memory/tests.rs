@@ -191,7 +191,7 @@ async fn old_unread_responses_are_dropped_when_memory_is_full() {
 }
 
 #[tokio::test]
-async fn old_unread_response_makes_room_for_a_large_lookup() {
+async fn old_unread_response_makes_space_for_a_large_lookup() {
     let clock = Arc::<SteppedClock>::default();
     let controller = AdmissionController::new(
         Arc::clone(&clock) as Arc<dyn Clock>,

@@ -195,6 +195,31 @@ fn member_with_the_longest_log_replaces_a_silent_primary() {
 }
 
 #[test]
+fn silent_primary_stays_in_sync_unless_its_successor_has_a_validated_log() {
+    for (unvalidated, expected) in [(2, (2, Position(0))), (1, (1, Position(2)))] {
+        let mut harness = ControllerHarness::new(2, policy(1, 2, 1));
+        harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
+        harness.unvalidated.insert(unvalidated);
+        harness.run(2 * ALMOST_LOST_MILLIS, &[2]);
+        let config = &harness.placement.shards[&ShardId(0)];
+        assert_eq!(config.primary.node, NodeId(2));
+        assert_eq!((config.in_sync.len(), config.committed), expected);
+    }
+}
+
+#[test]
+fn validated_log_is_promoted_before_a_longer_one() {
+    let mut harness = ControllerHarness::new(3, policy(1, 3, 1));
+    harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
+    harness.unvalidated.insert(3);
+    harness.run(2 * ALMOST_LOST_MILLIS, &[2, 3]);
+    assert_eq!(
+        harness.placement.shards[&ShardId(0)].primary.node,
+        NodeId(2)
+    );
+}
+
+#[test]
 fn primary_is_replaced_sooner_if_the_connection_to_it_broke() {
     let mut harness = ControllerHarness::new(2, policy(1, 2, 1));
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);

@@ -540,3 +540,30 @@ fn primary_invalidates_its_earlier_proposals_with_a_new_epoch() {
         PlacementError::NotCurrent(primary),
     );
 }
+
+#[test]
+fn registration_from_an_outdated_state_is_refused() {
+    let mut placement = placement_with_shard(2, 1);
+    let register = |previous, process_run| PlacementCommand::RegisterAfter {
+        previous: Some(ProcessRunId(previous)),
+        node: crate::placement::RegisteredNode {
+            process_run: ProcessRunId(process_run),
+            ..(*placement_with_shard(2, 1).nodes[&NodeId(1)]).clone()
+        },
+    };
+    apply_successfully(&mut placement, register(201, 301));
+    let refusal = PlacementError::RegistrationChanged(NodeId(1));
+    check_refused(&placement, register(201, 401), refusal);
+}
+
+#[test]
+fn shard_of_an_abandoned_primary_continues_in_a_new_incarnation() {
+    let mut placement = placement_with_shard(2, 1);
+    let nodes = [NodeId(1)].into();
+    apply_successfully(&mut placement, PlacementCommand::AbandonNodes { nodes });
+    let config = &placement.shards[&SHARD];
+    assert_eq!(config.incarnation, Incarnation(2));
+    assert_eq!(config.in_sync, [replica(2, 102)].into());
+    assert_eq!(config.primary, replica(2, 102));
+    assert!(!placement.is_current(replica(1, 101)));
+}
