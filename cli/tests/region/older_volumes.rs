@@ -10,6 +10,24 @@ use test_harness::{
 
 const ROWS: i64 = 400;
 
+/// Shards are replicated before the groups have grown, and until then the first node is their majority.
+fn start_with_three_voters() -> SingleRegionCluster {
+    let cluster = SingleRegionCluster::start();
+    for node in SingleRegionCluster::nodes() {
+        wait_for("three voters in both groups", || {
+            let status = cluster.run_command(node, &["status"]);
+            let has_three = |group: &Json| group["voters"].as_array().unwrap().len() == 3;
+            status["groups"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(has_three)
+                .then_some(())
+        });
+    }
+    cluster
+}
+
 fn write(cluster: &SingleRegionCluster, node: usize, ids: Range<i64>) -> Json {
     let rows = ids.map(|id| json!({ "id": id, "a": id })).collect();
     cluster.write_rows(node, "state", &rows)
@@ -61,7 +79,7 @@ fn cut_power(cluster: &mut SingleRegionCluster) {
 
 #[test]
 fn older_volume_answers_nothing_until_the_intact_replica_returns() {
-    let mut cluster = SingleRegionCluster::start();
+    let mut cluster = start_with_three_voters();
     write(&cluster, 0, 0..ROWS / 2);
     let snapshot = cluster.snapshot_volume(1);
     // The node may have left in-sync sets while it was suspended.
@@ -86,7 +104,7 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
 
 #[test]
 fn deleted_newest_segment_is_noticed_and_costs_no_row() {
-    let mut cluster = SingleRegionCluster::start();
+    let mut cluster = start_with_three_voters();
     write(&cluster, 0, 0..ROWS / 2);
     // Each start begins a segment.
     cluster.restart(1);
@@ -112,7 +130,7 @@ fn deleted_newest_segment_is_noticed_and_costs_no_row() {
 
 #[test]
 fn second_process_on_a_copy_stops_and_the_first_one_continues() {
-    let cluster = SingleRegionCluster::start();
+    let cluster = start_with_three_voters();
     let snapshot = cluster.snapshot_volume(1);
     cluster.wait_until_balanced();
     let mut copy = cluster.start_from_snapshot(1, &snapshot);
@@ -147,7 +165,7 @@ fn run_at_survivor(cluster: &SingleRegionCluster, arguments: &[&str]) -> (Option
 
 #[test]
 fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
-    let mut cluster = SingleRegionCluster::start();
+    let mut cluster = start_with_three_voters();
     assert_eq!(
         run_at_survivor(&cluster, &["recover", "--group", "eu"]),
         (Some(0), json!({ "group": null }))

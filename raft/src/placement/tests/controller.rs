@@ -116,7 +116,12 @@ impl ControllerHarness {
                 };
                 changes.push(update.change.clone());
                 let shard = update.shard;
-                apply_successfully(&mut self.placement, update.into());
+                // The driver sends this command, which ignores a refused change.
+                apply_successfully(&mut self.placement.clone(), update.clone().into());
+                let command = PlacementCommand::ChangeMany {
+                    changes: vec![update],
+                };
+                apply_successfully(&mut self.placement, command);
                 self.step(ControllerEvent::ProposalCompleted(shard));
             }
         }
