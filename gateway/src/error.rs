@@ -1,7 +1,10 @@
 //! The error that rejects an entire call: a reason, a message, the fields at fault, and when to
 //! retry.
 
-use proto::reason::{ErrorReason, RequestError};
+use proto::{
+    panic_guard::{DecoderPanicError, catch_decoder_panic},
+    reason::{ErrorReason, RequestError},
+};
 use std::time::Duration;
 
 /// Why a call was rejected. The servers turn it into a gRPC status or an HTTP error body.
@@ -43,6 +46,17 @@ impl ApiError {
     pub fn retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);
         self
+    }
+}
+
+/// Runs a decoder of a request, and refuses the request if the decoder panics.
+pub(crate) fn guard<T, E: From<ApiError>>(decode: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    catch_decoder_panic(decode).map_err(ApiError::from)?
+}
+
+impl From<DecoderPanicError> for ApiError {
+    fn from(panic: DecoderPanicError) -> Self {
+        Self::new(ErrorReason::InvalidRequest, panic.to_string())
     }
 }
 

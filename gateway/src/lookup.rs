@@ -15,7 +15,7 @@ use crate::{
     admission::{LookupMemory, PendingResponses},
     catalog::GatewayCatalog,
     deadline::{Deadline, MonotonicInstant},
-    error::ApiError,
+    error::{ApiError, guard},
     trace::TraceContext,
 };
 use assemble::{EncodedColumns, LookupOptions, ValueCounts};
@@ -127,9 +127,9 @@ impl LookupExecutor {
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
         let started = self.clock.now().monotonic_micros();
-        let keys = plan::admit(request)?;
+        let keys = guard(|| plan::admit(request))?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
-        let mut plan = plan::plan(&selection, request, &keys, &catalog.sharding)?;
+        let mut plan = guard(|| plan::plan(&selection, request, &keys, &catalog.sharding))?;
         let fetch_request = Arc::new(FetchRequest {
             project: selection.project,
             revision: selection.revision,

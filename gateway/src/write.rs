@@ -20,6 +20,7 @@ use proto::{
     environment::{Clock, Entropy},
     id::{RegionId, ResidencyId, Revision},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
+    panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
     request::{RequestId, RowRejection},
 };
@@ -110,9 +111,8 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view_rows) in (0..).zip(&request.writes) {
-            parser
-                .parse_writes(write_index, view_rows, &mut rows)
-                .await?;
+            let parse = parser.parse_writes(write_index, view_rows, &mut rows);
+            catch_async_decoder_panic(parse).await??;
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -141,15 +141,9 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view) in (0..).zip(views) {
-            parser
-                .parse_deletions(
-                    write_index,
-                    view,
-                    &request.keys,
-                    request.event_time_us,
-                    &mut rows,
-                )
-                .await?;
+            let (keys, event_time) = (&request.keys, request.event_time_us);
+            let parse = parser.parse_deletions(write_index, view, keys, event_time, &mut rows);
+            catch_async_decoder_panic(parse).await??;
         }
         self.execute(catalog, project, rows, context).await
     }

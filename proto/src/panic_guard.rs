@@ -6,7 +6,10 @@
 
 use std::{
     cell::Cell,
+    future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    task::Poll,
 };
 
 thread_local! {
@@ -31,8 +34,40 @@ pub fn catch_decoder_panic<T>(decode: impl FnOnce() -> T) -> Result<T, DecoderPa
     })
 }
 
+/// Like [`catch_decoder_panic`], for a decoder that yields to other tasks between its steps.
+pub async fn catch_async_decoder_panic<T>(
+    decode: impl Future<Output = T>,
+) -> Result<T, DecoderPanicError> {
+    let mut decode = pin!(decode);
+    poll_fn(
+        |context| match catch_decoder_panic(|| decode.as_mut().poll(context)) {
+            Ok(poll) => poll.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        },
+    )
+    .await
+}
+
 /// Whether a panic of this thread would now be caught by [`catch_decoder_panic`].
 #[must_use]
 pub fn is_decoding() -> bool {
     IS_DECODING.get()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn async_decoder_is_guarded_only_while_it_runs() {
+        let mut steps = [Poll::<()>::Pending].into_iter();
+        let decoder = poll_fn(|_| steps.next().expect("injected panic"));
+        let mut guarded = pin!(catch_async_decoder_panic(decoder));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(guarded.as_mut().poll(&mut context).is_pending());
+        assert!(!is_decoding());
+        let refusal = DecoderPanicError("injected panic".into());
+        assert_eq!(guarded.poll(&mut context), Poll::Ready(Err(refusal)));
+    }
 }

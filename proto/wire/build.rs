@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             .method
             .retain(|method| method.name() != LOOKUP_METHOD);
     }
-    generate(public, out.join("public"), "tonic_prost::ProstCodec")?;
+    generate(public, out.join("public"), "crate::codec::PublicCodec")?;
     generate(packed, out.join("packed"), "crate::codec::PackedCodec")?;
     Ok(())
 }

@@ -25,7 +25,7 @@ use crate::finding::Finding;
 /// This includes dev-dependencies: a test that uses a higher crate couples the two just as much.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("wire", &[]),
+    ("wire", &["proto"]),
     ("net", &[]),
     ("ingest", &["proto"]),
     ("client", &["proto", "wire", "net"]),

@@ -10,6 +10,7 @@ use super::{
 };
 use arrow_array::RecordBatch;
 use flate2::read::MultiGzDecoder;
+use proto::panic_guard::catch_decoder_panic;
 use std::{
     fmt,
     fs::File,
@@ -168,7 +169,7 @@ impl RowSource {
             checked.map_err(|error| source_error(path, format, error))?;
         }
         let file = open()?;
-        let opened = match format {
+        let opened = guard(|| match format {
             FileFormat::Parquet => ParquetSource::open(file, binding, loaded_rows, batch_rows)
                 .map(FormatReader::Parquet),
             FileFormat::Csv => CsvSource::open(TextFile::new(path, file), binding, loaded_rows)
@@ -177,7 +178,7 @@ impl RowSource {
                 let reader = BufReader::new(TextFile::new(path, file));
                 JsonlSource::open(reader, binding, loaded_rows).map(FormatReader::Jsonl)
             }
-        };
+        });
         let reader = opened.map_err(|error| source_error(path, format, error))?;
         Ok(Self {
             path: path.to_owned(),
@@ -214,9 +215,10 @@ impl RowSource {
         default_event_time: i64,
     ) -> Result<Option<(packed::ViewRows, RecordBatch)>, SourceError> {
         match &mut self.reader {
-            FormatReader::Parquet(source) => source
-                .next_columns(min_rows, limits, default_event_time)
-                .map_err(|error| source_error(&self.path, FileFormat::Parquet, error)),
+            FormatReader::Parquet(source) => {
+                guard(|| source.next_columns(min_rows, limits, default_event_time))
+                    .map_err(|error| source_error(&self.path, FileFormat::Parquet, error))
+            }
             FormatReader::Csv(_) | FormatReader::Jsonl(_) => Ok(None),
         }
     }
@@ -224,12 +226,17 @@ impl RowSource {
     /// The next row. `None` at the end of the file.
     pub fn next_row(&mut self) -> Result<Option<SourceRow>, SourceError> {
         let (format, row) = match &mut self.reader {
-            FormatReader::Parquet(source) => (FileFormat::Parquet, source.next_row()),
-            FormatReader::Csv(source) => (FileFormat::Csv, source.next_row()),
-            FormatReader::Jsonl(source) => (FileFormat::Jsonl, source.next_row()),
+            FormatReader::Parquet(source) => (FileFormat::Parquet, guard(|| source.next_row())),
+            FormatReader::Csv(source) => (FileFormat::Csv, guard(|| source.next_row())),
+            FormatReader::Jsonl(source) => (FileFormat::Jsonl, guard(|| source.next_row())),
         };
         row.map_err(|error| source_error(&self.path, format, error))
     }
+}
+
+/// Runs the reader of a format. If it panics, the file counts as damaged.
+fn guard<T>(read: impl FnOnce() -> Result<T, FormatError>) -> Result<T, FormatError> {
+    catch_decoder_panic(read).map_err(|panic| FormatError::Damaged(panic.to_string()))?
 }
 
 fn source_error(path: &Path, format: FileFormat, error: FormatError) -> SourceError {

@@ -6,7 +6,11 @@
 //! duplicates.
 
 use super::{error::HttpError, read_body};
-use crate::{Gateway, admission::PendingRequest, error::ApiError};
+use crate::{
+    Gateway,
+    admission::PendingRequest,
+    error::{ApiError, guard},
+};
 use axum::{
     body::Bytes,
     extract::{FromRequest, Request},
@@ -60,12 +64,6 @@ impl<T: DeserializeOwned> FromRequest<Arc<Gateway>> for JsonBody<T> {
 /// Parses a body.
 pub fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, ApiError> {
     guard(|| parse_json(bytes))
-}
-
-/// Runs a decoder of a body, and refuses the body if the decoder panics.
-fn guard<T>(decode: impl FnOnce() -> Result<T, ApiError>) -> Result<T, ApiError> {
-    proto::panic_guard::catch_decoder_panic(decode)
-        .map_err(|panic| ApiError::new(ErrorReason::InvalidRequest, panic.to_string()))?
 }
 
 fn parse_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, ApiError> {
@@ -138,11 +136,9 @@ pub fn parse_row(row: &RawValue, path: impl FnOnce() -> String) -> Result<RowJso
     if commas > ROW_BYTES + MAX_NAMES {
         return Ok(RowJson::TooLarge);
     }
-    guard(|| {
-        serde_json::from_str(row.get())
-            .map(RowJson::Object)
-            .map_err(|error| wrong_element(&path(), &error))
-    })
+    serde_json::from_str(row.get())
+        .map(RowJson::Object)
+        .map_err(|error| wrong_element(&path(), &error))
 }
 
 /// A row of a body.

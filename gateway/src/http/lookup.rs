@@ -12,7 +12,7 @@ use crate::{
     Gateway,
     access::{Caller, Permission},
     admission::PendingRequest,
-    error::ApiError,
+    error::{ApiError, guard},
     lookup::{FeatureSelection, check_feature_count, plan::check_row_count},
 };
 use axum::{
@@ -116,7 +116,8 @@ pub async fn lookup(
     format: LookupFormat,
     TextBody(text, mut pending): TextBody,
 ) -> Result<Response, ApiError> {
-    let (request, deadline, style) = parse_lookup(gateway, caller, format, &text, &mut pending)?;
+    let (request, deadline, style) =
+        guard(|| parse_lookup(gateway, caller, format, &text, &mut pending))?;
     drop(text);
     let response = gateway.lookup(caller, &request, deadline).await?.decode();
     let _memory = gateway.count_conversion(format.estimate_bytes(&response))?;

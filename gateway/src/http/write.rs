@@ -20,7 +20,7 @@ use crate::{
     Gateway,
     access::{Caller, Permission},
     admission::PendingRequest,
-    error::ApiError,
+    error::{ApiError, guard},
     write::check_row_total,
 };
 use bytes::Bytes;
@@ -144,7 +144,7 @@ pub async fn write(
     caller: &Caller,
     TextBody(text, mut pending): TextBody,
 ) -> Result<WriteJsonResponse, ApiError> {
-    let body = parse_write(gateway, caller, &text, &mut pending)?;
+    let body = guard(|| parse_write(gateway, caller, &text, &mut pending))?;
     // A large text should not wait for the replicas.
     drop(text);
     let response = gateway
@@ -234,7 +234,7 @@ pub async fn delete(
     caller: &Caller,
     TextBody(text, _pending): TextBody,
 ) -> Result<WriteJsonResponse, ApiError> {
-    let body = parse_deletion(gateway, caller, &text)?;
+    let body = guard(|| parse_deletion(gateway, caller, &text))?;
     drop(text);
     let response = gateway
         .delete(caller, &body.request, body.rejected, body.deadline)

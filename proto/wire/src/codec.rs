@@ -1,4 +1,4 @@
-//! The codec of the packed schema.
+//! The codecs of the public and the packed schema. A message whose decoder panics is refused.
 //!
 //! The packed schema expects repeated fields of fixed width in packed form, which every protobuf
 //! library sends. Protobuf also allows one field per element. The packed type cannot decode such a
@@ -11,12 +11,13 @@ use prost::{
     DecodeError, Message,
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
 };
+use proto::panic_guard::catch_decoder_panic;
 use std::marker::PhantomData;
 use tonic::{
     Status,
     codec::{Codec, DecodeBuf, Decoder},
 };
-use tonic_prost::ProstEncoder;
+use tonic_prost::{ProstDecoder, ProstEncoder};
 
 /// The limit for the memory of a decoded message: four times that of the largest encoded one. Only
 /// millions of tiny elements need more.
@@ -94,9 +95,13 @@ pub fn decode_request<T: PackedMessage>(bytes: Bytes) -> Result<T, Status> {
             ));
         }
     }
-    decode(bytes).map_err(|error| {
+    guard(|| decode(bytes))?.map_err(|error| {
         Status::invalid_argument(format!("the message does not match the schema: {error}"))
     })
+}
+
+fn guard<T>(decode: impl FnOnce() -> T) -> Result<T, Status> {
+    catch_decoder_panic(decode).map_err(|panic| Status::invalid_argument(panic.to_string()))
 }
 
 /// Estimates the memory of a decoded message, without its values. Two bytes can encode a message whose Rust type has
@@ -138,6 +143,42 @@ pub fn concat_pieces(pieces: &[Bytes]) -> Bytes {
                 .for_each(|piece| joined.extend_from_slice(piece));
             joined.freeze()
         }
+    }
+}
+
+/// The codec of the generated clients and servers of the public schema.
+#[derive(Debug, Clone, Default)]
+pub struct PublicCodec<T, U>(PhantomData<(T, U)>);
+
+impl<T, U> Codec for PublicCodec<T, U>
+where
+    T: Message + Send + 'static,
+    U: Message + Default + Send + 'static,
+{
+    type Encode = T;
+    type Decode = U;
+    type Encoder = ProstEncoder<T>;
+    type Decoder = PublicDecoder<U>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstEncoder::default()
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        PublicDecoder(ProstDecoder::default())
+    }
+}
+
+/// The decoder of [`PublicCodec`].
+#[derive(Debug, Clone)]
+pub struct PublicDecoder<U>(ProstDecoder<U>);
+
+impl<U: Message + Default> Decoder for PublicDecoder<U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        guard(|| self.0.decode(source))?
     }
 }
 

@@ -63,8 +63,15 @@ impl From<DefinitionError> for RequestError {
 
 /// Parses all documents of one file.
 pub fn parse_yaml(name: &str, text: &str) -> Result<Vec<DefinitionFile>, DefinitionError> {
-    let parsed = proto::panic_guard::catch_decoder_panic(|| parse_documents(name, text));
-    parsed.map_err(|panic| DefinitionError {
+    guard(name, || parse_documents(name, text))
+}
+
+/// Runs the parser of a file, and refuses the file if the parser panics.
+fn guard<T>(
+    name: &str,
+    parse: impl FnOnce() -> Result<T, DefinitionError>,
+) -> Result<T, DefinitionError> {
+    proto::panic_guard::catch_decoder_panic(parse).map_err(|panic| DefinitionError {
         file: name.to_owned(),
         line: START.0,
         column: START.1,
@@ -365,5 +372,17 @@ impl<'de> de::Visitor<'de> for TreeVisitor {
             map.insert(name, value);
         }
         Ok(YamlNode::Map(map))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_that_makes_its_parser_panic_is_refused() {
+        let error = guard::<()>("shop.yaml", || panic!("injected panic")).unwrap_err();
+        assert_eq!(error.file, "shop.yaml");
+        assert!(error.message.contains("injected panic"), "{error}");
     }
 }

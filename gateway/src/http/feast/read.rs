@@ -10,6 +10,7 @@ use super::{
 use crate::{
     FeastCompatibility, Gateway,
     catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
+    error::{ApiError, guard},
     http::lookup_format::estimate_converted_bytes,
     http::{
         lookup::new_typed_key_column,
@@ -81,7 +82,8 @@ pub async fn get_online_features(
         None => referenced_features(project, &references)?,
     };
     let names = build_feature_names(&features, full_names)?;
-    let keys = RequestedEntities::from_request(project, &features, entities, call.compat)?;
+    let keys =
+        guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
     let feature_columns = look_up(gateway, call, &catalog, &complete, &keys).await?;
     Ok(build_response(keys, names, feature_columns, &partial))
@@ -359,7 +361,7 @@ async fn look_up(
         })),
         rows: rows
             .collect::<Result<_, _>>()
-            .map_err(|error| FeastError::from(crate::error::ApiError::from(error)))?,
+            .map_err(|error| FeastError::from(ApiError::from(error)))?,
         event_times: true,
         no_defaults: call.compat == FeastCompatibility::Python,
         ..Default::default()

@@ -1,7 +1,7 @@
 //! Validates Feast request bodies in the same way as Feast's server, with the same error details.
 
 use super::error::FeastError;
-use crate::{Gateway, admission::PendingRequest, http::read_body};
+use crate::{Gateway, admission::PendingRequest, error::guard, http::read_body};
 use axum::body::Body;
 use serde_json::{Map, Value, json};
 
@@ -26,7 +26,7 @@ impl BodyValidator {
         let bytes = read_body::read_body(&mut body, &mut pending).await?;
         let value_count = bytes.iter().filter(|byte| **byte == b',').count();
         pending.add_bytes(value_count * VALUE_BYTES)?;
-        Self::parse(&bytes).map(|validator| (validator, pending))
+        guard(|| Self::parse(&bytes)).map(|validator| (validator, pending))
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, FeastError> {

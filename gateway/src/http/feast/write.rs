@@ -12,7 +12,10 @@ use super::{
     validate::{BodyValidator, Flag},
 };
 use crate::{
-    FeastCompatibility, Gateway, admission::PendingRequest, catalog::GatewayView, error::ApiError,
+    FeastCompatibility, Gateway,
+    admission::PendingRequest,
+    catalog::GatewayView,
+    error::{ApiError, guard},
     http::write::columns::ViewRowsBuilder,
 };
 use axum::{body::Body, http::StatusCode};
@@ -41,7 +44,7 @@ pub async fn push(
     let target_store = validator.text_or("to", "online");
     validator.flag("transform_on_write", Flag::Yes);
     validator.check()?;
-    let frame = DataFrame::from_columns(frame)?;
+    let frame = guard(|| DataFrame::from_columns(frame))?;
     check_target(&target_store)?;
     let view = find_view(gateway, call, &source).map_err(|_| {
         let message = format!("Unable to find push source '{source}'.");
@@ -63,7 +66,7 @@ pub async fn write(
     validator.flag("allow_registry_cache", Flag::Yes);
     validator.flag("transform_on_write", Flag::Yes);
     validator.check()?;
-    let frame = DataFrame::from_columns(frame)?;
+    let frame = guard(|| DataFrame::from_columns(frame))?;
     let view = find_view(gateway, call, &name).map_err(|_| {
         let message = format!("Can't recognize feast object with a name {name}");
         FeastError::feast(
@@ -111,8 +114,8 @@ async fn write_frame(
     if frame.row_count() == 0 {
         return Ok(FrameCounts::default());
     }
-    frame.assign_columns(view, call.compat)?;
-    frame.check_columns(view, call.compat)?;
+    guard(|| frame.assign_columns(view, call.compat))?;
+    guard(|| frame.check_columns(view, call.compat))?;
     if call.compat == FeastCompatibility::Python && frame.has_only_nulls(view) {
         return Ok(FrameCounts::default());
     }
@@ -120,7 +123,7 @@ async fn write_frame(
     let first_rows = (0..row_count).step_by(ROWS_PER_WRITE);
     let requests = first_rows.map(|first| {
         let rows = first..row_count.min(first + ROWS_PER_WRITE);
-        build_request(call, view, &frame, rows, pending)
+        guard(|| build_request(call, view, &frame, rows, pending))
     });
     // No row is written before all rows are parsed.
     let requests: Vec<packed::WriteRequest> = requests.collect::<Result<_, _>>()?;
