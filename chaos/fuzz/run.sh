@@ -14,7 +14,15 @@ targets=("${@:2}")
 fuzz() { cargo +nightly fuzz "$1" --fuzz-dir . "${@:2}"; }
 [[ ${#targets[@]} -gt 0 ]] || mapfile -t targets < <(fuzz list)
 
-mkdir -p corpus/{avro_schema,definition_file,link_record,log_entry,store_file,topic_record}
+for target in $(fuzz list); do mkdir -p "corpus/$target"; done
+cp "$root"/raft/tests/golden/*-commands-* corpus/raft_command/
+cp "$root"/raft/tests/golden/{log,snapshot}-* corpus/raft_file/
+bodies="$root/gateway/tests/api/corpus"
+cp "$bodies"/*.pb corpus/grpc_message/
+number=0
+for name in lookup write delete feast-get feast-push feast-write; do
+    { printf %d $((number++)); cat "$bodies/$name.json"; } >"corpus/json_body/$name"
+done
 cp "$root"/examples/shop/*.yaml corpus/definition_file/
 cp "$root"/proto/tests/golden/link-* corpus/link_record/
 cp "$root"/proto/tests/golden/{entry,record}-* corpus/log_entry/
@@ -28,6 +36,6 @@ done < <(sed -n 's/.*"value": *"\([A-Za-z0-9+/=]*\)".*/\1/p' "$root"/ingest/test
     >corpus/avro_schema/click
 
 for target in "${targets[@]}"; do
-    # These crates have no unsafe code, so a sanitizer would only slow them down.
+    # The decoders have no unsafe code, so a sanitizer would only slow them down.
     fuzz run --sanitizer none --debug-assertions "$target" -- -max_total_time="$seconds" -timeout=10
 done

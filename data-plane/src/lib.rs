@@ -30,7 +30,3 @@ pub mod write;
 /// optimized.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-#[cfg(test)]
-#[path = "../../proto/tests/mutations/mod.rs"]
-mod mutations;

@@ -1,9 +1,6 @@
 //! Tests the rules of replication within a region one by one: a single replica, with scripted
 //! messages of its peers.
 
-#[path = "../../proto/tests/mutations/mod.rs"]
-mod mutations;
-
 mod rules {
     pub mod harness;
 

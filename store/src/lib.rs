@@ -115,7 +115,3 @@ pub use store::{
 };
 pub use usage::StorageUsage;
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};
-
-#[cfg(test)]
-#[path = "../../proto/tests/mutations/mod.rs"]
-mod mutations;

@@ -9,6 +9,7 @@ pub type TestList = &'static [(&'static str, &'static [&'static str])];
 /// They include a test with real processes for each subject that users see, and the first seeds of
 /// each simulation.
 pub const LONG_TESTS: TestList = &[
+    ("chaos frozen", &[""]),
     ("chaos full_disk", &[""]),
     ("chaos no_primary", &[""]),
     ("chaos one_cluster", &[""]),
@@ -81,7 +82,6 @@ pub const LONG_TESTS: TestList = &[
             "terminated_node_stops_cleanly",
         ],
     ),
-    ("gateway api", &["damaged_json_is_accepted_or_rejected"]),
     ("raft raft", &["openrafts_suite_passes_in_memory"]),
     // The tests below need many seeds to reach rare states or to expose an injected bug.
     (

@@ -1,4 +1,4 @@
-//! What several fuzz targets share: reading every part of a row, and a view for topics.
+//! What several fuzz targets share: reading every part of a row, a view for topics, and a runtime.
 
 #[path = "../../../ingest/tests/decoder/recording.rs"]
 pub mod recording;
@@ -56,4 +56,10 @@ pub fn click_view() -> (ViewFields, ViewMapping) {
     ];
     let mapping = recording::mapping(&[("customer_id", "user.id")], &[]);
     (recording::view("customer_id", &features), mapping)
+}
+
+/// Runs a future on a runtime of its own, so that no task outlives an input.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().expect("a runtime needs only memory").block_on(future)
 }

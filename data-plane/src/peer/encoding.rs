@@ -66,7 +66,6 @@ pub fn decode_unversioned<Message: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutations;
     use proto::{
         codec::bytes_field,
         id::{NodeId, ShardId},
@@ -79,7 +78,7 @@ mod tests {
     struct Record(#[serde(with = "bytes_field")] Bytes);
 
     #[test]
-    fn message_survives_a_round_trip_and_damaged_ones_do_not_panic() {
+    fn message_survives_a_round_trip_and_truncated_ones_are_refused() {
         let value = (
             Some(Duration::MAX),
             "why".into(),
@@ -91,9 +90,6 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(decode::<Message>(&bytes[..length]).is_err(), "{length}");
         }
-        mutations::check(10_000, &[&bytes], |damaged| {
-            drop(decode::<Message>(damaged));
-        });
     }
 
     #[test]

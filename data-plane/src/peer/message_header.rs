@@ -29,11 +29,15 @@ pub fn finish_message(mut out: Vec<u8>) -> Bytes {
     out.into()
 }
 
-/// Combines the header of a message with another payload and a matching checksum, so that tests
-/// reach the payload's decoder.
+/// Overwrites some bytes of a message's payload and corrects the checksum, so that tests reach the
+/// payload's decoder.
 #[cfg(test)]
-pub fn header_for_payload(message: &[u8], rest: &[u8]) -> Bytes {
-    finish_message([&message[..HEADER_BYTES], rest].concat())
+pub fn damage_payload(message: &[u8], changes: &[(proptest::sample::Index, u8)]) -> Bytes {
+    let mut message = message.to_vec();
+    for (at, byte) in changes {
+        *at.get_mut(&mut message[HEADER_BYTES..]) = *byte;
+    }
+    finish_message(message)
 }
 
 /// Checks the header and returns a reader for the payload. Fails if the message has another

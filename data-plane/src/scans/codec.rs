@@ -159,7 +159,7 @@ pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutations;
+    use proptest::{proptest, sample::Index};
 
     #[test]
     fn stored_watermarks_keep_their_format_and_damaged_ones_do_not_panic() {
@@ -191,8 +191,10 @@ mod tests {
         watermarks.deletions = tombstone::TombstoneWatermarks::default();
         watermarks.streams[0].transport_position = 0;
         assert_eq!(decode_watermarks(first_release), Ok(watermarks));
-        mutations::check(10_000, &[&stored], |damaged| {
-            drop(decode_watermarks(damaged));
+        proptest!(|(at: Index, byte: u8)| {
+            let mut damaged = stored.clone();
+            *at.get_mut(&mut damaged) = byte;
+            drop(decode_watermarks(&damaged));
         });
     }
 }

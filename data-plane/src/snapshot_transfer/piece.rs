@@ -31,10 +31,7 @@ pub enum SnapshotPieceContent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        mutations,
-        peer::encoding::{decode_unversioned, encode_unversioned},
-    };
+    use crate::peer::encoding::{decode_unversioned, encode_unversioned};
     use proto::id::{Epoch, Incarnation, ShardId};
     use replication::FencingToken;
 
@@ -65,9 +62,6 @@ mod tests {
             for length in 0..bytes.len() {
                 assert!(decode_unversioned::<SnapshotPiece>(&bytes[..length]).is_err());
             }
-            mutations::check(5_000, &[&bytes], |damaged| {
-                drop(decode_unversioned::<SnapshotPiece>(damaged));
-            });
         }
     }
 }

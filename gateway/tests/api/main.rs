@@ -2,19 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-#[path = "../../../proto/tests/mutations/mod.rs"]
-mod mutations;
 mod support;
 
 mod admission;
 mod assemble_oracle;
+mod damaged_bodies;
 mod feast;
 mod grpc_lookup;
 mod grpc_services;
 mod grpc_write;
 mod http;
 mod matrix;
-mod mutated_bodies;
 mod openapi;
 mod other_roles;
 mod registry;

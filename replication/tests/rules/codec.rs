@@ -4,7 +4,6 @@ use super::harness::{
     ReplicaHarness, close_round, complete_round, configuration, entries, fence, log_position,
     member, request_id,
 };
-use crate::mutations;
 use bytes::Bytes;
 use proto::{
     hlc::Hlc,
@@ -149,26 +148,4 @@ fn checkpoint_of_an_earlier_release_is_read() {
     );
     bytes[0] = 3;
     assert!(decode_checkpoint(&bytes).is_err());
-}
-
-#[test]
-fn damaged_messages_and_checkpoints_are_rejected_or_round_trip() {
-    let encoded: Vec<Vec<u8>> = messages().iter().map(encode_message).collect();
-    let encoded: Vec<&[u8]> = encoded.iter().map(Vec::as_slice).collect();
-    mutations::check(20_000, &encoded, |damaged| {
-        if let Ok(message) = decode_message(&Bytes::copy_from_slice(damaged)) {
-            let again = encode_message(&message);
-            assert_eq!(decode_message(&Bytes::from(again)), Ok(message));
-        }
-    });
-    let mut harness = ReplicaHarness::with_tail(entries(2));
-    harness.configure(configuration(2, 1, &[1]));
-    harness.write(2, request_id(1), 2, 1);
-    harness.complete_syncs();
-    let base = encode_checkpoint(harness.replica.checkpoint());
-    mutations::check(20_000, &[&base], |damaged| {
-        if let Ok(base) = decode_checkpoint(damaged) {
-            assert_eq!(decode_checkpoint(&encode_checkpoint(&base)), Ok(base));
-        }
-    });
 }

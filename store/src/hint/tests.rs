@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     disk::{Disk, FaultDisk},
     index_entry::SegmentSlot,
-    mutations,
     segment::{SegmentId, SegmentLogConfig, SegmentLogWriter},
     views::{ViewNumber, ViewTable},
 };
@@ -168,20 +167,20 @@ fn invalid_hint_file_with_correct_checksums_never_panics() {
     let disk_file = disk.open("s/0000000000000005.hint").unwrap();
     let mut bytes = vec![0; disk_file.size_bytes().unwrap() as usize];
     disk_file.read_at(0, &mut bytes).unwrap();
-    for seed in 0..mutations::runs(2_000) {
-        let mut damaged = mutations::bytes(&bytes, &mut mutations::SeededRandom::of(seed));
-        codec::seal_head(&mut damaged, listed);
-        let path = format!("s/damaged-{seed}");
-        let file = disk.create(&path, 0).unwrap();
-        file.write_at(0, &damaged).unwrap();
-        let Some(file) = HintFile::open(&disk, &path).unwrap() else {
-            continue;
-        };
-        for section in &file.sections {
-            drop(file.rows(section, SegmentSlot(0), &RwLock::default()));
-            drop(file.entries(section));
+    proptest!(ProptestConfig::with_cases(2_000), |(changes: [(prop::sample::Index, u8); 2])| {
+        let mut damaged = bytes.clone();
+        for (at, byte) in changes {
+            *at.get_mut(&mut damaged) = byte;
         }
-        drop(file.is_valid());
-        disk.delete(&path).unwrap();
-    }
+        codec::seal_head(&mut damaged, listed);
+        let disk = FaultDisk::new(1);
+        disk.create("damaged", 0).unwrap().write_at(0, &damaged).unwrap();
+        if let Some(file) = HintFile::open(&disk, "damaged").unwrap() {
+            for section in &file.sections {
+                drop(file.rows(section, SegmentSlot(0), &RwLock::default()));
+                drop(file.entries(section));
+            }
+            drop(file.is_valid());
+        }
+    });
 }

@@ -205,7 +205,7 @@ fn parse_trailer(payload: &[u8]) -> Result<SnapshotTrailer, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutations;
+    use proptest::{proptest, sample::Index};
 
     #[test]
     fn any_flipped_bit_in_a_chunk_is_detected() {
@@ -246,9 +246,12 @@ mod tests {
             encode_trailer(&last),
         ];
         for (kind, chunk) in (1..).zip(chunks) {
-            mutations::check(10_000, &[&chunk[HEADER_BYTES..]], |damaged| {
-                let chunk_with_valid_crc =
-                    finish_chunk(kind, [&chunk[..HEADER_BYTES], damaged].concat());
+            proptest!(|(at: Index, byte: u8, end: Index)| {
+                let mut damaged = chunk.to_vec();
+                *at.get_mut(&mut damaged[HEADER_BYTES..]) = byte;
+                // Half of the chunks keep their length.
+                damaged.truncate(HEADER_BYTES + end.index(2 * damaged.len()));
+                let chunk_with_valid_crc = finish_chunk(kind, damaged);
                 if let Ok(SnapshotChunk::Rows(rows)) = SnapshotChunk::parse(&chunk_with_valid_crc) {
                     assert!(rows.iter().count() <= rows.len() + 1);
                 }

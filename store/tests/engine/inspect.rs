@@ -1,7 +1,7 @@
 //! Inspects the files of a stopped store: intact, corrupted in one place, and corrupted at random.
 
 use crate::common::*;
-use crate::mutations;
+use proptest::{proptest, sample::Index};
 use proto::{entry::EntryKind, id::ShardId};
 use std::sync::Arc;
 use store::{
@@ -172,15 +172,15 @@ fn inspecting_corrupt_files_never_panics() {
         let file = disk.open(&path).unwrap();
         let mut original = vec![0; file.size_bytes().unwrap() as usize];
         file.read_at(0, &mut original).unwrap();
-        for seed in 0..mutations::runs(300) {
-            let damaged = mutations::bytes(&original, &mut mutations::SeededRandom::of(seed));
-            let other = format!("store/damaged-{seed}");
-            let file = disk.create(&other, 0).unwrap();
-            file.write_at(0, &damaged).unwrap();
-            for end in [None, Some(damaged.len() as u64 * 2)] {
-                inspect_file(&path, &file, end);
-            }
-            disk.delete(&other).unwrap();
-        }
+        proptest!(|(at: Index, byte: u8)| {
+                   let mut damaged = original.clone();
+                   *at.get_mut(&mut damaged) = byte;
+                   let disk = FaultDisk::new(1);
+        let file = disk.create("damaged", 0).unwrap();
+                   file.write_at(0, &damaged).unwrap();
+                   for end in [None, Some(damaged.len() as u64 * 2)] {
+                       inspect_file(&path, &file, end);
+                   }
+               });
     }
 }

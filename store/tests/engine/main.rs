@@ -3,8 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod common;
-#[path = "../../../proto/tests/mutations/mod.rs"]
-mod mutations;
 
 mod compaction_crashes;
 mod concurrent;

@@ -2,11 +2,9 @@
 //! rejected.
 
 use super::*;
-use crate::{
-    mutations,
-    peer::message_header::{HEADER_BYTES, header_for_payload},
-};
+use crate::peer::message_header::{HEADER_BYTES, damage_payload};
 use gateway::{lookup::staging::ExceptionalRow, trace::TraceContext};
+use proptest::{prelude::*, sample::Index};
 use proto::{
     hlc::Hlc,
     id::{Incarnation, ResidencyId, Sequence, StreamId},
@@ -348,38 +346,18 @@ fn invalid_bytes_with_a_valid_checksum_never_panic() {
 }
 
 #[test]
-fn mutated_messages_with_a_valid_checksum_are_decoded_or_rejected() {
-    let node_fetch_request = sample_request();
-    let request = encode_request(&node_fetch_request, NEWEST, CLUSTER);
+fn damaged_messages_with_a_valid_checksum_are_decoded_or_rejected() {
+    let asked = sample_request();
+    let request = encode_request(&asked, NEWEST, CLUSTER);
     let cache = layouts(&[1, 2, 3]);
-    let cache_reference = std::panic::AssertUnwindSafe(&cache);
-    mutations::check(20_000, &[&request[HEADER_BYTES..]], |damaged| {
-        let cache = *cache_reference;
-        drop(decode_request(
-            &header_for_payload(&request, damaged),
-            CLUSTER,
-            cache,
-        ));
-    });
     let known_views = [vec![true, true], vec![true]];
-    let response = encode_response(
-        &response_to(&node_fetch_request, [true, true]),
-        &known_views,
-        NEWEST,
-        CLUSTER,
-    );
-    let request_reference = std::panic::AssertUnwindSafe(&node_fetch_request);
-    mutations::check(20_000, &[&response[HEADER_BYTES..]], |damaged| {
-        let node_fetch_request = *request_reference;
-        if let Ok(DecodedResponse::Rows(read)) = decode_response(
-            &header_for_payload(&response, damaged),
-            node_fetch_request,
-            CLUSTER,
-        ) {
-            assert!(
-                read.rows.matches_request(&node_fetch_request.fetch),
-                "rows for other keys"
-            );
+    let response = response_to(&asked, [true, true]);
+    let response = encode_response(&response, &known_views, NEWEST, CLUSTER);
+    proptest!(ProptestConfig::with_cases(10_000), |(changes: [(Index, u8); 2])| {
+        drop(decode_request(&damage_payload(&request, &changes), CLUSTER, &cache));
+        let response = damage_payload(&response, &changes);
+        if let Ok(DecodedResponse::Rows(read)) = decode_response(&response, &asked, CLUSTER) {
+            assert!(read.rows.matches_request(&asked.fetch), "rows for other keys");
         }
     });
 }

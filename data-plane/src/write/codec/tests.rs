@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::{
-    mutations,
-    peer::message_header::{HEADER_BYTES, finish_message, header_for_payload},
+    peer::message_header::{damage_payload, finish_message},
     shard::PartWriteResponse,
 };
 use bytes::Bytes;
@@ -265,15 +264,13 @@ proptest! {
 #[test]
 fn damage_with_valid_checksum_does_not_panic() {
     let part = encoded(sample_rows());
-    mutations::check(20_000, &[&part[HEADER_BYTES..]], |damaged| {
-        drop(decode_part(&header_for_payload(&part, damaged)));
-    });
     let outcome = PartWriteResponse::Refused {
         error: RequestError::for_field(ErrorReason::NoPrimary, "x", "no primary"),
         retry_after: Some(Duration::from_millis(50)),
     };
     let response = encode_response(&outcome);
-    mutations::check(20_000, &[&response[HEADER_BYTES..]], |damaged| {
-        drop(decode_response(&header_for_payload(&response, damaged)));
+    proptest!(ProptestConfig::with_cases(10_000), |(changes: [(proptest::sample::Index, u8); 2])| {
+        drop(decode_part(&damage_payload(&part, &changes)));
+        drop(decode_response(&damage_payload(&response, &changes)));
     });
 }

@@ -1,6 +1,7 @@
 //! A gateway over rows in memory. It merges and encodes rows like a real node, but runs in this
 //! process.
 
+pub mod any_body;
 pub mod catalog;
 pub mod clients;
 pub mod openapi;
