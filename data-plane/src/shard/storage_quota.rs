@@ -103,7 +103,7 @@ impl StorageLimit {
             Self::Bytes(limit) => (limit, "bytes", "its writes are refused, except deletions"),
         };
         format!(
-            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove views, shorten their ttl, or raise the quota with `atoll quota set`"
+            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove views, shorten their ttl and purge_after, or raise the quota with `atoll quota set`"
         )
     }
 }

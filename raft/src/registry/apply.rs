@@ -396,6 +396,7 @@ impl Registry {
             {
                 let view: &mut View = Arc::make_mut(view);
                 view.expiry_watermark = *watermark;
+                view.retention_cut = std::time::Duration::ZERO;
                 descriptions.push(format!(
                     "drop the rows of view {} with event times before {}",
                     view.label(),

@@ -164,6 +164,10 @@ pub struct View {
     pub longest_max_late: DurationLimit,
     /// The event time below which the view's data no longer exists. It only rises.
     pub expiry_watermark: EventTime,
+    /// By how much definitions have shortened the retention since the watermark last rose. Its next
+    /// step may be larger by that much, because no clock is the cause.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    pub retention_cut: Duration,
     /// The settings that may change at any time.
     pub settings: ViewOptions,
     #[serde(default)]
@@ -380,7 +384,7 @@ impl View {
             return expired;
         }
         let step = (retention / MAX_STEPS_PER_RETENTION).max(MIN_LARGEST_STEP);
-        expired.min(self.expiry_watermark.plus(step))
+        expired.min(self.expiry_watermark.plus(step).plus(self.retention_cut))
     }
 }
 

@@ -113,6 +113,7 @@ impl PlanDraft {
             max_late,
             longest_max_late: max_late,
             expiry_watermark: EventTime::default(),
+            retention_cut: std::time::Duration::ZERO,
             settings,
             revisions: Default::default(),
         };
@@ -148,6 +149,11 @@ impl PlanDraft {
             self.resolve_view_source(present.project, definition, present_source, object);
         self.alter_settings(present.project, object, &present.settings, &settings);
         view.settings = settings;
+        if let (Some(before), Some(after)) = (present.retention(), view.retention()) {
+            view.retention_cut = before
+                .saturating_add(present.retention_cut)
+                .saturating_sub(after);
+        }
         let max_late = self.resolve_fixed_setting(
             definition.max_late.as_ref(),
             &present.max_late,

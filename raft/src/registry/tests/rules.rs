@@ -539,14 +539,33 @@ fn expiry_watermark_of_a_short_retention_keeps_up_with_the_time() {
     let short = SHOP.replace("ttl: 30d\n", "ttl: 10s\n    purge_after: 1s\n");
     apply(&mut registry, &short).unwrap();
     for at_millis in [1_700_000_000_000, 1_700_000_010_000, 1_700_000_020_000] {
-        let watermarks = registry.due_expiry_watermarks(at_millis);
-        registry.apply(RegistryCommand {
-            at_millis,
-            ..command(RegistryRequest::RaiseExpiryWatermarks { watermarks })
-        });
-        let watermark = registry.views[&ViewId(1)].expiry_watermark.micros() / 1_000;
-        assert_eq!(watermark, at_millis - 11_000);
+        assert_eq!(
+            raise_watermark(&mut registry, at_millis),
+            at_millis - 11_000
+        );
     }
+}
+
+#[test]
+fn expiry_watermark_follows_a_shortened_retention_in_one_step() {
+    let mut registry = shop_registry();
+    let now = 1_700_000_000_000;
+    raise_watermark(&mut registry, now);
+    let short = SHOP.replace("ttl: 30d\n", "ttl: 10s\n    purge_after: 1s\n");
+    apply(&mut registry, &short).unwrap();
+    assert_eq!(raise_watermark(&mut registry, now), now - 11_000);
+    let with_wrong_clock = raise_watermark(&mut registry, now + 86_400_000);
+    assert_eq!(with_wrong_clock, now - 11_000 + 60_000);
+}
+
+/// Raises the watermarks that are due. Returns that of the first view, in milliseconds.
+fn raise_watermark(registry: &mut Registry, at_millis: u64) -> u64 {
+    let watermarks = registry.due_expiry_watermarks(at_millis);
+    registry.apply(RegistryCommand {
+        at_millis,
+        ..command(RegistryRequest::RaiseExpiryWatermarks { watermarks })
+    });
+    registry.views[&ViewId(1)].expiry_watermark.micros() / 1_000
 }
 
 #[test]
@@ -554,17 +573,9 @@ fn expiry_watermark_of_a_clock_that_is_far_ahead_rises_by_one_step_and_stands_in
     let mut registry = shop_registry();
     let day = 86_400_000;
     let now = 1_700_000_000_000;
-    let raise = |registry: &mut Registry, at_millis| {
-        let watermarks = registry.due_expiry_watermarks(at_millis);
-        registry.apply(RegistryCommand {
-            at_millis,
-            ..command(RegistryRequest::RaiseExpiryWatermarks { watermarks })
-        });
-        registry.views[&ViewId(1)].expiry_watermark.micros() / 1_000
-    };
-    let first = raise(&mut registry, now);
+    let first = raise_watermark(&mut registry, now);
     let entries = registry.history.len();
-    let second = raise(&mut registry, now + 90 * day);
+    let second = raise_watermark(&mut registry, now + 90 * day);
     assert_eq!(
         second - first,
         37 * day / 8,
