@@ -32,7 +32,7 @@ pub enum StartError {
     /// The only store of the region has lost these segments.
     #[error(
         "these segments are missing from store/ in the data directory: {0}. No other node of the region has their rows. Put \
-         the files back; or, to continue without these rows, delete store/manifest-ID for each of these ids"
+         the files back; or, to continue without these rows, delete store/manifest-*"
     )]
     MissingSegments(String),
     /// A setting is not valid.

@@ -25,7 +25,7 @@ fn oldest_hint_file(cluster: &MultiRegionCluster) -> PathBuf {
     })
 }
 
-/// A segment of a stopped node's store is deleted together with its hint file and its entry in the
+/// A segment of a stopped node's store is deleted together with its hint file and the whole
 /// manifest. Nothing on that disk shows that rows are missing.
 #[test]
 fn rows_missing_on_one_disk_are_found_and_restored() {
@@ -46,8 +46,12 @@ fn rows_missing_on_one_disk_are_found_and_restored() {
     let hint_file = oldest_hint_file(&cluster);
     cluster.kill(REGION_B, 0);
     fs::remove_file(hint_file.with_extension("log")).unwrap();
-    let segment = hint_file.file_stem().unwrap().display();
-    fs::remove_file(hint_file.with_file_name(format!("manifest-{segment}"))).unwrap();
+    for file in fs::read_dir(hint_file.parent().unwrap()).unwrap() {
+        let file = file.unwrap();
+        if file.file_name().to_string_lossy().starts_with("manifest-") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
     fs::remove_file(&hint_file).unwrap();
     cluster.restart(REGION_B, 0);
     cluster.wait_until_fully_replicated(REGION_B);

@@ -35,7 +35,7 @@ pub fn recover_shards(
     region: RegionId,
 ) -> Result<RecoveredShards, String> {
     let mut recovered = RecoveredShards {
-        has_missing_segments: !store.missing_segments().is_empty(),
+        has_missing_segments: store.has_missing_segments(),
         ..RecoveredShards::default()
     };
     for (shard, recovered_shard) in shards {

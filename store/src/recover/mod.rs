@@ -88,8 +88,14 @@ impl Store {
         Self::open_with_id(disk, settings, candidates)
     }
 
-    /// The segments whose files were missing when the store was opened. Any shard may have had rows
-    /// in them, so all shards need a new copy. Empty once the store has recorded that.
+    /// Whether segment files were missing when the store was opened. Any shard may have had rows in
+    /// them, so all shards need a new copy. False once the store has recorded that.
+    #[must_use]
+    pub fn has_missing_segments(&self) -> bool {
+        self.directory.has_missing_segments()
+    }
+
+    /// The [missing segments](Self::has_missing_segments) whose ids are known.
     #[must_use]
     pub fn missing_segments(&self) -> Vec<SegmentId> {
         self.directory.missing_segments()
@@ -148,7 +154,7 @@ impl Store {
         let store = Arc::new(new_store(settings, &opened.writer));
         // Base segments contain the rows that compaction, repairs and snapshots copied.
         let mut base_scan = files::open_base_segments(&store, &hints, &identity)?;
-        if !identity.is_new && !store.missing_segments().is_empty() {
+        if !identity.is_new && store.has_missing_segments() {
             base_scan.losses.push(files::CorruptionLoss {
                 shard: None,
                 through_group: u64::MAX,

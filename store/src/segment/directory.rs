@@ -75,6 +75,13 @@ impl SegmentDirectory {
         self.manifest.missing()
     }
 
+    /// Whether there are [missing segments](Self::missing_segments), or others that were lost together
+    /// with their entries in the manifest.
+    #[must_use]
+    pub fn has_missing_segments(&self) -> bool {
+        self.manifest.has_missing()
+    }
+
     /// Returns an id that no other segment of this directory has, had or will have.
     pub fn next_id(&self) -> SegmentId {
         SegmentId(self.next_id.fetch_add(1, Ordering::Relaxed))

@@ -271,3 +271,43 @@ fn deleted_newest_segment_makes_shards_unusable_until_the_file_returns() {
     disk.rename("moved", &path).unwrap();
     assert_eq!(reopen(), (0, false));
 }
+
+#[test]
+fn segment_that_was_lost_with_its_manifest_entry_is_noticed_until_the_log_continues() {
+    let disk = FaultDisk::new(1);
+    let write_segment = |key| {
+        let (_, mut writer, _) = open(&disk);
+        write(
+            &mut writer,
+            proto::id::ShardId(SHARD.0 + 1),
+            &[put(key, 10)],
+        );
+        writer.sync().unwrap();
+        disk.kill_process();
+    };
+    let has_missing_segments = || {
+        let is_missing = open(&disk).0.has_missing_segments();
+        disk.kill_process();
+        is_missing
+    };
+    (1..=3).for_each(write_segment);
+    let names = disk.list("store").unwrap();
+    let mut logs = names.iter().filter_map(|name| name.strip_suffix(".log"));
+    let middle = logs.nth(1).unwrap();
+    let files = [format!("{middle}.log"), format!("manifest-{middle}")];
+    for name in &files {
+        disk.rename(&format!("store/{name}"), name).unwrap();
+    }
+    assert_eq!([has_missing_segments(), has_missing_segments()], [true; 2]);
+    let (_, mut writer, recovered) = open(&disk);
+    assert!(
+        recovered
+            .shards
+            .values()
+            .all(store::RecoveredShard::needs_snapshot)
+    );
+    write(&mut writer, SHARD, &[put(4, 10)]);
+    writer.sync().unwrap();
+    disk.kill_process();
+    assert!(!has_missing_segments());
+}

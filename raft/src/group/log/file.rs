@@ -130,17 +130,16 @@ impl LogFile {
         if count > 0 {
             return Err(LogFileError::Damaged { directory, count });
         }
-        let missing = opened.writer.directory().missing_segments();
-        if !missing.is_empty() {
+        let has_missing_segments = opened.writer.directory().has_missing_segments();
+        if has_missing_segments {
             tracing::error!(
                 directory,
-                count = missing.len(),
                 "segments of the raft log are missing; this node gets their entries from the other voters, \
                  and if there are none, the files must be put back"
             );
         }
         let mut replayed = RaftLogReplay {
-            has_missing_segments: !missing.is_empty(),
+            has_missing_segments,
             ..RaftLogReplay::default()
         };
         let mut highest: BTreeMap<u64, u64> = BTreeMap::new();
