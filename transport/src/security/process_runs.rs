@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 /// A process that was silent for this long no longer keeps another one out. Idle connections send
 /// three pings in this time.
 const SILENCE: Duration = Duration::from_millis(1_300);
-/// A process that no node has ever accepted stops after it was refused for this long.
+/// A process that is refused from its start stops after this long, even if some node accepts it.
 const NEW_PROCESS_PATIENCE: Duration = Duration::from_secs(4);
 /// The same for other processes. It is longer, so that the first process outlasts a copy that has
 /// reached a restarted node before it.
@@ -39,7 +39,8 @@ pub(crate) struct ConnectedRun {
 
 #[derive(Default)]
 struct OwnRun {
-    was_accepted: bool,
+    /// When a node first accepted it.
+    accepted_at: Option<Instant>,
     /// The first and the last refusal of the latest series.
     refusals: Option<(Instant, Instant)>,
 }
@@ -75,7 +76,9 @@ impl ProcessRunTable {
 
     /// Records that another node has accepted this process.
     pub(crate) fn record_acceptance(&self) {
-        self.own_run.send_modify(|run| run.was_accepted = true);
+        self.own_run.send_modify(|run| {
+            run.accepted_at.get_or_insert_with(Instant::now);
+        });
     }
 
     /// Records that another node has refused this process, because it hears another one.
@@ -90,13 +93,15 @@ impl ProcessRunTable {
     /// Waits until this process, of the node `me`, has to stop. Returns the reason.
     pub async fn wait_until_refused(&self, me: NodeId) -> String {
         let must_stop = |run: &OwnRun| {
-            let patience = if run.was_accepted {
-                ACCEPTED_PROCESS_PATIENCE
-            } else {
-                NEW_PROCESS_PATIENCE
-            };
-            let refusals = run.refusals;
-            refusals.is_some_and(|(first, last)| last - first >= patience)
+            run.refusals.is_some_and(|(first, last)| {
+                let patience = match run.accepted_at {
+                    Some(accepted_at) if accepted_at + REFUSAL_GAP <= first => {
+                        ACCEPTED_PROCESS_PATIENCE
+                    }
+                    _ => NEW_PROCESS_PATIENCE,
+                };
+                last - first >= patience
+            })
         };
         // This table owns the sender, so the wait cannot fail.
         let _ = self.own_run.subscribe().wait_for(must_stop).await;
@@ -111,4 +116,32 @@ pub fn describe_second_process(node: NodeId, evidence: &str) -> String {
         "another process runs as node {node}: {evidence}. One of the two uses a copy of the other's data directory, so this \
          one stops. Start a new node with an empty data directory, never with a copy"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use tokio::time::advance;
+
+    /// The seconds for which a process stays refused until it stops, if a node accepted it `earlier`.
+    async fn seconds_until_stop(earlier: Duration) -> u64 {
+        let table = ProcessRunTable::default();
+        table.record_acceptance();
+        advance(earlier).await;
+        let refused_at = Instant::now();
+        loop {
+            table.record_refusal();
+            if table.wait_until_refused(NodeId(1)).now_or_never().is_some() {
+                return refused_at.elapsed().as_secs();
+            }
+            advance(Duration::from_secs(1)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_process_outlasts_a_copy_that_one_node_has_accepted() {
+        assert_eq!(seconds_until_stop(Duration::from_secs(60)).await, 15);
+        assert_eq!(seconds_until_stop(Duration::ZERO).await, 4);
+    }
 }
