@@ -95,6 +95,12 @@ impl LogReceiver {
             return Ok(());
         }
         self.session = append.session;
+        if !core.is_validated && append.committed > core.log.end().position {
+            // The primary commits only what all in-sync members have acknowledged.
+            let in_sync = core.configuration.iter().flat_map(|config| &config.in_sync);
+            let is_in_sync = in_sync.copied().any(|member| member == core.member());
+            core.has_lost_entries |= is_in_sync;
+        }
         let committed = core.log.committed();
         let positions = append.entries.iter().map(LogEntry::log_position);
         let mut positions = positions.chain([append.previous]);

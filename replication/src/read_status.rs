@@ -103,6 +103,13 @@ impl ReplicaProtocol {
         self.core.is_outdated
     }
 
+    /// Whether this process found its disk without entries that the replica had acknowledged, while
+    /// the primary has them.
+    #[must_use]
+    pub const fn has_lost_entries(&self) -> bool {
+        self.core.has_lost_entries
+    }
+
     /// Whether this replica is primary and has committed an entry of its epoch, and therefore
     /// everything that was acknowledged before.
     fn has_committed_in_epoch(&self) -> bool {

@@ -56,6 +56,7 @@ impl ReplicaProtocol {
             log,
             freshness: ReplicaFreshness::default(),
             is_validated: false,
+            has_lost_entries: false,
             pending_snapshot: None,
             damaged: false,
             is_outdated: false,

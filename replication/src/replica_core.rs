@@ -75,6 +75,9 @@ pub(crate) struct ReplicaCore {
     /// Whether the log is known to have everything that earlier process runs acknowledged. A disk
     /// cannot show that by itself: it may be an older copy of the volume.
     pub(crate) is_validated: bool,
+    /// Whether the primary has shown that the disk lacked entries that earlier process runs
+    /// acknowledged. This only informs the operator.
+    pub(crate) has_lost_entries: bool,
     pub(crate) pending_snapshot: Option<PendingSnapshot>,
     /// The store lost data of this shard: the replica answers no requests until it restarts from a
     /// snapshot.

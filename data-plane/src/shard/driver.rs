@@ -549,8 +549,15 @@ impl ShardDriver {
         };
         let before = (replica.role(), replica.committed());
         let complete_before = replica.complete_as_of();
-        let was_outdated = replica.is_outdated();
+        let (was_outdated, had_lost_entries) = (replica.is_outdated(), replica.has_lost_entries());
         replica.step(&mut context, event, &mut effects);
+        if replica.has_lost_entries() && !had_lost_entries {
+            tracing::warn!(
+                %shard,
+                "the log of the shard lacks acknowledged entries, so this node probably has an older copy of its volume; \
+                 it receives them from the primary"
+            );
+        }
         if replica.is_outdated() && !was_outdated {
             self.changes.has_new_state = true;
             tracing::error!(
