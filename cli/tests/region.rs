@@ -9,6 +9,7 @@ mod region {
     mod clocks;
     mod cut_off;
     mod disk_losses;
+    mod drains;
     mod full_disk;
     mod leaders;
     mod memory;

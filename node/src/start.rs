@@ -408,6 +408,7 @@ async fn join_cluster(
         mesh: &peering.mesh,
         me: &peering.me,
         readiness: &pre_join_servers.readiness,
+        regional: Arc::default(),
     };
     let node = peering.me.node;
     let groups = tokio::select! {
@@ -436,12 +437,15 @@ async fn join_cluster(
 /// Refuses a store with missing segments if no other node could replace its shards. The files can
 /// be put back as long as nothing is written.
 fn check_segments(store: &Store, placement: &Placement) -> Result<(), StartError> {
-    let missing = store.missing_segments();
-    if missing.is_empty() {
+    if !store.has_missing_segments() {
         return Ok(());
     }
-    let segments: Vec<String> = missing.iter().map(ToString::to_string).collect();
-    let segments = segments.join(", ");
+    let known = store.missing_segments();
+    let segments: Vec<String> = known.iter().map(ToString::to_string).collect();
+    let segments = match segments.is_empty() {
+        true => "unknown ones, as in a copy that was not made at one instant".into(),
+        false => segments.join(", "),
+    };
     if placement
         .nodes
         .values()

@@ -94,10 +94,46 @@ impl SingleRegionCluster {
             .unwrap();
     }
 
+    /// Starts only nodes 0 and 1. Node 0 is the only voter.
+    pub fn start_two_nodes() -> Self {
+        let cluster = Self::start_nodes(tempfile::tempdir().unwrap(), "fsync", 2);
+        cluster.wait_until_fully_replicated();
+        cluster
+    }
+
+    /// Starts only node 0, which has no other seed. [`Self::add_node`] starts the others.
+    pub fn start_one_node() -> Self {
+        Self::start_nodes(tempfile::tempdir().unwrap(), "fsync", 1)
+    }
+
+    /// Starts one more node. All nodes that start from now on have it as a seed.
+    pub fn add_node(&mut self) {
+        self.ports.push(free_ports());
+        let (dir, node) = (self.dir.path(), self.nodes.len());
+        self.nodes.push(start_node(
+            dir,
+            node,
+            &self.ports,
+            self.durability,
+            NO_LIMIT,
+        ));
+    }
+
+    /// The exit status of a node whose process has ended.
+    pub fn exit_status(&mut self, node: usize) -> Option<std::process::ExitStatus> {
+        self.nodes[node].exit_status()
+    }
+
     fn start_in(dir: TempDir, durability: &'static str) -> Self {
-        let ports: Vec<u16> = (0..NODES).map(|_| free_ports()).collect();
+        let cluster = Self::start_nodes(dir, durability, NODES);
+        cluster.wait_until_balanced();
+        cluster
+    }
+
+    fn start_nodes(dir: TempDir, durability: &'static str, count: usize) -> Self {
+        let ports: Vec<u16> = (0..count).map(|_| free_ports()).collect();
         let nodes =
-            (0..NODES).map(|node| start_node(dir.path(), node, &ports, durability, NO_LIMIT));
+            (0..count).map(|node| start_node(dir.path(), node, &ports, durability, NO_LIMIT));
         let cluster = Self {
             nodes: nodes.collect(),
             ports,
@@ -105,7 +141,6 @@ impl SingleRegionCluster {
             dir,
         };
         cluster.init_cluster();
-        cluster.wait_until_balanced();
         cluster
     }
 
@@ -135,7 +170,7 @@ impl SingleRegionCluster {
     /// Waits until every gateway is ready and reports two in-sync replicas of each shard.
     pub fn wait_until_fully_replicated(&self) {
         wait_for("two in-sync replicas of each shard", || {
-            (0..NODES)
+            (0..self.nodes.len())
                 .all(|node| self.is_fully_replicated(node))
                 .then_some(())
         });
@@ -387,7 +422,7 @@ fn start_node(
     max_bytes: u64,
 ) -> ChildProcess {
     let address = |node: usize, offset: u16| format!("\"127.0.0.1:{}\"", ports[node] + offset);
-    let seeds: Vec<String> = (0..NODES).map(|node| address(node, 2)).collect();
+    let seeds: Vec<String> = (0..ports.len()).map(|node| address(node, 2)).collect();
     let listen = ["grpc", "http", "peer", "link", "gossip"];
     let listen = listen.iter().zip(0..);
     let listen: Vec<String> = listen

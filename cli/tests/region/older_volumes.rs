@@ -9,10 +9,20 @@ use test_harness::{
 };
 
 const ROWS: i64 = 400;
+const LATER_PROJECT: &str = "
+project: later
+entities: [{ name: other, keys: [{ name: id, type: int64 }] }]
+views: [{ name: v, entity: other, features: [{ name: a, type: int64 }] }]
+";
 
 /// Shards are replicated before the groups have grown, and until then the first node is their majority.
 fn start_with_three_voters() -> SingleRegionCluster {
     let cluster = SingleRegionCluster::start();
+    wait_for_three_voters(&cluster);
+    cluster
+}
+
+fn wait_for_three_voters(cluster: &SingleRegionCluster) {
     for node in SingleRegionCluster::nodes() {
         wait_for("three voters in both groups", || {
             let status = cluster.run_command(node, &["status"]);
@@ -25,7 +35,6 @@ fn start_with_three_voters() -> SingleRegionCluster {
                 .then_some(())
         });
     }
-    cluster
 }
 
 fn write(cluster: &SingleRegionCluster, node: usize, ids: Range<i64>) -> Json {
@@ -98,8 +107,62 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
     assert!(present < ROWS);
     cluster.restart(0);
     wait_for_all_rows(&cluster);
+    let has_warned = |node| cluster.read_log(node).contains("older copy of its volume");
+    assert_eq!([0, 1, 2].map(has_warned), [false, true, false]);
     cluster.wait_until_fully_replicated();
     wait_for_all_rows(&cluster);
+}
+
+#[test]
+fn volume_from_before_the_cluster_grew_does_not_split_it() {
+    let mut cluster = SingleRegionCluster::start_one_node();
+    write(&cluster, 0, 0..ROWS / 2);
+    let snapshot = cluster.snapshot_volume(0);
+    cluster.add_node();
+    cluster.add_node();
+    cluster.wait_until_balanced();
+    wait_for_three_voters(&cluster);
+    write(&cluster, 1, ROWS / 2..ROWS);
+    cut_power(&mut cluster);
+    cluster.restore_volume(0, &snapshot);
+
+    SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
+    wait_for_all_rows(&cluster);
+    cluster.wait_until_fully_replicated();
+    wait_for_three_voters(&cluster);
+    wait_for_all_rows(&cluster);
+}
+
+#[test]
+fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
+    let mut cluster = SingleRegionCluster::start_two_nodes();
+    write(&cluster, 0, 0..ROWS / 2);
+    let snapshot = cluster.snapshot_volume(0);
+    cluster.restart(1);
+    cluster.wait_until_fully_replicated();
+    cluster.apply(LATER_PROJECT);
+    let look_up_later = |cluster: &SingleRegionCluster, node| {
+        let body = json!({ "project": "later", "features": ["v:a"], "rows": { "id": [1] } });
+        let response = cluster.try_post(node, "/v1/lookup", &body);
+        response.filter(|(status, _)| *status == 200)
+    };
+    wait_for("the project to reach node 1", || look_up_later(&cluster, 1));
+    write(&cluster, 1, ROWS / 2..ROWS);
+    cluster.kill(0);
+    cluster.restore_volume(0, &snapshot);
+
+    cluster.restart(0);
+    cluster.wait_until_fully_replicated();
+    // Only node 0 stores metadata.
+    cluster.kill(1);
+    cluster.restart(0);
+    cluster.restart(1);
+    for node in [0, 1] {
+        wait_for("the project", || look_up_later(&cluster, node));
+        wait_for("all rows", || {
+            count_present(&cluster, node).filter(|count| *count == ROWS)
+        });
+    }
 }
 
 #[test]
@@ -199,20 +262,25 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     accept("--region", "eu");
     accept("--group", "global");
 
+    // Former voters that return stop, and must not become voters before that.
+    cluster.restart(0);
+    cluster.restart(1);
+    for node in [0, 1] {
+        wait_for("the former voter to stop", || cluster.exit_status(node));
+    }
     write(&cluster, 2, 0..ROWS);
     assert_eq!(count_present(&cluster, 2), Some(ROWS));
     let definitions = cluster.data_dir(2).with_file_name("later.yaml");
-    let entity = "{ name: other, keys: [{ name: id, type: int64 }] }";
-    fs::write(
-        &definitions,
-        format!("project: later\nentities: [{entity}]\n"),
-    )
-    .unwrap();
+    fs::write(&definitions, LATER_PROJECT).unwrap();
     for arguments in [
         &["apply", definitions.to_str().unwrap(), "--yes"],
         &["node", "remove", "eu-0"],
     ] {
-        let (status, output) = run_at_survivor(&cluster, arguments);
+        // A node counts as running for some seconds after it has stopped.
+        let (status, output) = wait_for("the former voter to count as stopped", || {
+            let (status, output) = run_at_survivor(&cluster, arguments);
+            (!output.to_string().contains("eu-0 is running")).then_some((status, output))
+        });
         assert_eq!(status, Some(0), "{output}");
     }
 }

@@ -260,3 +260,66 @@ fn regions_share_definitions_and_serve_without_each_other() {
         write_and_read(&cluster, region, 6);
     }
 }
+
+/// Repeats a command at a region's gateway until it succeeds.
+fn run_until_success(cluster: &MultiRegionCluster, region: usize, arguments: &[&str]) {
+    wait_for(&format!("`atoll {}`", arguments.join(" ")), || {
+        let (is_success, output) = cluster.run(region, arguments);
+        println!("{output}");
+        is_success.then_some(())
+    });
+}
+
+#[test]
+fn removed_node_stays_removed_and_the_last_region_rebuilds_the_global_group() {
+    let mut cluster = MultiRegionCluster::start();
+    let (a, b, c) = (0, 1, 2);
+    check_regions_form_one_cluster(&cluster);
+    apply(&cluster, a, DEFINITIONS);
+    wait_for_view(&cluster, c, "state");
+    write_and_read(&cluster, c, 1);
+
+    run_until_success(
+        &cluster,
+        a,
+        &["node", "drain", "a-1", "--fewer-copies", "--wait", "1m"],
+    );
+    cluster.kill(a, 1);
+    run_until_success(&cluster, a, &["node", "remove", "a-1"]);
+    wait_for("the other regions to forget the node", || {
+        let regions = cluster.run_json(c, &["region", "list"]);
+        (regions.first()?["nodes"] == 2).then_some(())
+    });
+    cluster.restart(a, 1);
+    wait_for("the removed node to stop", || {
+        cluster.has_ended(a, 1).then_some(())
+    });
+
+    cluster.kill_region(a);
+    cluster.kill_region(b);
+    wait_for("the global group to lose its majority", || {
+        let warnings = read_warnings(&cluster, c);
+        warnings
+            .contains("definitions and regions cannot be changed")
+            .then_some(())
+    });
+    let accept = ["--accept-loss", "--cluster", "lab"];
+    run_until_success(
+        &cluster,
+        c,
+        &[&["recover", "--group", "global"][..], &accept].concat(),
+    );
+    apply(&cluster, c, &definitions_with_view("second"));
+    for region in ["a", "b"] {
+        run_until_success(
+            &cluster,
+            c,
+            &[&["region", "decommission", region][..], &accept].concat(),
+        );
+    }
+    wait_for("three voters in the last region", || {
+        (count_voters(&cluster, c).last() == Some(&3)).then_some(())
+    });
+    wait_for_view(&cluster, c, "second");
+    write_and_read(&cluster, c, 2);
+}

@@ -4,6 +4,7 @@
 //! nodes, and voters without a leader, poll a peer for it. So adding or removing nodes changes no
 //! Raft membership, and no lookup waits for consensus.
 
+mod only_voter;
 mod rebuild;
 
 pub use rebuild::RebuildPlan;
@@ -306,11 +307,11 @@ impl<S: StateMachine> MetadataGroup<S> {
         }
     }
 
-    /// Lets another voter lead the group, if this node leads it.
-    pub async fn transfer_leadership(&self) {
+    /// Lets another voter that is eligible lead the group, if this node leads it.
+    pub async fn transfer_leadership(&self, is_eligible: impl Fn(NodeId) -> bool) {
         if let Some(group) = &self.0.member
             && group.status().is_leader
-            && group.transfer_leadership().await
+            && group.transfer_leadership(is_eligible).await
         {
             tracing::info!(group = %self.0.id, "another node leads the metadata group now");
         }

@@ -113,6 +113,11 @@ impl RegionSnapshot<'_> {
                 action,
             )));
         }
+        if report.voters.iter().eq([&node]) {
+            return Err(still_needed_error(format!(
+                "{name} is the region's only voter; first start another node with the role `voter`"
+            )));
+        }
         let mut steps = self.shard_steps(node, &report);
         steps.extend(self.voter_steps(&report));
         let mut notes = Vec::new();
@@ -176,6 +181,11 @@ impl RegionSnapshot<'_> {
         if prepared.shards_of(node).next().is_some() {
             let message = self.explain_refused_removal(node, &prepared);
             return Err(still_needed_error(message));
+        }
+        if self.voters.iter().eq([&node]) || self.global_voters.iter().eq([&node]) {
+            return Err(still_needed_error(format!(
+                "{name} is the only voter of a Raft group; wait until `atoll node list` shows it as drained"
+            )));
         }
         let report = dry_run(&prepared, &self.voters, &self.alive, command.clone())
             .map_err(|error| to_request_error(&error))?;

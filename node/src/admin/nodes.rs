@@ -12,6 +12,11 @@ impl AdminHandler {
     pub(super) fn nodes(&self, placement: &Placement) -> Vec<v1::NodeStatus> {
         let alive = self.alive_members(placement);
         let voters = self.regional.status().voters;
+        let global_voters = self.global.group().status().voters;
+        let is_needed_for_majority = |node| {
+            let mut groups = [&voters, &global_voters].into_iter();
+            groups.any(|voters| voters.len() <= 2 && voters.contains(&node))
+        };
         let now_micros = self.clock.now().monotonic_micros();
         let describe = |member: &Arc<RegisteredNode>| {
             let liveness = self.liveness.node(member.node);
@@ -29,6 +34,7 @@ impl AdminHandler {
                 is_alive: alive.contains(&member.node),
                 is_joining: self.liveness.is_joining(member.node, now_micros),
                 is_voter: voters.contains(&member.node),
+                is_needed_for_majority: is_needed_for_majority(member.node),
                 since_heartbeat,
                 node_info: liveness.map(|liveness| liveness.info),
             };
@@ -46,6 +52,8 @@ struct NodeDetails {
     /// Whether its first heartbeat may still be on its way.
     is_joining: bool,
     is_voter: bool,
+    /// Whether a Raft group would lose its majority if this node alone stopped.
+    is_needed_for_majority: bool,
     /// The time since its last heartbeat.
     since_heartbeat: Option<Duration>,
     node_info: Option<Arc<NodeInfo>>,
@@ -60,7 +68,9 @@ fn node_state(
     match (member.draining, details.is_alive) {
         (_, false) if details.is_joining => "joining",
         (_, false) => "unreachable",
-        (true, true) if placement.is_drained(member.node) => "drained",
+        (true, true) if placement.is_drained(member.node) && !details.is_needed_for_majority => {
+            "drained"
+        }
         (true, true) => "draining",
         (false, true) => "serving",
     }

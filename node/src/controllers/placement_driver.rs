@@ -458,16 +458,18 @@ pub async fn change_voters<S: StateMachine>(
     let Some(member) = group.member() else {
         return;
     };
-    if !voters.contains_key(&member.status().node) {
-        // A leader that removes itself would leave the group without one until the next election.
-        // Its successor requests this change again.
-        group.transfer_leadership().await;
+    let status = member.status();
+    let stays = |node: NodeId| voters.contains_key(&node);
+    if !stays(status.node) && status.voters.iter().copied().any(stays) {
+        // A leader that removes itself leaves the group without one until the next election. So a
+        // voter that stays takes over, if there is one, and requests this change again.
+        group.transfer_leadership(stays).await;
         return;
     }
     set_voters(group, voters).await;
 }
 
-/// Like [`change_voters`], but a leader that is not among the voters removes itself.
+/// Like [`change_voters`], but a leader that is not among the voters always removes itself.
 pub async fn set_voters<S: StateMachine>(
     group: &MetadataGroup<S>,
     voters: BTreeMap<NodeId, PeerAddress>,

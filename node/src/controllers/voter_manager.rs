@@ -134,7 +134,7 @@ impl VoterManager {
         let members = placement
             .nodes
             .values()
-            .filter(|member| member.can_vote && !member.draining);
+            .filter(|member| placement.may_vote(member));
         let own_candidates = members.map(|member| {
             let address = member.addresses.peer.clone();
             let region = self.region.clone();

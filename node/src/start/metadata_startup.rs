@@ -4,6 +4,7 @@
 //! A node that restarts begins with the state on its disk and waits for no quorum.
 
 mod cluster_membership;
+mod only_voter;
 
 use crate::{
     config::{ClusterConfig, NodeConfig, NodeRole},
@@ -17,6 +18,7 @@ use data_plane::{
     peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
 };
 use gateway::Readiness;
+use only_voter::{OnlyVoterCheck, other_seeds};
 use proto::id::{NodeId, RegionId};
 use raft::{
     group::{PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming},
@@ -24,7 +26,11 @@ use raft::{
     registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest},
     state_machine::StateMachine,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use store::disk::Disk;
 use tokio::{
     sync::{mpsc, watch},
@@ -62,6 +68,8 @@ pub struct MetadataStartup<'a> {
     pub me: &'a LocalNode,
     /// Reports why the node is not ready, until it is.
     pub readiness: &'a watch::Sender<Readiness>,
+    /// Receives the group of the region once it has started.
+    pub regional: Arc<OnceLock<MetadataGroup<Placement>>>,
 }
 
 impl MetadataStartup<'_> {
@@ -86,6 +94,7 @@ impl MetadataStartup<'_> {
             )
             .await?;
         groups.set_regional(regional.member().cloned());
+        self.regional.get_or_init(|| regional.clone());
         self.init_regional_group(&global, &regional, region).await?;
         self.connect_to_regional_group(&global, &regional).await?;
         Ok(MetadataGroups {
@@ -138,7 +147,15 @@ impl MetadataStartup<'_> {
         } else {
             None
         };
-        Ok(MetadataGroup::start(id, member, self.mesh, background))
+        let group = MetadataGroup::start(id, member, self.mesh, background);
+        let check = OnlyVoterCheck {
+            settings: self.settings.clone(),
+            components: self.components.clone(),
+            me: self.me.clone(),
+            regional: Arc::clone(&self.regional),
+        };
+        background.spawn(check.run(group.clone()));
+        Ok(group)
     }
 
     async fn start_raft_member<S: StateMachine>(
@@ -158,8 +175,11 @@ impl MetadataStartup<'_> {
             applied,
             blocking: self.components.blocking,
         };
+        // `atoll serve --single` starts without a delay.
+        let is_single = self.cluster_config.is_some() && other_seeds(self.settings).is_empty();
         let settings = RaftGroupConfig {
             timing,
+            is_only_voter_confirmed_by_node: !is_single,
             ..RaftGroupConfig::default()
         };
         let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));

@@ -116,7 +116,10 @@ impl RunningNode {
         let MetadataGroups {
             global, regional, ..
         } = &self.groups;
-        let leaderships = join(regional.transfer_leadership(), global.transfer_leadership());
+        let leaderships = join(
+            regional.transfer_leadership(|_| true),
+            global.transfer_leadership(|_| true),
+        );
         if timeout(LEADERSHIP_TIMEOUT, leaderships).await.is_err() {
             tracing::warn!("no other node leads this node's metadata groups yet; it stops anyway");
         }

@@ -33,6 +33,9 @@ pub struct RaftGroupConfig {
     pub snapshot_piece_bytes: u64,
     /// The size of a log segment in bytes. It limits the size of a command.
     pub segment_bytes: u64,
+    /// Whether a member that restarts as the only voter waits for
+    /// [`RaftGroup::resume_as_only_voter`](super::RaftGroup::resume_as_only_voter) before it leads.
+    pub is_only_voter_confirmed_by_node: bool,
 }
 
 /// Where a group stores its data.
@@ -77,6 +80,7 @@ impl Default for RaftGroupConfig {
             retained_entries: 500,
             snapshot_piece_bytes: 1 << 20,
             segment_bytes: 16 << 20,
+            is_only_voter_confirmed_by_node: false,
         }
     }
 }

@@ -12,7 +12,10 @@ use super::{
     config::RaftTiming,
     election_timer::{ElectionStep, ElectionTimer},
     log::RaftLog,
-    network::{MemberDescription, RaftMemberError, RaftPeerConnector, RaftRequest, RaftResponse},
+    network::{
+        LeaderRequestError, MemberDescription, RaftMemberError, RaftPeerConnector, RaftRequest,
+        RaftResponse,
+    },
     runtime::RaftRng,
     types::{LogId, NO_NODE, PeerAddress, Types, Vote, to_node_id},
     validation::VoterValidation,
@@ -169,12 +172,20 @@ impl Elections {
 
     /// Refuses a request of a leader or candidate that may break a promise of an earlier run.
     pub(super) fn refuse_for_earlier_run(&self, request: &RaftRequest) -> Option<RaftResponse> {
-        let validation = self.validation.lock();
+        let mut validation = self.validation.lock();
+        if validation.only_voter.is_some() && self.is_from_newer_member(request) {
+            validation.record_newer_member();
+        }
         let higher_vote = |vote: &Vote| {
             let highest = validation.highest_vote();
             highest.filter(|highest| highest.leader_id > vote.leader_id)
         };
         match request {
+            RaftRequest::Propose(_) if validation.only_voter.is_some() => {
+                Some(RaftResponse::Propose(Err(LeaderRequestError::NotLeader {
+                    leader: None,
+                })))
+            }
             RaftRequest::Append(_) if !validation.may_follow() => {
                 Some(RaftResponse::Append(Err(RaftMemberError::Stopped)))
             }
@@ -198,6 +209,22 @@ impl Elections {
                 }))
             }),
             _ => None,
+        }
+    }
+
+    /// Whether a request shows a later leader or a longer log than this member has.
+    fn is_from_newer_member(&self, request: &RaftRequest) -> bool {
+        let is_later = |vote: &Vote| {
+            self.log
+                .vote()
+                .is_none_or(|own| vote.leader_id > own.leader_id)
+        };
+        match request {
+            RaftRequest::Append(request) => is_later(&request.vote),
+            RaftRequest::Snapshot(request) => is_later(&request.vote),
+            RaftRequest::Vote(request) => request.last_log_id > self.log.last(),
+            RaftRequest::PreVote { last_log } => *last_log > self.log.last(),
+            _ => false,
         }
     }
 
@@ -380,10 +407,11 @@ impl Elections {
         matches!(decided, Ok(Ok(now)) if now.current_leader == Some(self.node.0))
     }
 
-    /// Lets another voter lead the group, if this member leads it. Returns whether another one leads
-    /// now.
-    pub(super) async fn transfer_leadership(&self) -> bool {
-        let candidates = self.successors();
+    /// Lets another voter that is eligible lead the group, if this member leads it. Returns whether
+    /// another one leads now.
+    pub(super) async fn transfer_leadership(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
+        let mut candidates = self.successors();
+        candidates.retain(|(node, _)| is_eligible(*node));
         if candidates.is_empty() {
             return false;
         }

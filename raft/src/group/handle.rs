@@ -4,6 +4,7 @@
     reason = "a driver: call deadlines use tokio's clock, which the simulator pauses"
 )]
 
+mod only_voter;
 mod rebuild;
 mod voters;
 
@@ -19,6 +20,7 @@ use super::{
     snapshot::SnapshotFiles,
     state_machine::{CommittedState, StateCloser, StateMachineStore},
     types::{EncodedCommand, PeerAddress, RaftGroupId, Types, to_node_id},
+    validation::OnlyVoterState,
 };
 use crate::state_machine::{StateMachine, VersionedCommand};
 use openraft::{
@@ -133,13 +135,17 @@ impl<S: StateMachine> RaftGroup<S> {
         let connector = RaftPeerConnector { network, group: id };
         let (committed, closer) = (machine.watch(), machine.closer());
         let log_stop = log.stop_handle();
-        if log.voter_count().unwrap_or_else(|| machine.voter_count()) > 1 {
+        let voter_count = log.voter_count().unwrap_or_else(|| machine.voter_count());
+        let needs_confirmation = voter_count == 1 && settings.is_only_voter_confirmed_by_node;
+        if voter_count > 1 || needs_confirmation {
             log.give_up_leadership(node.0);
         }
         let raft = Raft::new(node.0, config, connector.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| raft_error("start the group")(&error))?;
         let (peers, timing) = (connector.clone(), settings.timing);
         let elections = Arc::new(Elections::new(raft.clone(), log, peers, node, timing));
+        elections.validation.lock().only_voter =
+            needs_confirmation.then_some(OnlyVoterState::Unconfirmed);
         let group = Self {
             raft,
             id,
@@ -421,10 +427,10 @@ impl<S: StateMachine> RaftGroup<S> {
         self.elections.record_lost_connection(member);
     }
 
-    /// Lets another voter lead the group, if this member leads it. Returns whether another one leads
-    /// now. The present leader continues meanwhile.
-    pub async fn transfer_leadership(&self) -> bool {
-        self.elections.transfer_leadership().await
+    /// Lets another voter that is eligible lead the group, if this member leads it. Returns whether
+    /// another one leads now. The present leader continues meanwhile.
+    pub async fn transfer_leadership(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
+        self.elections.transfer_leadership(is_eligible).await
     }
 
     /// The status of the group, as this member sees it.

@@ -6,6 +6,9 @@
 //! logs: each of its promises was made to one of them. Until then it neither votes nor follows.
 //! Afterwards it acts as if it had the highest of these votes and the longest of these logs.
 //!
+//! A member whose disk names no other voter has nobody to ask, although the group may have grown
+//! since. It does not lead until its node has [confirmed](OnlyVoterState) that.
+//!
 //! A voter may be gone for good. So a majority waits only for [`SILENT_VOTER_TIMEOUT`], and then
 //! trusts its disks, as Raft does (`docs/decisions/0142-restarted-raft-voters.md`).
 
@@ -19,6 +22,17 @@ use std::{cmp::Ordering, collections::BTreeMap, time::Duration};
 /// How long a majority waits for the other voters, and for a candidate with the longest log.
 pub(super) const SILENT_VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What is known of a restarted member that is the only voter according to its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnlyVoterState {
+    /// Its node is asking other nodes.
+    Unconfirmed,
+    /// The group has continued without it. It learns the voters from the leader.
+    Outdated,
+    /// It may lead, but accepts no commands until it has the newest state of the other nodes.
+    Resuming,
+}
+
 /// What a member knows about the promises of its earlier runs. All times are relative to its start.
 #[derive(Debug)]
 pub(super) struct VoterValidation {
@@ -28,6 +42,8 @@ pub(super) struct VoterValidation {
     /// Since when a majority has responded.
     majority_since: Option<Duration>,
     validated_at: Option<Duration>,
+    /// `None` if the member has other voters, or has resumed.
+    pub(super) only_voter: Option<OnlyVoterState>,
 }
 
 impl VoterValidation {
@@ -38,6 +54,7 @@ impl VoterValidation {
             descriptions: BTreeMap::new(),
             majority_since: None,
             validated_at: (!is_restart).then_some(Duration::ZERO),
+            only_voter: None,
         }
     }
 
@@ -74,7 +91,10 @@ impl VoterValidation {
     /// Ends the validation if enough voters have responded. Returns whether it has ended.
     pub(super) fn try_finish(&mut self, now: Duration) -> bool {
         let (voters, silent) = (self.voters().count(), self.silent_voters().len());
-        if !self.is_validated() && 2 * silent < voters {
+        if !self.peers().is_empty() {
+            self.only_voter = None;
+        }
+        if !self.is_validated() && self.only_voter.is_none() && 2 * silent < voters {
             let majority_since = *self.majority_since.get_or_insert(now);
             if silent == 0 || now >= majority_since + SILENT_VOTER_TIMEOUT {
                 self.validated_at = Some(now);
@@ -88,10 +108,19 @@ impl VoterValidation {
         *self = Self::new(self.node, false);
     }
 
-    /// Whether the member may acknowledge entries. One that has lost its whole log can only learn
-    /// from a leader whom to ask.
+    /// Records that another member has a later term or a longer log.
+    pub(super) fn record_newer_member(&mut self) {
+        if self.only_voter == Some(OnlyVoterState::Unconfirmed) {
+            self.only_voter = Some(OnlyVoterState::Outdated);
+        }
+    }
+
+    /// Whether the member may acknowledge entries. One that knows none of the present voters can only
+    /// learn from a leader whom to ask.
     pub(super) fn may_follow(&self) -> bool {
-        self.is_validated() || self.voters().next().is_none()
+        self.is_validated()
+            || self.voters().next().is_none()
+            || self.only_voter == Some(OnlyVoterState::Outdated)
     }
 
     /// The highest vote that this member may have cast.

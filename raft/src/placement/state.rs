@@ -177,6 +177,13 @@ impl Placement {
             .map(|(shard, _)| *shard)
     }
 
+    /// Whether a node may become or stay a voter. One with a retired store stops when it learns that.
+    #[must_use]
+    pub fn may_vote(&self, member: &RegisteredNode) -> bool {
+        let is_retired = |store| self.retired_stores.contains(&store);
+        member.can_vote && !member.draining && !member.store.is_some_and(is_retired)
+    }
+
     /// Whether a node is draining and has no shards left, so that its process may be stopped.
     #[must_use]
     pub fn is_drained(&self, node: NodeId) -> bool {

@@ -64,7 +64,7 @@ pub struct VoterCandidate {
 }
 
 /// Selects the voters: five if there are enough failure domains for `spread`, else three, else one,
-/// but never fewer than at present.
+/// but never so few that the group no longer tolerates a failure.
 ///
 /// Present voters stay, even while they are not reachable, because to replace a voter after a short
 /// silence costs more than it gains. Only the voters in `silent` may be replaced.
@@ -88,8 +88,8 @@ pub fn select_voters(
         (3.., _) => 3,
         _ => 1,
     };
-    if usable.is_empty() || target < present.len().min(3) {
-        // Fewer voters than at present would make the group weaker, not stronger.
+    if usable.is_empty() || (target < 3 && present.len() >= 3) {
+        // The group would no longer tolerate a failure. One of two voters does not either.
         return present.clone();
     }
     let mut chosen = BTreeSet::new();
@@ -203,6 +203,15 @@ mod tests {
             (5, "e", true),
         ];
         check(&five, &[1, 2, 3], &[], &[1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn drained_voter_leaves_a_group_of_two_but_not_one_of_three() {
+        let (one, two) = ((1, "a", true), (2, "b", true));
+        check(&[one, two], &[1, 2], &[], &[1, 2]);
+        check(&[two], &[1, 2], &[], &[2]);
+        check(&[two], &[1], &[], &[2]);
+        check(&[one, two], &[1, 2, 3], &[], &[1, 2, 3]);
     }
 
     #[test]

@@ -55,7 +55,7 @@ fn drain_without_capacity_is_refused_unless_fewer_copies_are_accepted() {
     let planned = plan(&region, &[1, 2], 1, NodeAction::DrainToFewerCopies).unwrap();
     assert_eq!(planned.steps[1], "shard 1: the replica on eu-1 is removed");
     assert!(
-        planned.notes[1].contains("1 nodes remain"),
+        planned.notes[0].contains("1 nodes remain"),
         "{:?}",
         planned.notes
     );
@@ -157,4 +157,25 @@ fn long_shard_lists_are_abbreviated() {
         "{}",
         format_shards(&all)
     );
+}
+
+#[test]
+fn only_voter_is_not_removed_nor_drained_without_a_successor() {
+    let mut placement = placement(3, &[&[2, 3]]);
+    for (node, member) in &mut placement.nodes {
+        let member = Arc::make_mut(member);
+        (member.can_vote, member.draining) = (*node == NodeId(1), *node == NodeId(1));
+    }
+    let region = |voters: &[u64], global_voters: &[u64]| RegionSnapshot {
+        placement: &placement,
+        voters: voters.iter().copied().map(NodeId).collect(),
+        global_voters: global_voters.iter().copied().map(NodeId).collect(),
+        alive: [1, 2, 3].map(NodeId).into(),
+    };
+    for region in [region(&[1], &[2]), region(&[2], &[1])] {
+        let removal = region.plan(NodeId(1), NodeAction::Remove);
+        check_refused(removal, "eu-1 is the only voter of a Raft group");
+    }
+    let drain = region(&[1], &[1]).plan(NodeId(1), NodeAction::Drain);
+    check_refused(drain, "first start another node with the role `voter`");
 }

@@ -320,12 +320,19 @@ async fn leader_hands_over_its_leadership_without_a_pause() {
     leader.propose(&command(1), TIMEOUT).await.unwrap();
     wait_until_equal(&groups).await;
     let (node, term) = (leader.status().node, leader.status().term);
-    assert!(leader.transfer_leadership().await);
+    assert!(
+        !leader.transfer_leadership(|_| false).await,
+        "no voter is eligible"
+    );
+    assert!(leader.transfer_leadership(|_| true).await);
     let successor = wait_for_leader(&groups).await;
     assert_ne!(successor.status().node, node);
     assert_eq!(successor.status().term, term + 1, "one election was enough");
     successor.propose(&command(2), TIMEOUT).await.unwrap();
-    assert!(!leader.transfer_leadership().await, "it does not lead");
+    assert!(
+        !leader.transfer_leadership(|_| true).await,
+        "it does not lead"
+    );
     wait_until_equal(&groups).await;
 }
 

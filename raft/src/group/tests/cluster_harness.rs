@@ -131,6 +131,7 @@ impl RaftTestCluster {
             retained_entries: 10,
             snapshot_piece_bytes: 100,
             segment_bytes: 32 << 10,
+            is_only_voter_confirmed_by_node: false,
         };
         let network = self.network(node);
         let group = RaftGroup::start(RaftGroupId::Global, node, storage, settings, network)

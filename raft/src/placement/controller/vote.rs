@@ -39,7 +39,7 @@ impl PlacementController {
 
     fn candidates(&self, now_millis: u64) -> Vec<VoterCandidate> {
         let members = self.placement.nodes.values();
-        let eligible = members.filter(|member| member.can_vote && !member.draining);
+        let eligible = members.filter(|member| self.placement.may_vote(member));
         eligible
             .map(|member| VoterCandidate {
                 node: member.node,
