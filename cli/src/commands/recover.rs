@@ -127,8 +127,12 @@ async fn recover_group(
         } else {
             format!("run `atoll recover --region {name}`, then ")
         };
+        let global = match name {
+            "global" => "",
+            _ => "check `atoll recover --group global`, and ",
+        };
         format!(
-            "group {name} is rebuilt on {}; now {next}remove the lost nodes with `atoll node remove`, or their region with \
+            "group {name} is rebuilt on {}; now {next}{global}remove the lost nodes with `atoll node remove`, or their region with \
              `atoll region decommission --accept-loss`",
             group.survivor
         )

@@ -57,8 +57,14 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         None => single_settings(&arguments)?,
     };
     if arguments.print_config {
-        let settings = MemoryBudget::new(&settings, detect_memory_limit()).fill_in(&settings);
-        print!("{}", config::print_with_sources(&settings, &sources));
+        let memory = MemoryBudget::new(&settings, detect_memory_limit());
+        print!(
+            "{}",
+            config::print_with_sources(&memory.fill_in(&settings), &sources)
+        );
+        if settings.node.memory.is_some() {
+            memory.check().map_err(StartError::Setting)?;
+        }
         return Ok(());
     }
     let mut terminate = signal(SignalKind::terminate())?;

@@ -224,15 +224,18 @@ impl BatchWriter<'_> {
             value_region: self.value_region.clone(),
             ..send::build_request(&self.arguments.project, rows, request_id::new_request_id())
         };
+        let (gateways, limits) = (&self.context.gateways, RetryLimits::default());
         let mut last_reason = None;
         let report = |error: &GatewayError| {
             let reason = error.known_reason();
             if last_reason.replace(reason) != Some(reason) {
-                let note = format!("the write is refused and tried again: {error}");
+                let note = format!(
+                    "the write is refused, and tried again for up to {} s: {error}",
+                    limits.total_timeout.as_secs()
+                );
                 self.context.output.print_note(&note);
             }
         };
-        let (gateways, limits) = (&self.context.gateways, RetryLimits::default());
         let response = send::send_and_report(gateways, request, limits, report).await?;
         self.total.add(response, |row| {
             numbers.get(row as usize).copied().unwrap_or_default()

@@ -142,9 +142,10 @@ impl WarningInputs<'_> {
         }
         for (in_sync_nodes, count) in unreachable {
             output.push(format!(
-                "{} without a reachable in-sync replica: start {}, whose disks have the acknowledged data",
+                "{} without a reachable in-sync replica: start {}, whose disks have the acknowledged data. Only if those are lost for good, run `atoll recover --region {}`",
                 count_with_verb(count, "shard"),
-                self.node_names(in_sync_nodes)
+                self.node_names(in_sync_nodes),
+                self.region
             ));
         }
         for (node, count) in without_primary {

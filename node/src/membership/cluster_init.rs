@@ -26,7 +26,7 @@ use tokio::{
         mpsc::{self, error::TrySendError},
         oneshot,
     },
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 use transport::{
     components::Entropy,
@@ -39,6 +39,10 @@ use transport::{
 
 /// How long a seed may take to say whether it belongs to a cluster.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The end of the refusal by a node that cannot compare the settings with its cluster yet.
+const STILL_STARTING: &str = "is still starting; try again when it is ready";
+/// How often such a node is called again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The cluster to initialize.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,8 +103,29 @@ pub enum InitError {
 }
 
 /// Initializes a cluster at the empty node with the peer address `address`. If that node belongs to
-/// an open cluster with these settings, the call succeeds and changes nothing.
+/// an open cluster with these settings, the call succeeds and changes nothing. It waits for such a
+/// node to finish its start, for at most `timeout`.
 pub async fn init(
+    network: &dyn Network,
+    entropy: &dyn Entropy,
+    address: &str,
+    options: &InitOptions,
+    timeout: Duration,
+) -> Result<InitializedCluster, InitError> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match try_init(network, entropy, address, options, timeout).await {
+            Err(InitError::Refused { reason, .. })
+                if reason.ends_with(STILL_STARTING) && Instant::now() < deadline =>
+            {
+                sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn try_init(
     network: &dyn Network,
     entropy: &dyn Entropy,
     address: &str,
@@ -240,9 +265,9 @@ impl PeerCallHandler for InitHandler {
 impl InitHandler {
     fn closed_error(&self) -> PeerHandlerError {
         let reason = match self.me.cluster.cluster() {
-            Some(cluster) => format!(
-                "it already belongs to cluster {cluster} and is still starting; try again when it is ready"
-            ),
+            Some(cluster) => {
+                format!("it already belongs to cluster {cluster} and {STILL_STARTING}")
+            }
             None => "the node is stopping".into(),
         };
         PeerHandlerError(reason)

@@ -18,7 +18,7 @@ use liveness::{Liveness, NodeLiveness};
 use node_info::{NodeInfo, NodeUsage};
 use parking_lot::Mutex;
 use proto::id::{ClusterId, NodeId};
-use raft::placement::RegisteredNode;
+use raft::placement::{Placement, RegisteredNode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -198,7 +198,7 @@ impl GossipDependencies {
                 for (name, text) in usage.to_pairs() {
                     own_state.set(name, text);
                 }
-                read_livenesses(chitchat)
+                read_livenesses(chitchat, &self.region.placement())
             });
             let mut livenesses = read.await;
             for (node, member) in &self.region.placement().nodes {
@@ -225,7 +225,7 @@ impl GossipDependencies {
     ) -> Infallible {
         loop {
             let livenesses = handle
-                .with_chitchat(|chitchat| read_livenesses(chitchat))
+                .with_chitchat(|chitchat| read_livenesses(chitchat, &self.region.placement()))
                 .await;
             let is_silent = |node| {
                 livenesses
@@ -248,9 +248,10 @@ impl GossipDependencies {
     }
 }
 
-/// Reads the liveness of each node. If chitchat knows several process runs of a node, the one that
-/// is alive counts, or else the latest one.
-fn read_livenesses(chitchat: &Chitchat) -> BTreeMap<NodeId, NodeLiveness> {
+/// Reads the liveness of each node. If chitchat knows several process runs of a node, one that is
+/// alive counts, then the registered one, then the latest one. A later one may have been started from
+/// a copy of the data directory.
+fn read_livenesses(chitchat: &Chitchat, placement: &Placement) -> BTreeMap<NodeId, NodeLiveness> {
     let alive_ids: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
     let mut livenesses: BTreeMap<NodeId, NodeLiveness> = BTreeMap::new();
     // The process runs of a node are in the order of their start.
@@ -258,21 +259,18 @@ fn read_livenesses(chitchat: &Chitchat) -> BTreeMap<NodeId, NodeLiveness> {
         let Ok(node) = id.node_id.parse() else {
             continue;
         };
-        let is_alive = alive_ids.contains(id);
-        if !is_alive
-            && livenesses
-                .get(&node)
-                .is_some_and(|liveness| liveness.is_alive)
-        {
-            continue;
-        }
         let liveness = NodeLiveness {
-            is_alive,
+            is_alive: alive_ids.contains(id),
             alive_at_micros: None,
             known_since_micros: 0,
             info: Arc::new(NodeInfo::from_pairs(|name| state.get(name))),
         };
-        livenesses.insert(node, liveness);
+        let registered = placement.nodes.get(&node).map(|member| member.process_run);
+        let rank = |run: &NodeLiveness| (run.is_alive, Some(run.info.process_run) == registered);
+        let earlier = livenesses.get(&node);
+        if earlier.is_none_or(|earlier| rank(earlier) <= rank(&liveness)) {
+            livenesses.insert(node, liveness);
+        }
     }
     livenesses
 }

@@ -187,7 +187,7 @@ fn warnings_name_what_lost_nodes_affect() {
         group(&[1, 2, 3], true),
         &[1],
         &[
-            "1 shard is without a reachable in-sync replica: start eu-3, whose disks have the acknowledged data",
+            "1 shard is without a reachable in-sync replica: start eu-3, whose disks have the acknowledged data. Only if those are lost for good, run `atoll recover --region eu`",
             "1 shard is without a reachable primary: eu-2 does not answer, and writes are delayed until another replica is promoted",
             "region eu: eu-2, eu-3 of its 3 voters cannot be reached; if one more fails, no primary is replaced",
             "eu-2, eu-3 are not reachable",
