@@ -39,11 +39,15 @@ impl OtherUser {
             .runtime
             .block_on(self.admin.create_topics(&topics, &options));
         results.unwrap().remove(0).unwrap();
-        // The broker lists a partition before it has opened its log.
+        // The broker lists a partition before it has opened its log. Each attempt has its own client,
+        // so that it cannot depend on metadata from before the topic existed.
         wait_for("the offsets of the new topic", || {
-            let client = self.admin.inner();
-            client
-                .fetch_watermarks(name, 0, Duration::from_secs(5))
+            let producer: BaseProducer = self.config.create().unwrap();
+            let offsets = producer
+                .client()
+                .fetch_watermarks(name, 0, Duration::from_secs(5));
+            offsets
+                .inspect_err(|error| println!("{name}: {error}"))
                 .ok()
         });
     }
