@@ -93,7 +93,11 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
     let snapshot = cluster.snapshot_volume(1);
     // The node may have left in-sync sets while it was suspended.
     cluster.wait_until_balanced();
-    write(&cluster, 0, ROWS / 2..ROWS);
+    // The warning below needs a commit point, which a secondary learns with the next write and stores
+    // with the one after it.
+    for _ in 0..3 {
+        write(&cluster, 0, ROWS / 2..ROWS);
+    }
     cut_power(&mut cluster);
     cluster.restore_volume(1, &snapshot);
 
