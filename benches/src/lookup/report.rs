@@ -15,6 +15,7 @@ use crate::{
     server_process::ServerProcess,
 };
 use std::{path::Path, time::Duration};
+use test_harness::process::build_atoll;
 use tokio::runtime::Runtime;
 
 /// Many short rounds, because the speed of a shared machine changes from second to second.
@@ -29,6 +30,8 @@ const NULL_SERVER: &str = "gRPC server that returns the same bytes";
 const NULL_SERVER_500: &str = "the same server, 1 + 500 rows";
 const ATOLL: &str = "Atoll, gRPC";
 const WRITES: &str = "Atoll, durable write, each row";
+const BASELINE: [&str; 2] = ["baseline, gRPC", "baseline, durable write, each row"];
+const THIS_BUILD: [&str; 2] = ["this build, gRPC", "this build, durable write, each row"];
 const REDIS: &str = "Redis, MGET of packed rows";
 
 /// How much is measured.
@@ -99,19 +102,20 @@ pub fn measure(
         comparison.add_other_lookups(&node, &data)?;
     }
     let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
-    if scope == ReportScope::Full || baseline.is_some() {
+    if scope == ReportScope::Full {
         comparison.add(
             WRITES,
             LoadGenerator::Writes(writes.clone()),
             vec![node.id()],
             None,
         );
-    }
-    if scope == ReportScope::Full {
         comparison.add_writes_to_few_shards()?;
     }
     if let Some(program) = baseline {
-        comparison.add_baseline(program)?;
+        // `node` above runs in this program, so both builds are started as programs of their own.
+        let this_build = build_atoll(&["--package", "cli", "--package", "benches"])?;
+        comparison.add_program(program, BASELINE, [None; 2])?;
+        comparison.add_program(&this_build, THIS_BUILD, BASELINE.map(Some))?;
     }
     if scope == ReportScope::Quick {
         return comparison.run(duration);
@@ -203,8 +207,13 @@ impl Comparison<'_> {
     }
 
     /// Adds the lookups and the writes of a node that runs `program`.
-    fn add_baseline(&mut self, program: &Path) -> anyhow::Result<()> {
-        let node = ServerProcess::single_node(program, &self.folder.join("baseline"))?;
+    fn add_program(
+        &mut self,
+        program: &Path,
+        names: [&'static str; 2],
+        references: [Option<&'static str>; 2],
+    ) -> anyhow::Result<()> {
+        let node = ServerProcess::single_node(program, &self.folder.join(names[0]))?;
         let data = self.runtime.block_on(Dataset::load(node.address()))?;
         let lookups = self.connect(&node, data.build_requests(RequestForm::Sdk))?;
         dataset::check_response(&self.runtime.block_on(lookups.call_once())?)?;
@@ -213,16 +222,16 @@ impl Comparison<'_> {
             .block_on(ArticleWriteLoad::new(node.address(), &data))?;
         let processes = read_children(node.id())?;
         self.add(
-            "baseline, gRPC",
+            names[0],
             LoadGenerator::Grpc(lookups),
             processes.clone(),
-            Some(ATOLL),
+            references[0],
         );
         self.add(
-            "baseline, durable write, each row",
+            names[1],
             LoadGenerator::Writes(writes),
             processes,
-            Some(WRITES),
+            references[1],
         );
         self.servers.push(node);
         Ok(())
