@@ -41,6 +41,15 @@ pub(crate) struct SegmentLifecycle {
     /// group is durable, the segment is not deleted: a restart would need its entries to restore
     /// the applied watermarks.
     pub(crate) covered_by_group: Option<u64>,
+    /// What compaction found when it last examined the segment. Reset when any segment is deleted.
+    pub(crate) retained: RetainedTombstones,
+}
+
+/// Tombstones that have left the index, but still hide dead records of other segments from a restart.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct RetainedTombstones {
+    pub(crate) rows: u64,
+    pub(crate) bytes: u64,
 }
 
 impl TrackedSegment {

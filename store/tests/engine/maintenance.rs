@@ -86,6 +86,60 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
     );
 }
 
+/// Overwrites one row until all earlier entries can be compacted. Then compacts until nothing is left
+/// to do, and checks that this stays so.
+fn compact_earlier_entries(store: &Store, writer: &mut StoreWriter) {
+    for n in 0..60 {
+        write(writer, SHARD, &[large_row(200, n)]);
+    }
+    run_maintenance(store, writer);
+    assert!((0..3).all(|_| store.compact_step(1 << 20).unwrap().is_idle));
+}
+
+fn base_segment_bytes(disk: &FaultDisk) -> Vec<u64> {
+    let files = disk.files().into_iter();
+    let bases = files.filter(|(name, _)| name.ends_with(".base"));
+    bases.map(|(_, bytes)| bytes).collect()
+}
+
+#[test]
+fn tiny_base_segment_is_copied_only_together_with_other_segments() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    for key in [1, 2] {
+        write(&mut writer, SHARD, &[put(key, 7)]);
+        compact_earlier_entries(&store, &mut writer);
+        assert_eq!(base_segment_bytes(&disk).len(), 1);
+    }
+    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2]), [found(7); 2]);
+}
+
+#[test]
+fn tombstones_that_must_stay_are_copied_once_and_leave_with_the_rows_that_they_hide() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer) = store_with_deleted_row(&disk);
+    for first in (1_000..4_000).step_by(100) {
+        let tombstones: Vec<_> = (first..first + 100).map(|key| tombstone(key, 1)).collect();
+        write(&mut writer, SHARD, &tombstones);
+    }
+    let end = writer.log_end(SHARD).position;
+    raise_tombstone_watermark(&mut writer, SHARD, hlc_at(end));
+    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    assert_eq!(sweep_round(&store), 3_001);
+    compact_earlier_entries(&store, &mut writer);
+    let base_bytes = || base_segment_bytes(&disk).iter().sum::<u64>();
+    assert!(base_bytes() > 2 * settings().segment_bytes);
+
+    // Now the segment with the deleted row has no live one.
+    for key in 100..119 {
+        write(&mut writer, SHARD, &[put(key, 2)]);
+    }
+    compact_earlier_entries(&store, &mut writer);
+    assert!(base_bytes() < 20_000, "{:?}", base_segment_bytes(&disk));
+    disk.crash();
+    assert_eq!(read(&open(&disk).0, SHARD, 1), MISSING);
+}
+
 #[test]
 fn restart_with_corrupt_hint_files_shows_the_same_rows() {
     let disk = FaultDisk::new(1);

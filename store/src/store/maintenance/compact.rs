@@ -1,9 +1,16 @@
 //! Compaction copies the live rows of segments that are more than 20 % dead to base segments. The
 //! rows are sorted by hash and keep their log positions. The index points at the copies once they
 //! are durable.
+//!
+//! Each job frees something. Otherwise its result would be the next job's input, without end.
 
 use super::{BaseSegmentWriter, MaintenanceError, MaintenanceState};
-use crate::{hint::HintRow, index::index_order, segment_table::TrackedSegment, store::Store};
+use crate::{
+    hint::HintRow,
+    index::index_order,
+    segment_table::{RetainedTombstones, TrackedSegment},
+    store::Store,
+};
 use proto::id::{Position, ShardId};
 use std::{
     collections::BTreeMap,
@@ -151,7 +158,21 @@ impl Store {
         has_dead_rows && Duration::from_millis(age) > self.settings.erase_within / 2
     }
 
-    /// Selects segments to compact until their live rows fill a new segment.
+    /// Whether compacting this segment alone would gain anything. A copy of a small base segment has
+    /// the same headers, and so the same small fraction of live bytes.
+    fn justifies_job(&self, tracked: &TrackedSegment) -> bool {
+        let has_enough_dead_rows = || {
+            let lifecycle = tracked.lifecycle.lock();
+            let needed_bytes = tracked.live_bytes() + lifecycle.retained.bytes;
+            lifecycle.hint.as_ref().is_some_and(|hint| {
+                needed_bytes as f64 <= COMPACTION_LIVE_FRACTION * hint.summary.row_bytes as f64
+            })
+        };
+        !tracked.is_base || has_enough_dead_rows() || self.is_overdue(tracked)
+    }
+
+    /// Selects segments to compact until their live rows fill a new segment. Segments that justify no
+    /// job of their own are added to one that has space left.
     fn plan_compaction(&self, maintenance: &MaintenanceState) -> io::Result<Option<CompactionJob>> {
         let last_group = self.progress.appended_group.load(Ordering::Acquire);
         let all = self.segments.all();
@@ -161,19 +182,18 @@ impl Store {
                 .iter()
                 .any(|(compacted, _)| Arc::ptr_eq(compacted, tracked))
         };
+        let score = |tracked: &TrackedSegment| {
+            compaction_score(tracked, last_group)
+                .or_else(|| self.is_overdue(tracked).then_some(0.0))
+        };
         let mut candidates: Vec<(f64, Arc<TrackedSegment>)> = all
             .iter()
-            .filter_map(|tracked| {
-                let score = compaction_score(tracked, last_group)
-                    .or_else(|| self.is_overdue(tracked).then_some(0.0));
-                Some((score?, Arc::clone(tracked)))
-            })
+            .filter_map(|tracked| Some((score(tracked)?, Arc::clone(tracked))))
             .filter(|(_, tracked)| !is_compacted(tracked) && self.is_deletable(tracked))
             .collect();
-        candidates.sort_by(|a, b| {
-            b.0.total_cmp(&a.0)
-                .then(a.1.segment.id.cmp(&b.1.segment.id))
-        });
+        // Both sorts are stable, so the oldest of equal segments comes first.
+        candidates.sort_by(|a, b| b.0.total_cmp(&a.0));
+        candidates.sort_by_cached_key(|(_, tracked)| !self.justifies_job(tracked));
         let mut job = CompactionJob {
             victims: Vec::new(),
             created_after_group: last_group,
@@ -182,14 +202,23 @@ impl Store {
             next_row: 0,
             output: None,
         };
-        let mut live_bytes = 0;
+        let mut job_bytes = 0;
         for (_, tracked) in candidates.into_iter().take(MAX_VICTIMS) {
-            if live_bytes > 0 && live_bytes + tracked.live_bytes() > self.settings.segment_bytes {
+            let is_useful = || {
+                self.justifies_job(&tracked) || !job.victims.is_empty() && score(&tracked).is_some()
+            };
+            let fits = |bytes| job_bytes == 0 || job_bytes + bytes <= self.settings.segment_bytes;
+            if !is_useful() || !fits(tracked.live_bytes()) {
                 break;
             }
-            live_bytes += tracked.live_bytes();
-            self.collect_rows_to_copy(&tracked, &all, &mut job.rows)?;
-            job.victims.push(tracked);
+            // Only this shows how many of its dead rows are tombstones that must stay.
+            let rows = self.find_rows_to_copy(&tracked, &all)?;
+            let bytes = rows.iter().map(|row| row.location.length() as u64).sum();
+            if is_useful() && fits(bytes) {
+                job_bytes += bytes;
+                job.rows.extend(rows);
+                job.victims.push(tracked);
+            }
         }
         job.last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
         job.rows
@@ -197,14 +226,16 @@ impl Store {
         Ok((!job.victims.is_empty()).then_some(job))
     }
 
-    /// Collects the rows that must be copied before `victim` is deleted: rows that the index points
-    /// at, and tombstones that prevent a restart from loading an older record of their key.
-    fn collect_rows_to_copy(
+    /// Finds the rows that must be copied before `victim` is deleted: rows that the index points
+    /// at, and tombstones that prevent a restart from loading an older record of their key. It
+    /// records the latter in a base segment.
+    fn find_rows_to_copy(
         &self,
         victim: &Arc<TrackedSegment>,
         segments: &[Arc<TrackedSegment>],
-        rows_to_copy: &mut Vec<HintRow>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Vec<HintRow>> {
+        let mut rows_to_copy = Vec::new();
+        let mut retained = RetainedTombstones::default();
         let hint = victim
             .lifecycle
             .lock()
@@ -238,12 +269,19 @@ impl Store {
                     && has_older_dead_record
                     && !was_reset_later
                     && !has_row_in_index();
+                if hides_older_record {
+                    retained.rows += 1;
+                    retained.bytes += row.location.length() as u64;
+                }
                 if guard.index.has_row_at(row.hash, row.location) || hides_older_record {
                     rows_to_copy.push(row);
                 }
             }
         }
-        Ok(())
+        if victim.is_base {
+            victim.lifecycle.lock().retained = retained;
+        }
+        Ok(rows_to_copy)
     }
 
     fn copy_rows(&self, job: &mut CompactionJob, budget_bytes: u64) -> io::Result<u64> {
@@ -282,14 +320,16 @@ fn compaction_score(tracked: &TrackedSegment, last_group: u64) -> Option<f64> {
     if lifecycle.hint.is_none() || tracked.is_damaged() {
         return None;
     }
-    let live_fraction = tracked.live_bytes() as f64 / tracked.segment.size_bytes() as f64;
+    let needed_bytes = tracked.live_bytes() + lifecycle.retained.bytes;
+    let live_fraction = needed_bytes as f64 / tracked.segment.size_bytes() as f64;
     let age = last_group.saturating_sub(lifecycle.last_group) as f64 + 1.0;
     (live_fraction < COMPACTION_LIVE_FRACTION)
         .then(|| (1.0 - live_fraction) * age / (1.0 + live_fraction))
 }
 
 /// For each shard, the smallest position in the other segments with dead records. A restart could
-/// load such a record if no tombstone hid it.
+/// load such a record if no tombstone hid it. Retained tombstones need no hiding; if they counted,
+/// those of two segments would retain each other.
 fn oldest_dead_positions(
     victim: &Arc<TrackedSegment>,
     segments: &[Arc<TrackedSegment>],
@@ -310,7 +350,7 @@ fn oldest_dead_positions(
                 .iter()
                 .map(|section| u64::from(section.row_count))
                 .sum();
-            if rows > tracked.live_rows() {
+            if rows > tracked.live_rows() + lifecycle.retained.rows {
                 hint.sections
                     .iter()
                     .filter(|section| section.row_count > 0)

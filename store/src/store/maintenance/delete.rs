@@ -1,7 +1,12 @@
 //! Deletes segments that have no live rows and whose entries nobody needs, and creates spare files.
 
 use super::{MaintenanceError, MaintenanceState};
-use crate::{config::window_start, hint::hint_path, segment_table::TrackedSegment, store::Store};
+use crate::{
+    config::window_start,
+    hint::hint_path,
+    segment_table::{RetainedTombstones, TrackedSegment},
+    store::Store,
+};
 use proto::hlc::Hlc;
 use std::{
     io,
@@ -55,6 +60,12 @@ impl Store {
             }
         }
         maintenance.compacted = retained;
+        if freed_bytes > 0 {
+            // The records that these tombstones hid may be deleted now.
+            for tracked in self.segments.all() {
+                tracked.lifecycle.lock().retained = RetainedTombstones::default();
+            }
+        }
         Ok(freed_bytes)
     }
 
