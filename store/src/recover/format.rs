@@ -9,7 +9,8 @@ use crate::{
 /// - 2: shard states contain stream starts, and shards may have a snapshot attachment.
 /// - 3: the store's id is stored in a file and in the headers of segments.
 /// - 4: a manifest lists the segments. An earlier release would delete segments that stay listed.
-const FORMAT: u32 = 4;
+/// - 5: the manifest has a checksum, which an earlier release would not update.
+const FORMAT: u32 = 5;
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "atoll store ";
 

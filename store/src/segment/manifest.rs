@@ -8,6 +8,9 @@
 //! One more empty file, `manifest-sum-CHECKSUM-ID`, has a checksum of the list in its name. It
 //! reveals segments that were lost together with their entries, as in a copy that was made during a
 //! compaction. While an entry changes, the checksum leaves out that `ID`; otherwise `ID` is 0.
+//!
+//! Such a copy may miss the checksum too, which is renamed meanwhile. The empty file `manifest-v2` never
+//! changes, and tells this case from a manifest of the first version, which had no checksum.
 
 use super::SegmentId;
 use crate::disk::{Disk, is_resource_exhausted};
@@ -16,6 +19,7 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 const PREFIX: &str = "manifest-";
 const CHECKSUM_PREFIX: &str = "manifest-sum-";
+const VERSION_FILE: &str = "manifest-v2";
 /// No segment has this id.
 const NO_SEGMENT: SegmentId = SegmentId(0);
 
@@ -40,6 +44,7 @@ struct ManifestFiles {
     listed: BTreeSet<SegmentId>,
     /// The names of the files with a checksum. Only a copy has several.
     checksums: Vec<String>,
+    has_version_file: bool,
 }
 
 impl ManifestFiles {
@@ -80,10 +85,12 @@ impl Manifest {
         let mut names = self.disk.list(&self.folder)?;
         let ids = names.iter().filter_map(|name| name.strip_prefix(PREFIX));
         let listed = ids.filter_map(parse_id).collect();
+        let has_version_file = names.iter().any(|name| name == VERSION_FILE);
         names.retain(|name| name.starts_with(CHECKSUM_PREFIX));
         Ok(ManifestFiles {
             listed,
             checksums: names,
+            has_version_file,
         })
     }
 
@@ -91,9 +98,10 @@ impl Manifest {
     pub(super) fn reconcile(&self, existing: &BTreeSet<SegmentId>) -> io::Result<()> {
         let files = self.read_files()?;
         let listed = &files.listed;
-        let is_new = listed.is_empty() && files.checksums.is_empty();
-        let is_complete =
-            is_new || files.has_checksum_of(listed) || files.has_checksum_of(&(listed | existing));
+        let is_unchecked = !files.has_version_file && files.checksums.is_empty();
+        let is_complete = is_unchecked
+            || files.has_checksum_of(listed)
+            || files.has_checksum_of(&(listed | existing));
         *self.losses.lock() = ManifestLosses {
             segments: listed.difference(existing).copied().collect(),
             has_wrong_checksum: !is_complete,
@@ -103,7 +111,16 @@ impl Manifest {
 
     /// Lists a segment whose file is durable. If no file can be created, the next start lists it.
     pub(crate) fn add(&self, id: SegmentId) -> io::Result<()> {
-        match self.change(id, |path| self.disk.create(path, 0).map(drop)) {
+        let create = |path: &str| {
+            self.disk.create(path, 0)?;
+            // A checksum is durable by now.
+            if !self.read_files()?.has_version_file {
+                self.disk
+                    .create(&format!("{}/{VERSION_FILE}", self.folder), 0)?;
+            }
+            Ok(())
+        };
+        match self.change(id, create) {
             Err(error) if is_resource_exhausted(&error) => Ok(()),
             result => result,
         }

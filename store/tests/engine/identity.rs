@@ -311,3 +311,23 @@ fn segment_that_was_lost_with_its_manifest_entry_is_noticed_until_the_log_contin
     disk.kill_process();
     assert!(!has_missing_segments());
 }
+
+#[test]
+fn manifest_needs_a_checksum_only_once_it_has_had_one() {
+    let disk = FaultDisk::new(1);
+    let is_incomplete_without = |prefixes: &[&str]| {
+        write(&mut open(&disk).1, SHARD, &[put(1, 10)]);
+        disk.kill_process();
+        for prefix in prefixes {
+            let names = disk.list("store").unwrap();
+            let name = names.iter().find(|name| name.starts_with(prefix)).unwrap();
+            disk.delete(&format!("store/{name}")).unwrap();
+        }
+        let is_incomplete = open(&disk).0.has_missing_segments();
+        disk.kill_process();
+        is_incomplete
+    };
+    // The files of format 4.
+    assert!(!is_incomplete_without(&["manifest-sum-", "manifest-v2"]));
+    assert!(is_incomplete_without(&["manifest-sum-"]));
+}
