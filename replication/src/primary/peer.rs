@@ -8,7 +8,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{Position, ProcessRunId, ReplicaId},
+    id::{LogPosition, Position, ProcessRunId, ReplicaId},
 };
 use std::collections::VecDeque;
 
@@ -84,7 +84,7 @@ pub(super) struct Peer {
     behind_since: Option<MonotonicMicros>,
     /// A recent commit point that a joining peer has to reach, and when it was set.
     pub(super) join_target: Option<(Position, MonotonicMicros)>,
-    in_flight: VecDeque<(Position, usize)>,
+    in_flight: VecDeque<(LogPosition, usize)>,
     last_rewind: Option<(Position, MonotonicMicros)>,
 }
 
@@ -212,8 +212,8 @@ impl Peer {
             self.behind_since = self.behind_since.map(|_| now);
         }
         self.next = self.next.max(self.durable.next());
-        while let Some((position, bytes)) = self.in_flight.front().copied() {
-            if position > self.durable {
+        while let Some((sent, bytes)) = self.in_flight.front().copied() {
+            if sent.position > self.durable {
                 break;
             }
             budget.remove_in_flight(self.member.node, bytes);
@@ -233,13 +233,18 @@ impl Peer {
     /// Records that an entry of `bytes` bytes was sent.
     pub(super) fn record_sent(
         &mut self,
-        position: Position,
+        sent: LogPosition,
         bytes: usize,
         budget: &mut InFlightBudget,
     ) {
-        self.in_flight.push_back((position, bytes));
-        self.next = position.next();
+        self.in_flight.push_back((sent, bytes));
+        self.next = sent.position.next();
         budget.add_in_flight(self.member.node, bytes);
+    }
+
+    /// The last entry that was sent, unless the peer has acknowledged it.
+    pub(super) fn last_in_flight(&self) -> Option<LogPosition> {
+        self.in_flight.back().map(|(sent, _)| *sent)
     }
 
     /// Continues sending from `resume_from`. Returns false if it did so a moment ago, because

@@ -180,7 +180,7 @@ fn send_entries(
         return;
     };
     for entry in &entries {
-        peer.record_sent(entry.header().position, entry.bytes().len(), ctx.budget);
+        peer.record_sent(entry.log_position(), entry.bytes().len(), ctx.budget);
     }
     send_append_request(core, peer, previous, entries, last_complete_round, effects);
 }
@@ -194,10 +194,15 @@ pub(super) fn send_progress(
     effects: &mut Vec<ReplicaEffect>,
 ) {
     let position = Position(peer.next.0 - 1);
+    let in_log = core
+        .log
+        .epoch_at(position)
+        .map(|epoch| LogPosition { epoch, position });
+    // The log in memory begins at the commit point. A peer that is further behind must notice lost
+    // entries too: they count as in flight until it does, and may block all shards of its node.
     if peer.transfer_mode == TransferMode::Streaming
-        && let Some(epoch) = core.log.epoch_at(position)
+        && let Some(previous) = in_log.or_else(|| peer.last_in_flight())
     {
-        let previous = LogPosition { epoch, position };
         send_append_request(
             core,
             peer,

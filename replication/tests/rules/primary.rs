@@ -10,6 +10,7 @@ use proto::{
 };
 use replication::{
     ReadLogResponse, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaRole,
+    limits::MAX_IN_FLIGHT_BYTES,
     message::ReplicaMessageBody,
     write::{PreparedRow, WriteOrder},
 };
@@ -170,6 +171,48 @@ fn lagging_peer_receives_committed_and_uncommitted_entries() {
 }
 
 #[test]
+fn lagging_peer_that_lost_all_entries_in_flight_receives_them_again() {
+    let mut harness = primary(0, &[1]);
+    harness.complete_syncs();
+    let mut log = Vec::new();
+    for number in 0..40 {
+        let mut large = write(2, request_id(number), 1, 1);
+        large.rows[0].records = [padded_row(MAX_IN_FLIGHT_BYTES / 32)].into_iter().collect();
+        for effect in harness.step(ReplicaEvent::Write(large)) {
+            if let ReplicaEffect::Append { entry, .. } = effect {
+                log.push(entry);
+            }
+        }
+        harness.complete_syncs();
+    }
+    // The peer was frozen, and a full queue has dropped all of that. Commits did not wait for it.
+    assert!(harness.budget.in_flight_bytes(NodeId(2)) >= MAX_IN_FLIGHT_BYTES);
+    assert_eq!(
+        harness.replica.committed(),
+        log.last().unwrap().log_position()
+    );
+
+    let effects = harness.advance_time(250);
+    let heartbeats = append_requests(&effects, 2);
+    let previous = heartbeats
+        .first()
+        .expect("the peer can notice the gap")
+        .previous;
+    assert!(log.iter().any(|entry| entry.log_position() == previous));
+    let effects = harness.mismatch(2, 2, 0, 1);
+    assert!(
+        matches!(
+            effects[..],
+            [ReplicaEffect::ReadLog {
+                from: Position(1),
+                ..
+            }]
+        ),
+        "{effects:?}"
+    );
+}
+
+#[test]
 fn response_to_an_earlier_read_of_the_log_is_ignored() {
     let mut harness = primary(2, &[1]);
     harness.complete_syncs();
@@ -270,7 +313,7 @@ fn bytes_in_flight_to_one_peer_are_limited() {
             .map(|entry| entry.bytes().len())
             .sum::<usize>();
     }
-    let limit = replication::limits::MAX_IN_FLIGHT_BYTES;
+    let limit = MAX_IN_FLIGHT_BYTES;
     assert!((limit..limit + (2 << 20)).contains(&sent), "{sent}");
     let epoch_entry_bytes = HEADER_BYTES;
     assert_eq!(
