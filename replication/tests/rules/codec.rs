@@ -73,6 +73,27 @@ fn messages() -> Vec<ReplicaMessage> {
     bodies.map(|body| ReplicaMessage { fence, body }).into()
 }
 
+/// All copies of `bytes` in which one bit differs.
+fn flip_each_bit(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    (0..8 * bytes.len()).map(|bit| {
+        let mut damaged = bytes.to_vec();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        damaged
+    })
+}
+
+#[test]
+fn damaged_message_is_rejected_or_is_another_valid_one() {
+    for bytes in messages().iter().map(encode_message) {
+        for message in flip_each_bit(&bytes).flat_map(|bytes| decode_message(&bytes.into())) {
+            assert_eq!(
+                decode_message(&encode_message(&message).into()),
+                Ok(message)
+            );
+        }
+    }
+}
+
 #[test]
 fn messages_round_trip_and_truncated_ones_are_rejected() {
     for message in messages() {
@@ -129,6 +150,9 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
     assert_eq!(decode_checkpoint(&bytes), Ok(base));
     for end in 0..bytes.len() {
         assert!(decode_checkpoint(&bytes[..end]).is_err(), "at {end}");
+    }
+    for other in flip_each_bit(&bytes).flat_map(|bytes| decode_checkpoint(&bytes)) {
+        assert_eq!(decode_checkpoint(&encode_checkpoint(&other)), Ok(other));
     }
 }
 

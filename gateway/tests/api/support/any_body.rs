@@ -1,16 +1,15 @@
 //! Checks that hold for every body of a request. The fuzz targets use them too.
 
+// The fuzz targets cannot depend on `test-harness`, which would build a Kafka client for them.
+#[path = "../../../../test-harness/src/bytes_codec.rs"]
+mod bytes_codec;
+
 use super::{GatewayHarness, catalog};
 use axum::http::uri::PathAndQuery;
-use bytes::{Buf as _, BufMut as _};
+use bytes_codec::BytesCodec;
 use gateway::{FeastCompatibility, FeastConfig};
 use serde_json::{Value, json};
-use tonic::{
-    Code, Request, Status,
-    client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    transport::Channel,
-};
+use tonic::{Code, Request, client::Grpc, transport::Channel};
 
 /// The paths that take JSON, each with a valid body.
 pub const JSON_BODIES: [(&str, &str); 6] = [
@@ -61,45 +60,6 @@ pub async fn check_json(harness: &GatewayHarness, path: &str, body: &str) -> boo
     status < 400
 }
 
-/// A codec that sends bytes unchanged and drops the response.
-#[derive(Clone, Copy, Default)]
-struct RawCodec;
-
-impl Codec for RawCodec {
-    type Encode = Vec<u8>;
-    type Decode = ();
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for RawCodec {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&message);
-        Ok(())
-    }
-}
-
-impl Decoder for RawCodec {
-    type Item = ();
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<()>, Status> {
-        buffer.advance(buffer.remaining());
-        Ok(Some(()))
-    }
-}
-
 /// Calls a method with these bytes, and checks that they are accepted or refused with a reason.
 /// Returns whether they were accepted.
 pub async fn check_grpc(client: &mut Grpc<Channel>, method: &str, message: &[u8]) -> bool {
@@ -107,7 +67,7 @@ pub async fn check_grpc(client: &mut Grpc<Channel>, method: &str, message: &[u8]
     let path = format!("/atoll.v1.FeatureService/{method}");
     let path = PathAndQuery::from_maybe_shared(path).unwrap();
     let Err(status) = client
-        .unary(Request::new(message.to_vec()), path, RawCodec)
+        .unary(Request::new(message.to_vec().into()), path, BytesCodec)
         .await
     else {
         return true;
