@@ -135,6 +135,41 @@ fn init_is_refused_if_a_seed_belongs_to_a_cluster_that_the_node_cannot_join() {
 }
 
 #[test]
+fn init_at_all_nodes_at_once_creates_one_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = [0, 1, 2]
+        .map(|index| NodeProcess::new(index, NodeHost::loopback(), folder.path()).unwrap());
+    let seeds = nodes.each_ref().map(NodeProcess::peer_address);
+    for node in &mut nodes {
+        node.spawn(&atoll(), &build_node_config(node, &seeds))
+            .unwrap();
+        wait_for("the node to wait for a cluster", || {
+            node.not_ready_reason()
+                .unwrap()?
+                .contains("atoll init")
+                .then_some(())
+        });
+    }
+    let init_at = |address: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        init(folder.path(), &build_cluster_config(&SINGLE_NODE), address).stdout
+    };
+    let outputs = thread::scope(|scope| {
+        let calls = seeds.each_ref().map(|seed| scope.spawn(|| init_at(seed)));
+        calls.map(|call| call.join().unwrap())
+    });
+    let created = outputs
+        .iter()
+        .filter(|output| output.contains("initialized cluster"));
+    assert_eq!(created.count(), 1, "{outputs:?}");
+    for node in &mut nodes {
+        wait_for("the node to join", || {
+            node.not_ready_reason().unwrap().is_none().then_some(())
+        });
+    }
+}
+
+#[test]
 fn invalid_cluster_config_initializes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = NodeProcess::new(0, NodeHost::loopback(), folder.path()).unwrap();

@@ -16,7 +16,7 @@ mod single_call;
 pub use context::{ClusterMembership, LocalNode, NonMember, PeerCallError, PeerHandler};
 pub use frame::{Hello, PeerHandlerError, TrafficClass};
 pub use mesh::Mesh;
-pub use server::serve;
+pub use server::{INITIALIZING, serve};
 pub use single_call::{ClusterProbeOutcome, SingleCallError, call_address, probe_cluster};
 
 #[cfg(test)]

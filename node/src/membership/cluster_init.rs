@@ -32,8 +32,8 @@ use transport::{
     components::Entropy,
     network::Network,
     peer::{
-        ClusterMembership, ClusterProbeOutcome, LocalNode, PeerCallError, PeerHandlerError,
-        SingleCallError, call_address, probe_cluster,
+        ClusterMembership, ClusterProbeOutcome, INITIALIZING, LocalNode, PeerCallError,
+        PeerHandlerError, SingleCallError, call_address, probe_cluster,
     },
 };
 
@@ -41,7 +41,7 @@ use transport::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The end of the refusal by a node that cannot compare the settings with its cluster yet.
 const STILL_STARTING: &str = "is still starting; try again when it is ready";
-/// How often such a node is called again.
+/// The unit of the pause before such a node is called again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The cluster to initialize.
@@ -104,7 +104,7 @@ pub enum InitError {
 
 /// Initializes a cluster at the empty node with the peer address `address`. If that node belongs to
 /// an open cluster with these settings, the call succeeds and changes nothing. It waits for such a
-/// node to finish its start, for at most `timeout`.
+/// node to finish its start, and for other calls at the node or its seeds, for at most `timeout`.
 pub async fn init(
     network: &dyn Network,
     entropy: &dyn Entropy,
@@ -116,9 +116,11 @@ pub async fn init(
     loop {
         match try_init(network, entropy, address, options, timeout).await {
             Err(InitError::Refused { reason, .. })
-                if reason.ends_with(STILL_STARTING) && Instant::now() < deadline =>
+                if (reason.ends_with(STILL_STARTING) || reason.contains(INITIALIZING))
+                    && Instant::now() < deadline =>
             {
-                sleep(RETRY_INTERVAL).await;
+                // Calls that have refused each other must not meet again.
+                sleep(RETRY_INTERVAL * (1 + entropy.id() % 10) as u32).await;
             }
             result => return result,
         }
@@ -245,11 +247,7 @@ impl PeerCallHandler for InitHandler {
         let (reply, response) = oneshot::channel();
         match self.requests.try_send(InitRequest { options, reply }) {
             Ok(()) => {}
-            Err(TrySendError::Full(_)) => {
-                let reason =
-                    "another `atoll init` is in progress; run `atoll status` to see its result";
-                return Err(PeerHandlerError(reason.into()));
-            }
+            Err(TrySendError::Full(_)) => return Err(PeerHandlerError(INITIALIZING.into())),
             Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
         }
         let cluster = response

@@ -9,7 +9,10 @@ use parking_lot::Mutex;
 use proto::id::{ClusterId, NodeId, ProcessRunId};
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::runtime::Handle;
 
@@ -91,18 +94,34 @@ pub struct LocalNode {
 /// The cluster to which this node belongs: none at first, then always the same one. Clones share
 /// their state.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterMembership(Arc<OnceLock<ClusterId>>);
+pub struct ClusterMembership {
+    cluster: Arc<OnceLock<ClusterId>>,
+    is_initializing: Arc<AtomicBool>,
+}
 
 impl ClusterMembership {
     /// Records that the node belongs to `cluster`. A second call has no effect.
     pub fn join(&self, cluster: ClusterId) {
-        let _ = self.0.set(cluster);
+        let _ = self.cluster.set(cluster);
     }
 
     /// The cluster, or `None` before the node has joined one.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.0.get().copied()
+        self.cluster.get().copied()
+    }
+
+    /// Runs an attempt to initialize a cluster. Until it has ended, probes of other nodes learn of it. So
+    /// of two attempts that probe each other, at least one notices the other.
+    pub async fn while_initializing<T>(&self, attempt: impl Future<Output = T>) -> T {
+        self.is_initializing.store(true, Ordering::SeqCst);
+        let outcome = attempt.await;
+        self.is_initializing.store(false, Ordering::SeqCst);
+        outcome
+    }
+
+    pub(super) fn is_initializing(&self) -> bool {
+        self.is_initializing.load(Ordering::SeqCst)
     }
 
     /// The cluster as a hello has it: 0 for none.

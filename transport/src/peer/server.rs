@@ -43,6 +43,9 @@ pub(super) const TLS_REQUIRED: &str = "the node belongs to a secure cluster and 
 /// The response to a process whose node is already connected with another process.
 pub(super) const SECOND_PROCESS: &str = "another process with this node's id is connected";
 
+/// The refusal by a node that is initializing a cluster.
+pub const INITIALIZING: &str = "another `atoll init` is in progress there";
+
 /// Accepts connections until the future is dropped. `max_handshakes` is the maximum number of
 /// connections whose caller is not known to be a member of the cluster.
 ///
@@ -197,6 +200,10 @@ fn admit(
         return Err("the first frame is not a hello".into());
     }
     let hello = Hello::decode(&first.payload).map_err(|error| error.to_string())?;
+    // A node may be its own seed.
+    if local_node.cluster.is_initializing() && hello.node != local_node.node {
+        return Err(INITIALIZING.into());
+    }
     let own_cluster_id = local_node.cluster.id_or_zero();
     if hello.cluster != own_cluster_id && hello.cluster != ClusterId(0) {
         return Err(match local_node.cluster.cluster() {

@@ -142,13 +142,16 @@ impl MetadataStartup<'_> {
         group: &mut StartedGlobalGroup,
         startup: &mut GroupStartup<'_>,
     ) -> Result<StartedGlobalGroup, MetadataError> {
-        let result = match self.check_init_request(&options.config).await {
-            Ok(()) => self.init_cluster(&options, group, startup).await,
-            Err(reason) => Err(MetadataError::Refused {
-                operation: "initialize the cluster",
-                reason,
-            }),
+        let attempt = async {
+            match self.check_init_request(&options.config).await {
+                Ok(()) => self.init_cluster(&options, group, startup).await,
+                Err(reason) => Err(MetadataError::Refused {
+                    operation: "initialize the cluster",
+                    reason,
+                }),
+            }
         };
+        let result = self.me.cluster.while_initializing(attempt).await;
         // The caller may have disconnected; then it has to check the status by itself.
         match result {
             Ok((global, cluster)) => {
