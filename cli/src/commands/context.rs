@@ -25,23 +25,29 @@ impl CommandContext {
     }
 }
 
-pub(super) fn tls_options(globals: &GlobalArguments) -> anyhow::Result<TlsOptions> {
-    let read_optional = |flag: &str, file: &Option<PathBuf>| {
-        let read = |file: &PathBuf| {
-            let text = std::fs::read_to_string(file);
-            text.with_context(|| format!("cannot read {flag} {}", file.display()))
-        };
-        file.as_ref().map(read).transpose()
+fn read_optional(flag: &str, file: Option<&PathBuf>) -> anyhow::Result<Option<String>> {
+    let read = |file: &PathBuf| {
+        let text = std::fs::read_to_string(file);
+        text.with_context(|| format!("cannot read {flag} {}", file.display()))
     };
+    file.map(read).transpose()
+}
+
+pub(super) fn client_certificate(
+    globals: &GlobalArguments,
+) -> anyhow::Result<Option<ClientCertificate>> {
     let certificate = read_optional(
         "--client-certificate-file",
-        &globals.client_certificate_file,
+        globals.client_certificate_file.as_ref(),
     )?;
-    let key = read_optional("--client-key-file", &globals.client_key_file)?;
+    let key = read_optional("--client-key-file", globals.client_key_file.as_ref())?;
     let certificate_and_key = certificate.zip(key);
+    Ok(certificate_and_key.map(|(certificate, key)| ClientCertificate { certificate, key }))
+}
+
+pub(super) fn tls_options(globals: &GlobalArguments) -> anyhow::Result<TlsOptions> {
     Ok(TlsOptions {
-        authorities: read_optional("--ca-file", &globals.ca_file)?,
-        client_certificate: certificate_and_key
-            .map(|(certificate, key)| ClientCertificate { certificate, key }),
+        client_certificate: client_certificate(globals)?,
+        authorities: read_optional("--ca-file", globals.ca_file.as_ref())?,
     })
 }

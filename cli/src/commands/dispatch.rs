@@ -35,6 +35,7 @@ use super::{
     verify::VerifyArguments,
     write::WriteArguments,
 };
+use crate::output::Output;
 use clap::{Parser, Subcommand};
 
 /// Atoll, an online feature store: write features from streams and batches in any region, and read
@@ -111,7 +112,7 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Values and versions of a row on each replica
     Explain(ExplainArguments),
-    /// Continue shards whose data no replica has any more (data loss)
+    /// Continue without lost replicas or a lost Raft majority (data loss)
     Recover(RecoverArguments),
     /// Access tokens, and tokens with which nodes join
     Token(TokenArguments),
@@ -132,43 +133,45 @@ pub enum Command {
 pub async fn run(cli: Cli) -> anyhow::Result<()> {
     let command_token = cli.command.access_token().map(str::to_owned);
     let token = command_token.or(cli.token);
-    let context = CommandContext::new(&cli.globals, token.as_deref())?;
+    // A command that calls no gateway must not fail on the settings for gateways in the environment.
+    let context = || CommandContext::new(&cli.globals, token.as_deref());
+    let output = Output::new(cli.globals.output, cli.globals.quiet);
     match cli.command {
         Command::Demo(arguments) => super::demo::run(arguments).await,
         Command::Serve(arguments) => super::serve::run(arguments).await,
-        Command::Health(arguments) => {
-            super::health::run(context.output, &cli.globals, arguments).await
+        Command::Health(arguments) => super::health::run(output, &cli.globals, arguments).await,
+        Command::Init(arguments) => super::init::run(output, arguments).await,
+        Command::Get(arguments) => super::get::run(&context()?, arguments).await,
+        Command::Write(arguments) => super::write::run(&context()?, arguments).await,
+        Command::Delete(arguments) => super::delete::run(&context()?, arguments).await,
+        Command::Erase(arguments) => super::erase::run(&context()?, arguments).await,
+        Command::Load(arguments) => super::load::run(&context()?, arguments).await,
+        Command::Ingest(arguments) => super::ingest::run(&context()?, arguments).await,
+        Command::Export(arguments) => super::export::run(&context()?, arguments).await,
+        Command::Backup(arguments) => super::backup::run(&context()?, arguments).await,
+        Command::Restore(arguments) => {
+            super::restore::run(&context()?, &cli.globals, arguments).await
         }
-        Command::Init(arguments) => super::init::run(context.output, arguments).await,
-        Command::Get(arguments) => super::get::run(&context, arguments).await,
-        Command::Write(arguments) => super::write::run(&context, arguments).await,
-        Command::Delete(arguments) => super::delete::run(&context, arguments).await,
-        Command::Erase(arguments) => super::erase::run(&context, arguments).await,
-        Command::Load(arguments) => super::load::run(&context, arguments).await,
-        Command::Ingest(arguments) => super::ingest::run(&context, arguments).await,
-        Command::Export(arguments) => super::export::run(&context, arguments).await,
-        Command::Backup(arguments) => super::backup::run(&context, arguments).await,
-        Command::Restore(arguments) => super::restore::run(&context, &cli.globals, arguments).await,
-        Command::Plan(arguments) => super::plan::run(&context, arguments).await,
-        Command::Apply(arguments) => super::apply::run(&context, arguments).await,
-        Command::Registry(arguments) => super::registry::run(&context, arguments).await,
-        Command::Node(arguments) => super::node::run(&context, arguments).await,
-        Command::Region(arguments) => super::region::run(&context, arguments).await,
-        Command::Import(arguments) => super::import::run(&context, &arguments),
-        Command::Status(_) => super::status::run(&context).await,
-        Command::Shards(arguments) => super::shards::run(&context, arguments).await,
-        Command::Lag(_) => super::lag::run(&context).await,
-        Command::Verify(arguments) => super::verify::run(&context, arguments).await,
-        Command::Explain(arguments) => super::explain::run(&context, arguments).await,
-        Command::Recover(arguments) => super::recover::run(&context, arguments).await,
-        Command::Token(arguments) => super::token::run(&context, arguments).await,
-        Command::Quota(arguments) => super::quota::run(&context, arguments).await,
-        Command::AuditLog(arguments) => super::audit_log::run(&context, arguments).await,
-        Command::Inspect(arguments) => super::inspect::run(context.output, arguments),
-        Command::Size(arguments) => super::size::run(context.output, &arguments),
+        Command::Plan(arguments) => super::plan::run(&context()?, arguments).await,
+        Command::Apply(arguments) => super::apply::run(&context()?, arguments).await,
+        Command::Registry(arguments) => super::registry::run(&context()?, arguments).await,
+        Command::Node(arguments) => super::node::run(&context()?, arguments).await,
+        Command::Region(arguments) => super::region::run(&context()?, arguments).await,
+        Command::Import(arguments) => super::import::run(&context()?, &arguments),
+        Command::Status(_) => super::status::run(&context()?).await,
+        Command::Shards(arguments) => super::shards::run(&context()?, arguments).await,
+        Command::Lag(_) => super::lag::run(&context()?).await,
+        Command::Verify(arguments) => super::verify::run(&context()?, arguments).await,
+        Command::Explain(arguments) => super::explain::run(&context()?, arguments).await,
+        Command::Recover(arguments) => super::recover::run(&context()?, arguments).await,
+        Command::Token(arguments) => super::token::run(&context()?, arguments).await,
+        Command::Quota(arguments) => super::quota::run(&context()?, arguments).await,
+        Command::AuditLog(arguments) => super::audit_log::run(&context()?, arguments).await,
+        Command::Inspect(arguments) => super::inspect::run(output, arguments),
+        Command::Size(arguments) => super::size::run(output, &arguments),
         Command::Debug(arguments) => {
             let token = token.as_deref();
-            super::debug::run(&context, &cli.globals, token, arguments).await
+            super::debug::run(&context()?, &cli.globals, token, arguments).await
         }
     }
 }

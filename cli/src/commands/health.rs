@@ -1,7 +1,7 @@
 //! `atoll health`: whether the node on this machine is ready. For the health checks of containers and
 //! for scripts that restart nodes.
 
-use super::{arguments::GlobalArguments, context::tls_options, exit_status::UsageError};
+use super::{arguments::GlobalArguments, context::client_certificate, exit_status::UsageError};
 use crate::output::Output;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
@@ -64,7 +64,7 @@ fn new_client(globals: &GlobalArguments) -> anyhow::Result<Client> {
         .timeout(RESPONSE_TIMEOUT)
         .no_proxy()
         .tls_danger_accept_invalid_certs(true);
-    if let Some(own) = tls_options(globals)?.client_certificate {
+    if let Some(own) = client_certificate(globals)? {
         let pem = format!("{}\n{}", own.certificate, own.key);
         let identity = Identity::from_pem(pem.as_bytes());
         client = client.identity(identity.context("cannot use the client certificate")?);

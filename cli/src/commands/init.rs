@@ -61,7 +61,8 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
         );
         if let Some(file) = &initialized_cluster.first_token {
             text.push_str(&format!(
-                "\nthe first admin token is in {} on that node: move it to a safe place",
+                "\nthe first admin token is in {} on that node: move it to a safe place\n\
+                 each other node also needs a token of `atoll token create --role join` in cluster.join_token_file",
                 file.display()
             ));
         }

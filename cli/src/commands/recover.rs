@@ -151,7 +151,7 @@ fn format_group(name: &str, group: &RecoveredGroup) -> String {
         text += &format!(
             "\n{} shards would continue on a remaining in-sync replica. They lose writes only if that replica was cut off \
              or has an older volume.\n{} shards have no remaining in-sync replica, and would lose the rows that no other \
-             node or region has.",
+             node or region has.\nThis cannot be undone: the lost nodes can never return with their data.",
             group.continued_shards.len(),
             group.lost_shards.len()
         );
@@ -200,7 +200,10 @@ fn format_row(shard: &RecoveredShard) -> [String; 5] {
     [
         shard.shard.to_string(),
         shard.node.clone(),
-        shard.position.to_string(),
+        match shard.position {
+            0 => "no data: starts empty".to_owned(),
+            position => position.to_string(),
+        },
         unreachable_nodes,
         outcome,
     ]

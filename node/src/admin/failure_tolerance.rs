@@ -22,7 +22,7 @@ pub fn describe_failure_tolerance(placement: &Placement, alive: &BTreeSet<NodeId
     let weakest_shards = format_shards(weakest);
     match copies {
         0 => format!(
-            "no in-sync replica of {weakest_shards} is reachable; no data is lost as long as the disks of its nodes survive"
+            "no in-sync replica of {weakest_shards} is reachable; no data is lost as long as one of them can return"
         ),
         1 => {
             let replicas = describe_sole_replicas(placement, weakest, alive);
@@ -113,7 +113,7 @@ mod tests {
         check(
             fully_replicated,
             &[3],
-            "no in-sync replica of shard 0 is reachable; no data is lost as long as the disks of its nodes survive",
+            "no in-sync replica of shard 0 is reachable; no data is lost as long as one of them can return",
         );
         check(&[], &[1], "no shard is placed yet");
     }

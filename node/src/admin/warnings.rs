@@ -121,17 +121,28 @@ impl WarningInputs<'_> {
         }
         let mut unreachable: BTreeMap<BTreeSet<NodeId>, usize> = BTreeMap::new();
         let mut without_primary: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let mut without_valid_replica = 0;
+        let (mut without_valid_replica, mut retired) = (0, 0);
         for config in self.shards() {
             let in_sync_nodes: BTreeSet<NodeId> =
                 config.in_sync.iter().map(|replica| replica.node).collect();
-            if self.has_no_valid_replica(config) {
+            let is_retired =
+                |replica: &ReplicaId| self.placement.retired_stores.contains(&replica.store);
+            if config.in_sync.iter().all(is_retired) {
+                retired += 1;
+            } else if self.has_no_valid_replica(config) {
                 without_valid_replica += 1;
             } else if !in_sync_nodes.iter().any(|node| self.is_alive(*node)) {
                 *unreachable.entry(in_sync_nodes).or_default() += 1;
             } else if !self.is_alive(config.primary.node) {
                 *without_primary.entry(config.primary.node).or_default() += 1;
             }
+        }
+        if retired > 0 {
+            output.push(format!(
+                "{} in sync only on retired stores, which can never return: run `atoll recover --region {}`",
+                count_with_verb(retired, "shard"),
+                self.region
+            ));
         }
         if without_valid_replica > 0 {
             output.push(format!(
@@ -243,7 +254,7 @@ impl WarningInputs<'_> {
                 self.node_names(voters.iter().copied())
             };
             return Some(format!(
-                "{name}: no leader is known; until a majority of {voter_names} answers, {impact}"
+                "{name}: no leader is known; until a majority of {voter_names} answers, {impact}. Only if they are lost for good, run `atoll recover --group` before any other recovery"
             ));
         }
         if !unreachable.is_empty() && unreachable.len() >= tolerated_losses {

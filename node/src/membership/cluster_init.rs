@@ -211,7 +211,7 @@ pub async fn check_seeds(
             ),
             Some(ClusterProbeOutcome::SecureCluster) => {
                 "belongs to a secure cluster; to join it, put a token in cluster.join_token_file (`atoll token create \
-                 --role join`) and restart this node"
+                 --role join`), and restart this node if that setting is new"
                     .into()
             }
             Some(ClusterProbeOutcome::Refused(reason)) => format!("may belong to a cluster: {reason}"),

@@ -201,7 +201,7 @@ fn warnings_name_what_lost_nodes_affect() {
         &[1, 2],
         &[
             "1 shard is not placed yet: writes to them are delayed",
-            "region eu: no leader is known; until a majority of eu-1, eu-2 answers, no primary is replaced",
+            "region eu: no leader is known; until a majority of eu-1, eu-2 answers, no primary is replaced. Only if they are lost for good, run `atoll recover --group` before any other recovery",
         ],
     );
     let fully_replicated = placement(2, &[&[1, 2], &[2, 1]], &[]);
@@ -210,7 +210,24 @@ fn warnings_name_what_lost_nodes_affect() {
         group(&[], false),
         &[1, 2],
         &[
-            "region eu: no leader is known; until a majority of its voters answers, no primary is replaced",
+            "region eu: no leader is known; until a majority of its voters answers, no primary is replaced. Only if they are lost for good, run `atoll recover --group` before any other recovery",
+        ],
+    );
+}
+
+#[test]
+fn nobody_is_told_to_start_a_node_whose_store_is_retired() {
+    let mut placement = placement(3, &[&[2, 3], &[1, 2]], &[]);
+    placement
+        .retired_stores
+        .extend([2, 3].map(|node| replica(node).store));
+    check(
+        &placement,
+        Vec::new(),
+        &[1],
+        &[
+            "1 shard is in sync only on retired stores, which can never return: run `atoll recover --region eu`",
+            "eu-2, eu-3 are not reachable",
         ],
     );
 }
