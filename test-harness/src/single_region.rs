@@ -119,6 +119,13 @@ impl SingleRegionCluster {
         ));
     }
 
+    /// Starts a node that is only a gateway, after the three others. Returns its index.
+    pub fn add_gateway(&mut self) -> usize {
+        assert!(self.nodes.len() >= NODES);
+        self.add_node();
+        self.nodes.len() - 1
+    }
+
     /// The exit status of a node whose process has ended.
     pub fn exit_status(&mut self, node: usize) -> Option<std::process::ExitStatus> {
         self.nodes[node].exit_status()
@@ -429,9 +436,14 @@ fn start_node(
         .map(|(listener, offset)| format!("{listener} = {}", address(node, offset)))
         .collect();
     let name = format!("eu-{node}");
+    let roles: &[&str] = if node < NODES {
+        &["node", "gateway", "voter"]
+    } else {
+        &["gateway"]
+    };
     let settings = format!(
         "[cluster]\nname = \"lab\"\nseeds = [{}]\n[node]\nname = \"{name}\"\nregion = \"eu\"\nzone = \"{name}\"\n\
-         roles = [\"node\", \"gateway\", \"voter\"]\ndata_dir = {:?}\n[store]\nsegment_bytes = \"8MiB\"\n\
+         roles = {roles:?}\ndata_dir = {:?}\n[store]\nsegment_bytes = \"8MiB\"\n\
          durability = \"{durability}\"\nmax_bytes = \"{max_bytes}\"\n[listen]\n{}\n",
         seeds.join(", "),
         dir.join(&name),
@@ -457,4 +469,20 @@ fn start_node(
             .env("CHAOS_CLOCK_OFFSET", clock_file(dir, node));
     }
     ChildProcess::spawn(&mut command)
+}
+
+impl Drop for SingleRegionCluster {
+    /// A failed test shows how the logs of its nodes end, since the folder is deleted.
+    fn drop(&mut self) {
+        for node in (0..self.nodes.len()).filter(|_| std::thread::panicking()) {
+            let log = fs::read_to_string(self.dir.path().join(format!("eu-{node}.log")))
+                .unwrap_or_default();
+            // These nodes log every request as slow.
+            let lines: Vec<&str> = log.lines().filter(|line| !line.contains("slow")).collect();
+            eprintln!(
+                "log of eu-{node}:\n{}",
+                lines[lines.len().saturating_sub(80)..].join("\n")
+            );
+        }
+    }
 }

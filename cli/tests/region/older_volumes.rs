@@ -130,11 +130,34 @@ fn volume_from_before_the_cluster_grew_does_not_split_it() {
     cut_power(&mut cluster);
     cluster.restore_volume(0, &snapshot);
 
-    SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
+    // Node 1 has no leader, so it asks node 0 for the voters while node 0 asks node 1.
+    cluster.restart(1);
+    cluster.restart(0);
+    wait_for("node 0 to notice its older volume", || {
+        assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
+        cluster
+            .read_log(0)
+            .contains("when it was the only voter")
+            .then_some(())
+    });
+    cluster.restart(2);
     wait_for_all_rows(&cluster);
     cluster.wait_until_fully_replicated();
     wait_for_three_voters(&cluster);
     wait_for_all_rows(&cluster);
+}
+
+#[test]
+fn first_node_without_its_raft_logs_does_not_found_the_region_again() {
+    let mut cluster = start_with_three_voters();
+    write(&cluster, 0, 0..ROWS);
+    cut_power(&mut cluster);
+    fs::remove_dir_all(cluster.data_dir(0).join("raft")).unwrap();
+
+    SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
+    wait_for_all_rows(&cluster);
+    wait_for_three_voters(&cluster);
+    cluster.wait_until_fully_replicated();
 }
 
 #[test]
@@ -157,7 +180,7 @@ fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
 
     cluster.restart(0);
     cluster.wait_until_fully_replicated();
-    // Only node 0 stores metadata.
+    // The newer metadata is durable.
     cluster.kill(1);
     cluster.restart(0);
     cluster.restart(1);
@@ -167,6 +190,63 @@ fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
             count_present(&cluster, node).filter(|count| *count == ROWS)
         });
     }
+}
+
+#[test]
+fn volume_from_before_the_second_node_joined_costs_no_row_even_if_both_restart() {
+    for restarts_both in [false, true] {
+        let mut cluster = SingleRegionCluster::start_one_node();
+        write(&cluster, 0, 0..ROWS / 2);
+        let snapshot = cluster.snapshot_volume(0);
+        cluster.add_node();
+        cluster.wait_until_fully_replicated();
+        write(&cluster, 1, ROWS / 2..ROWS);
+        cluster.kill(0);
+        cluster.restore_volume(0, &snapshot);
+
+        if restarts_both {
+            cluster.restart(1);
+        }
+        cluster.restart(0);
+        for node in [0, 1] {
+            wait_for("all rows", || {
+                count_present(&cluster, node).filter(|count| *count == ROWS)
+            });
+        }
+        cluster.wait_until_fully_replicated();
+    }
+}
+
+#[test]
+fn gateway_remembers_the_voters_that_an_older_volume_does_not_name() {
+    let mut cluster = SingleRegionCluster::start_one_node();
+    write(&cluster, 0, 0..ROWS / 2);
+    let snapshot = cluster.snapshot_volume(0);
+    cluster.add_node();
+    cluster.add_node();
+    cluster.wait_until_balanced();
+    wait_for_three_voters(&cluster);
+    let gateway = cluster.add_gateway();
+    cluster.wait_until_fully_replicated();
+    write(&cluster, gateway, ROWS / 2..ROWS);
+    cut_power(&mut cluster);
+    cluster.restore_volume(0, &snapshot);
+
+    cluster.restart(gateway);
+    cluster.restart(0);
+    wait_for("node 0 to wait beyond its timeout in both groups", || {
+        assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
+        (cluster
+            .read_log(0)
+            .matches("this node waits for them")
+            .count()
+            == 2)
+            .then_some(())
+    });
+    cluster.restart(1);
+    cluster.restart(2);
+    wait_for_all_rows(&cluster);
+    cluster.wait_until_fully_replicated();
 }
 
 #[test]

@@ -4,12 +4,14 @@
 //! nodes, and voters without a leader, poll a peer for it. So adding or removing nodes changes no
 //! Raft membership, and no lookup waits for consensus.
 
+mod last_report;
 mod only_voter;
 mod rebuild;
 
+pub use last_report::LastReportFile;
 pub use rebuild::RebuildPlan;
 
-use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse};
+use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse, StateCaller};
 use crate::{
     background_tasks::BackgroundTasks,
     peer::{
@@ -66,6 +68,7 @@ pub struct MetadataGroup<S: StateMachine>(Arc<MetadataGroupState<S>>);
 struct MetadataGroupState<S: StateMachine> {
     id: RaftGroupId,
     me: NodeId,
+    own_address: PeerAddress,
     member: Option<RaftGroup<S>>,
     newest: watch::Sender<Arc<S>>,
     group_info: Mutex<GroupInfo>,
@@ -73,12 +76,16 @@ struct MetadataGroupState<S: StateMachine> {
     term_without_majority: Mutex<Option<u64>>,
     /// The nodes to poll if no voter answers.
     nodes_with_state: Mutex<BTreeMap<NodeId, PeerAddress>>,
+    last_report: LastReportFile<S>,
+    /// The nodes that have polled this one while it was unconfirmed as the only voter.
+    followers: Mutex<BTreeMap<NodeId, PeerAddress>>,
     mesh: Arc<Mesh>,
     client: RaftGroupClient,
 }
 
 /// A request for a newer state.
 struct StateQuery {
+    caller: Option<StateCaller>,
     known: Revision,
     /// How long the peer may wait for a newer state.
     wait: Duration,
@@ -89,6 +96,7 @@ impl StateQuery {
     /// Asks only for the voters and the leader.
     fn without_state(timeout: Duration) -> Self {
         Self {
+            caller: None,
             known: Revision(u64::MAX),
             wait: Duration::ZERO,
             timeout,
@@ -108,6 +116,8 @@ impl<S: StateMachine> MetadataGroup<S> {
     pub fn start(
         id: RaftGroupId,
         member: Option<RaftGroup<S>>,
+        own_address: PeerAddress,
+        last_report: LastReportFile<S>,
         mesh: &Arc<Mesh>,
         background: &mut BackgroundTasks,
     ) -> Self {
@@ -121,6 +131,9 @@ impl<S: StateMachine> MetadataGroup<S> {
             group_info: Mutex::default(),
             term_without_majority: Mutex::default(),
             nodes_with_state: Mutex::default(),
+            own_address,
+            last_report,
+            followers: Mutex::default(),
             mesh: Arc::clone(mesh),
             client: RaftGroupClient::new(
                 network,
@@ -196,6 +209,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             group: self.0.id,
             known: Revision(revision.0.saturating_sub(1)),
             held_for: timeout,
+            caller: None,
         };
         let call = PeerCall::State as u8;
         let calls = nodes.into_iter().map(|node| {
@@ -291,6 +305,10 @@ impl<S: StateMachine> MetadataGroup<S> {
     #[must_use]
     pub fn info(&self) -> GroupInfo {
         let status = self.status();
+        if self.member().is_some_and(RaftGroup::has_doubtful_voters) {
+            // Other voters would conclude that they were removed.
+            return GroupInfo::default();
+        }
         GroupInfo {
             voters: self.voters(),
             // A leader that has lost its majority does not count as one.
@@ -442,14 +460,18 @@ impl<S: StateMachine> MetadataGroup<S> {
             known: self.latest().revision(),
             wait: POLL_WAIT,
             timeout: POLL_TIMEOUT,
+            caller: Some(StateCaller::Follower(self.0.own_address.clone())),
         };
         let Some((group_info, state)) = self.query_peer(node, query).await else {
             return false;
         };
         let peer_has_leader = group_info.leader.is_some();
-        self.update_info(group_info);
+        self.update_info(group_info.clone());
         if let Some(state) = state {
             self.update_latest(Arc::new(state));
+        }
+        if peer_has_leader && !group_info.voters.contains_key(&self.0.me) {
+            self.0.last_report.update(group_info, self.latest()).await;
         }
         peer_has_leader
     }
@@ -460,6 +482,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             group: self.0.id,
             known: query.known,
             held_for: query.wait,
+            caller: query.caller,
         };
         let (call, payload) = (PeerCall::State as u8, request.encode());
         let mesh = &self.0.mesh;
@@ -513,13 +536,13 @@ pub struct MetadataStateHandler {
 
 #[async_trait]
 impl PeerCallHandler for MetadataStateHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let request: MetadataStateRequest = serde_json::from_slice(&payload)
             .map_err(|error| PeerHandlerError(error.to_string()))?;
         let response = if request.group == self.global.id() {
-            respond(&self.global, &request).await
+            respond(&self.global, from, request).await
         } else if request.group == self.regional.id() {
-            respond(&self.regional, &request).await
+            respond(&self.regional, from, request).await
         } else {
             let group = request.group;
             return Err(PeerHandlerError(format!(
@@ -534,8 +557,16 @@ impl PeerCallHandler for MetadataStateHandler {
 
 async fn respond<S: StateMachine>(
     group: &MetadataGroup<S>,
-    request: &MetadataStateRequest,
+    from: NodeId,
+    request: MetadataStateRequest,
 ) -> MetadataStateResponse {
+    match request.caller {
+        Some(StateCaller::OnlyVoter(stored)) => {
+            return group.answer_only_voter(stored, request.known);
+        }
+        Some(StateCaller::Follower(address)) => group.record_follower(from, address),
+        None => {}
+    }
     let mut states = group.watch();
     let is_newer = |state: &Arc<S>| state.revision() > request.known;
     let wait = request.held_for.min(MAX_WAIT);

@@ -33,6 +33,17 @@ pub struct MetadataStateRequest {
     pub known: Revision,
     /// How long to wait for a newer state.
     pub held_for: Duration,
+    #[serde(default)]
+    pub caller: Option<StateCaller>,
+}
+
+/// A caller that matters to a voter which has restarted as the only one.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum StateCaller {
+    /// A node that follows the group. The voter's volume may not name it.
+    Follower(PeerAddress),
+    /// That voter itself, with the revision on its volume.
+    OnlyVoter(Revision),
 }
 
 /// The response: the voters, and the state if it is newer.
@@ -86,13 +97,18 @@ impl MetadataStateResponse {
     pub fn decode<S: StateMachine>(
         bytes: &[u8],
     ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
-        let response: Self = serde_json::from_slice(bytes)?;
+        serde_json::from_slice::<Self>(bytes)?.into_parts()
+    }
+
+    pub(super) fn into_parts<S: StateMachine>(
+        self,
+    ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
         let group_info = GroupInfo {
-            voters: response.voters,
-            leader: response.leader,
-            term: response.term,
+            voters: self.voters,
+            leader: self.leader,
+            term: self.term,
         };
-        let Some(entries) = response.parts else {
+        let Some(entries) = self.parts else {
             return Ok((group_info, None));
         };
         let entries: StateEntryMap = entries

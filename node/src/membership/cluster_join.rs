@@ -37,6 +37,9 @@ pub struct JoinResponse {
     /// How many regions the cluster has.
     #[serde(default)]
     pub regions: usize,
+    /// The region of the seed.
+    #[serde(default)]
+    pub region: String,
     global: BTreeMap<NodeId, PeerAddress>,
     /// Nodes in the seed's region, which have the same registry as the seed.
     #[serde(default)]
@@ -79,6 +82,23 @@ pub async fn find_groups_through_seeds(
     components: &Components,
     me: &LocalNode,
 ) -> Result<JoinResponse, String> {
+    let mut errors = Vec::new();
+    for seed in &settings.cluster.seeds {
+        match call_seed(seed, settings, components, me).await {
+            Ok((_, response)) => return Ok(response),
+            Err(error) => errors.push(format!("{seed}: {error}")),
+        }
+    }
+    Err(errors.join("; "))
+}
+
+/// Asks one seed for the peers of the groups. Also returns the seed's id.
+pub async fn call_seed(
+    seed: &str,
+    settings: &NodeConfig,
+    components: &Components,
+    me: &LocalNode,
+) -> Result<(NodeId, JoinResponse), String> {
     let request = JoinRequest {
         cluster_name: settings.cluster.name.clone(),
         region: settings.node.region.to_string(),
@@ -86,26 +106,19 @@ pub async fn find_groups_through_seeds(
     let payload: Bytes = serde_json::to_vec(&request)
         .expect("a join request is plain data")
         .into();
-    let mut errors = Vec::new();
-    for seed in &settings.cluster.seeds {
-        let network = &*components.network;
-        let call = call_address(
-            network,
-            me,
-            seed,
-            PeerCall::Join as u8,
-            payload.clone(),
-            SEED_TIMEOUT,
-        );
-        match call.await {
-            Ok((_, response)) => match serde_json::from_slice(&response) {
-                Ok(join_response) => return Ok(join_response),
-                Err(error) => errors.push(format!("{seed}: its response cannot be read: {error}")),
-            },
-            Err(error) => errors.push(format!("{seed}: {error}")),
-        }
-    }
-    Err(errors.join("; "))
+    let network = &*components.network;
+    let call = call_address(
+        network,
+        me,
+        seed,
+        PeerCall::Join as u8,
+        payload,
+        SEED_TIMEOUT,
+    );
+    let (node, response) = call.await.map_err(|error| error.to_string())?;
+    let response = serde_json::from_slice(&response)
+        .map_err(|error| format!("its response cannot be read: {error}"))?;
+    Ok((node, response))
 }
 
 /// Tells a joining node through which peers it reaches the cluster's groups.
@@ -171,6 +184,7 @@ impl JoinHandler {
         Ok(JoinResponse {
             cluster,
             regions: registry.regions.len(),
+            region: self.region.clone(),
             global: self.global.voters(),
             nodes_with_registry: self.region_directory.own_region_peers(self.me.node),
             regional,

@@ -14,7 +14,11 @@ use crate::{
 use cluster_membership::GroupStartup;
 use data_plane::{
     background_tasks::BackgroundTasks,
-    metadata::{MetadataError, MetadataGroups, group::MetadataGroup, placement_policy},
+    metadata::{
+        MetadataError, MetadataGroups,
+        group::{LastReportFile, MetadataGroup},
+        placement_policy,
+    },
     peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
 };
 use gateway::Readiness;
@@ -72,6 +76,15 @@ pub struct MetadataStartup<'a> {
     pub regional: Arc<OnceLock<MetadataGroup<Placement>>>,
 }
 
+/// The group of this node's region, as the registry names it.
+#[derive(Clone, Copy)]
+struct RegionalGroupEntry {
+    region: RegionId,
+    number: u32,
+    /// Whether this process has added it, so that the group cannot exist yet.
+    is_new: bool,
+}
+
 impl MetadataStartup<'_> {
     /// Starts both groups once the node belongs to a cluster.
     pub async fn start_groups(
@@ -85,7 +98,8 @@ impl MetadataStartup<'_> {
             .await?;
         self.connect_to_global_group(&global).await?;
         let registry = self.wait_for_registry(&global).await;
-        let (region, number) = self.wait_for_regional_group(&global, &registry).await?;
+        let group = self.wait_for_regional_group(&global, &registry).await?;
+        let RegionalGroupEntry { region, number, .. } = group;
         let regional = self
             .start_group(
                 RaftGroupId::Regional { region, number },
@@ -95,7 +109,7 @@ impl MetadataStartup<'_> {
             .await?;
         groups.set_regional(regional.member().cloned());
         self.regional.get_or_init(|| regional.clone());
-        self.init_regional_group(&global, &regional, region).await?;
+        self.init_regional_group(&global, &regional, group).await?;
         self.connect_to_regional_group(&global, &regional).await?;
         Ok(MetadataGroups {
             global,
@@ -147,15 +161,35 @@ impl MetadataStartup<'_> {
         } else {
             None
         };
-        let group = MetadataGroup::start(id, member, self.mesh, background);
-        let check = OnlyVoterCheck {
+        let last_report = LastReportFile::open(
+            Arc::clone(&self.disk),
+            format!("raft/{id}"),
+            self.components.blocking,
+        );
+        let group = MetadataGroup::start(
+            id,
+            member,
+            self.own_address(),
+            last_report,
+            self.mesh,
+            background,
+        );
+        background.spawn(self.only_voter_check().run(group.clone()));
+        Ok(group)
+    }
+
+    fn only_voter_check(&self) -> OnlyVoterCheck {
+        OnlyVoterCheck {
             settings: self.settings.clone(),
             components: self.components.clone(),
             me: self.me.clone(),
             regional: Arc::clone(&self.regional),
-        };
-        background.spawn(check.run(group.clone()));
-        Ok(group)
+        }
+    }
+
+    /// Whether this is `atoll serve --single`, which starts without looking for other nodes.
+    fn is_single(&self) -> bool {
+        self.cluster_config.is_some() && other_seeds(self.settings).is_empty()
     }
 
     async fn start_raft_member<S: StateMachine>(
@@ -175,23 +209,24 @@ impl MetadataStartup<'_> {
             applied,
             blocking: self.components.blocking,
         };
-        // `atoll serve --single` starts without a delay.
-        let is_single = self.cluster_config.is_some() && other_seeds(self.settings).is_empty();
         let settings = RaftGroupConfig {
             timing,
-            is_only_voter_confirmed_by_node: !is_single,
+            is_only_voter_confirmed_by_node: !self.is_single(),
             ..RaftGroupConfig::default()
         };
         let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));
         Ok(RaftGroup::start(id, self.me.node, files, settings, network).await?)
     }
 
-    fn self_as_only_voter(&self) -> BTreeMap<NodeId, PeerAddress> {
-        let peer = PeerAddress {
+    fn own_address(&self) -> PeerAddress {
+        PeerAddress {
             address: self.settings.peer_address(),
             location: self.settings.node.region.to_string(),
-        };
-        BTreeMap::from([(self.me.node, peer)])
+        }
+    }
+
+    fn self_as_only_voter(&self) -> BTreeMap<NodeId, PeerAddress> {
+        BTreeMap::from([(self.me.node, self.own_address())])
     }
 
     /// Connects to the global group through the seeds, if this node does not know its voters.
@@ -239,15 +274,20 @@ impl MetadataStartup<'_> {
         &self,
         global: &MetadataGroup<Registry>,
         registry: &Registry,
-    ) -> Result<(RegionId, u32), MetadataError> {
+    ) -> Result<RegionalGroupEntry, MetadataError> {
         let name = self.settings.node.region.as_str();
         let no_region = || MetadataError::NoRegion(name.to_owned());
         let region_id = registry.region(name).ok_or_else(no_region)?.id;
+        let mut is_new = false;
         loop {
             let registry = global.latest();
             let region = registry.regions.get(&region_id).ok_or_else(no_region)?;
             if let Some(group) = region.group {
-                return Ok((region_id, group.number));
+                return Ok(RegionalGroupEntry {
+                    region: region_id,
+                    number: group.number,
+                    is_new,
+                });
             }
             self.report_waiting(format!("region {name} has no group yet"));
             if self.can_vote() {
@@ -260,8 +300,9 @@ impl MetadataStartup<'_> {
                     .propose_change(global, "create the region's group", request)
                     .await
                 {
+                    Ok(has_changed) => is_new |= has_changed,
                     // If another node was first, its group appears in the registry shortly.
-                    Ok(()) | Err(MetadataError::Refused { .. }) => {}
+                    Err(MetadataError::Refused { .. }) => {}
                     Err(error) => {
                         tracing::info!(%error, "the region's group could not be created; retrying");
                     }
@@ -276,8 +317,9 @@ impl MetadataStartup<'_> {
         &self,
         global: &MetadataGroup<Registry>,
         regional: &MetadataGroup<Placement>,
-        region_id: RegionId,
+        entry: RegionalGroupEntry,
     ) -> Result<(), MetadataError> {
+        let region_id = entry.region;
         let registry = global.latest();
         let region = registry.regions.get(&region_id);
         let group = region.and_then(|region| region.group);
@@ -291,6 +333,10 @@ impl MetadataStartup<'_> {
             return Ok(());
         }
         if !member.is_initialized().await? {
+            let may_exist = !entry.is_new && !self.is_single();
+            if may_exist && self.only_voter_check().find_existing_group(regional).await {
+                return Ok(());
+            }
             member.initialize(self.self_as_only_voter()).await?;
         }
         if regional.latest().policy.is_some() {
@@ -333,12 +379,13 @@ impl MetadataStartup<'_> {
         Ok(())
     }
 
+    /// Returns whether the request has changed the registry.
     async fn propose_change(
         &self,
         global: &MetadataGroup<Registry>,
         operation: &'static str,
         request: RegistryRequest,
-    ) -> Result<(), MetadataError> {
+    ) -> Result<bool, MetadataError> {
         let at_millis = self.components.clock.now().wall_millis();
         let command = RegistryCommand {
             idempotency_key: None,
@@ -350,8 +397,9 @@ impl MetadataStartup<'_> {
         let outcome = applied
             .map_err(|source| MetadataError::Propose { operation, source })?
             .outcome;
-        let RegistryOutcome::Refused { refusals, .. } = outcome else {
-            return Ok(());
+        let refusals = match outcome {
+            RegistryOutcome::Done { changed, .. } => return Ok(changed),
+            RegistryOutcome::Refused { refusals, .. } => refusals,
         };
         let reasons: Vec<_> = refusals
             .iter()

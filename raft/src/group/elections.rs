@@ -197,7 +197,7 @@ impl Elections {
             RaftRequest::Snapshot(request) => higher_vote(&request.vote)
                 .map(|vote| RaftResponse::Snapshot(Ok(InstallSnapshotResponse { vote }))),
             RaftRequest::Vote(request)
-                if !validation.may_support(request.last_log_id, self.now()) =>
+                if !validation.may_support(request.last_log_id, self.log.last(), self.now()) =>
             {
                 Some(RaftResponse::Vote(Err(RaftMemberError::Stopped)))
             }
@@ -229,7 +229,9 @@ impl Elections {
     }
 
     fn may_support(&self, last_log: Option<LogId>) -> bool {
-        self.validation.lock().may_support(last_log, self.now())
+        self.validation
+            .lock()
+            .may_support(last_log, self.log.last(), self.now())
     }
 
     /// Moves this member to the highest term in which it may have voted, so that it becomes a

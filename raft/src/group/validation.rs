@@ -9,6 +9,9 @@
 //! A member whose disk names no other voter has nobody to ask, although the group may have grown
 //! since. It does not lead until its node has [confirmed](OnlyVoterState) that.
 //!
+//! A member without a log has nobody to ask either. If a candidate counts it as a voter, it has either
+//! just been added or lost its log, so it lets the other voters decide first.
+//!
 //! A voter may be gone for good. So a majority waits only for [`SILENT_VOTER_TIMEOUT`], and then
 //! trusts its disks, as Raft does (`docs/decisions/0142-restarted-raft-voters.md`).
 
@@ -131,10 +134,19 @@ impl VoterValidation {
     }
 
     /// Whether the member may vote for a candidate with this last entry, which may be itself.
-    pub(super) fn may_support(&self, last_log: Option<LogId>, now: Duration) -> bool {
+    pub(super) fn may_support(
+        &self,
+        last_log: Option<LogId>,
+        own_last_log: Option<LogId>,
+        now: Duration,
+    ) -> bool {
+        // A group that has never had a leader has only the entry with index 0.
+        let may_have_lost_log =
+            own_last_log.is_none() && last_log.is_some_and(|last| last.index > 0);
         self.validated_at.is_some_and(|validated_at| {
             let mut logs = self.descriptions.values().map(|one| one.last_log);
-            logs.all(|log| log <= last_log) || now >= validated_at + SILENT_VOTER_TIMEOUT
+            logs.all(|log| log <= last_log) && !may_have_lost_log
+                || now >= validated_at + SILENT_VOTER_TIMEOUT
         })
     }
 }

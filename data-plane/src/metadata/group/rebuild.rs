@@ -97,10 +97,19 @@ impl<S: StateMachine> MetadataGroup<S> {
             self.0.mesh.suggest_address(node, &address.address);
             self.adopt_newer_state(node).await?;
         }
+        Some(self.describe_member(node, address).await)
+    }
+
+    /// Returns `None` if the node has no Raft member, or does not answer.
+    pub(super) async fn describe_member(
+        &self,
+        node: NodeId,
+        address: &PeerAddress,
+    ) -> Option<MemberDescription> {
         let call = self.call_member(node, address, RaftRequest::Describe);
         match timeout(ANSWER_TIMEOUT, call).await {
-            Ok(Ok(RaftResponse::Describe(description))) => Some(Some(description)),
-            _ => Some(None),
+            Ok(Ok(RaftResponse::Describe(description))) => Some(description),
+            _ => None,
         }
     }
 
@@ -109,6 +118,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let query = StateQuery {
+                caller: None,
                 known: self.latest().revision(),
                 wait: Duration::ZERO,
                 timeout: deadline.checked_duration_since(Instant::now())?,

@@ -94,6 +94,7 @@ impl VoterManager {
     /// Whether a node of another region responds.
     pub(super) async fn is_responding(&self, node: NodeId, peer: &PeerAddress) -> bool {
         let request = MetadataStateRequest {
+            caller: None,
             group: self.global.id(),
             known: Revision(u64::MAX),
             held_for: Duration::ZERO,

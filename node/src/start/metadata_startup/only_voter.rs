@@ -3,7 +3,7 @@
 //! (`docs/decisions/0151-the-only-voter.md`).
 
 use super::CHECK_INTERVAL;
-use crate::{config::NodeConfig, membership::cluster_join::find_groups_through_seeds};
+use crate::{config::NodeConfig, membership::cluster_join::call_seed};
 use data_plane::metadata::group::MetadataGroup;
 use futures::future::join_all;
 use proto::id::NodeId;
@@ -48,32 +48,35 @@ impl OnlyVoterCheck {
             return;
         };
         let started_at = Instant::now();
-        let mut awaits_seeds = !other_seeds(&self.settings).is_empty();
+        let mut silent_seeds = other_seeds(&self.settings);
         let mut nodes = BTreeMap::new();
-        let mut agreeing = BTreeSet::new();
+        let mut answered = BTreeSet::new();
+        // They may have continued the group, so there is no timeout for them.
+        let mut named_voters = BTreeSet::new();
+        let mut has_warned = false;
         while member.needs_confirmation() {
             nodes.extend(self.registered_nodes());
-            if awaits_seeds && let Some(others) = self.ask_seeds(group.id()).await {
-                awaits_seeds = false;
-                nodes.extend(others);
-            }
-            nodes.retain(|node, _| *node != self.me.node && !agreeing.contains(node));
+            nodes.extend(self.ask_seeds(group.id(), &mut silent_seeds).await);
+            nodes.retain(|node, _| *node != self.me.node && !answered.contains(node));
             let ask = async |(node, peer): (NodeId, PeerAddress)| {
-                group
-                    .is_only_voter_according_to(node, &peer)
-                    .await
-                    .then_some(node)
+                Some((node, group.compare_only_voter_with(node, &peer).await?))
             };
-            agreeing.extend(
-                join_all(nodes.clone().into_iter().map(ask))
-                    .await
-                    .into_iter()
-                    .flatten(),
-            );
+            let answers = join_all(nodes.clone().into_iter().map(ask)).await;
+            for (node, mut voters) in answers.into_iter().flatten() {
+                answered.insert(node);
+                voters.remove(&self.me.node);
+                named_voters.extend(voters.keys().copied());
+                nodes.extend(voters);
+            }
+            // An answer may have brought a newer placement.
+            nodes.extend(self.registered_nodes());
+            nodes.extend(group.followers());
+            nodes.remove(&self.me.node);
             let waited = started_at.elapsed();
-            let has_looked = !agreeing.is_empty() || (!awaits_seeds && waited >= LISTENING_TIME);
-            let is_confirmed = has_looked && nodes.keys().all(|node| agreeing.contains(node));
-            if is_confirmed || waited >= SILENT_NODE_TIMEOUT {
+            let has_looked =
+                silent_seeds.is_empty() && (!answered.is_empty() || waited >= LISTENING_TIME);
+            let is_confirmed = has_looked && nodes.keys().all(|node| answered.contains(node));
+            if is_confirmed || waited >= SILENT_NODE_TIMEOUT && named_voters.is_subset(&answered) {
                 if !is_confirmed && member.needs_confirmation() {
                     tracing::warn!(
                         group = %group.id(),
@@ -82,8 +85,32 @@ impl OnlyVoterCheck {
                 }
                 return member.resume_as_only_voter(&group.latest()).await;
             }
+            if waited >= SILENT_NODE_TIMEOUT && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    group = %group.id(),
+                    voters = ?named_voters,
+                    "other nodes know voters that this node's volume does not name, so this node waits for them; \
+                     if they are lost for good, restore a backup"
+                );
+            }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Returns whether the group of the region exists, for its founder that has no log of it. The founder
+    /// may have stopped before it initialized the group, or have a volume from that time.
+    pub(super) async fn find_existing_group(&self, group: &MetadataGroup<Placement>) -> bool {
+        let started_at = Instant::now();
+        while started_at.elapsed() < SILENT_NODE_TIMEOUT {
+            let nodes = self
+                .ask_seeds(group.id(), &mut other_seeds(&self.settings))
+                .await;
+            if group.is_reachable() || !nodes.is_empty() {
+                return true;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        false
     }
 
     fn registered_nodes(&self) -> BTreeMap<NodeId, PeerAddress> {
@@ -99,19 +126,35 @@ impl OnlyVoterCheck {
             .collect()
     }
 
-    /// The nodes that follow the group according to a seed. `None` if no seed answers.
-    async fn ask_seeds(&self, group: RaftGroupId) -> Option<BTreeMap<NodeId, PeerAddress>> {
-        let mut settings = self.settings.clone();
-        settings.cluster.seeds = other_seeds(&settings);
-        let response = find_groups_through_seeds(&settings, &self.components, &self.me);
-        let response = response.await.ok()?;
-        Some(match group {
-            RaftGroupId::Global => {
-                let mut nodes = response.global().voters;
+    /// The nodes that follow the group according to the seeds. Seeds that answer leave the list.
+    async fn ask_seeds(
+        &self,
+        group: RaftGroupId,
+        seeds: &mut Vec<String>,
+    ) -> BTreeMap<NodeId, PeerAddress> {
+        let ask = async |seed: String| {
+            (
+                call_seed(&seed, &self.settings, &self.components, &self.me).await,
+                seed,
+            )
+        };
+        let mut nodes = BTreeMap::new();
+        for (answer, address) in join_all(std::mem::take(seeds).into_iter().map(ask)).await {
+            let Ok((seed, response)) = answer else {
+                seeds.push(address);
+                continue;
+            };
+            nodes.extend(match group {
+                RaftGroupId::Global => response.global().voters,
+                RaftGroupId::Regional { .. } => response.regional().voters,
+            });
+            if group == RaftGroupId::Global || response.region == self.settings.node.region.as_str()
+            {
                 nodes.extend(response.nodes_with_registry().clone());
-                nodes
+                let location = response.region;
+                nodes.insert(seed, PeerAddress { address, location });
             }
-            RaftGroupId::Regional { .. } => response.regional().voters,
-        })
+        }
+        nodes
     }
 }

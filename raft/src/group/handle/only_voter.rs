@@ -4,7 +4,8 @@
 use super::RaftGroup;
 use crate::{
     group::{
-        outcome::RaftGroupStatus, state_machine::encode_newer_state, validation::OnlyVoterState,
+        network::MemberDescription, outcome::RaftGroupStatus, state_machine::encode_newer_state,
+        validation::OnlyVoterState,
     },
     state_machine::StateMachine,
 };
@@ -14,15 +15,30 @@ use std::time::Duration;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine> RaftGroup<S> {
-    /// Whether this member waits for [`Self::resume_as_only_voter`] or [`Self::record_later_term`].
+    /// Whether this member waits for [`Self::resume_as_only_voter`].
     #[must_use]
     pub fn needs_confirmation(&self) -> bool {
         self.elections.validation.lock().only_voter == Some(OnlyVoterState::Unconfirmed)
     }
 
-    /// Records that the group has had a later term than this member, so that it only follows.
-    pub fn record_later_term(&self) {
-        self.elections.validation.lock().record_newer_member();
+    /// Whether this member's disk names it as the only voter, and that may be or is out of date.
+    #[must_use]
+    pub fn has_doubtful_voters(&self) -> bool {
+        self.elections.validation.lock().only_voter.is_some()
+    }
+
+    /// Returns whether another member has a longer log with other voters. This member then only follows.
+    pub fn compare_only_voter_with(&self, other: &MemberDescription) -> bool {
+        let has_continued = other.last_log > self.elections.log.last()
+            && other.voters.keys().any(|voter| *voter != self.node);
+        if has_continued && self.needs_confirmation() {
+            tracing::warn!(
+                group = %self.id,
+                "this node probably has a volume from when it was the only voter; it waits for a leader of the other voters"
+            );
+            self.elections.validation.lock().record_newer_member();
+        }
+        has_continued
     }
 
     /// Leads the group, if this member still [needs confirmation](Self::needs_confirmation).

@@ -134,3 +134,23 @@ async fn only_voter_does_not_found_a_new_group_after_its_log_was_deleted() {
     let error = restarted.initialize(cluster.peers(&[1])).await.unwrap_err();
     assert!(error.to_string().contains("missing"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn voter_with_a_volume_from_before_it_joined_elects_no_shorter_log() {
+    let cluster = RaftTestCluster::new(3);
+    let empty = cluster.disk(NodeId(1)).snapshot();
+    let [leader, follower, behind] = start_three(&cluster).await;
+    let [intact, damaged] = [&leader, &follower].map(|group| group.status().node);
+    cluster.drop_entries_for(behind.status().node);
+    leader.propose(&command(2), TIMEOUT).await.unwrap();
+    cluster.crash(damaged).await;
+    cluster.crash(intact).await;
+    cluster.disk(damaged).restore(&empty);
+
+    let damaged = cluster.start(damaged.0).await;
+    let early = behind.wait_for_status(SILENT_VOTER_TIMEOUT / 2, |status| status.is_leader);
+    assert!(early.await.is_none(), "it was elected without the command");
+    cluster.start(intact.0).await;
+    let committed = damaged.read_linearizable(TIMEOUT).await.unwrap();
+    assert_eq!(committed.state.revision, Revision(2));
+}

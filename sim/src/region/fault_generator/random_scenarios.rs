@@ -355,6 +355,12 @@ fn damage_volume(random: &mut Random, scenario: &mut RandomScenario, kind: Volum
         crash_until(behind, behind_from, 10_000..2_000_000);
         crash_until(intact, crash, 10_000..6_000_000);
     }
+    // While the region forms, its groups have fewer voters and its shards other replicas.
+    let snapshot_at = if random.next_chance(30) {
+        random_duration(random, 100_000..2_500_000)
+    } else {
+        snapshot_at
+    };
     scenario.volume_fault = Some(VolumeFault {
         host,
         kind,
