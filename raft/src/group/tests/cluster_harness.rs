@@ -158,6 +158,10 @@ impl RaftTestCluster {
         self.state.lock().without_entries.insert(node);
     }
 
+    pub(super) fn deliver_entries_to(&self, node: NodeId) {
+        self.state.lock().without_entries.remove(&node);
+    }
+
     pub(super) fn disk(&self, node: NodeId) -> &FaultDisk {
         &self.disks[&node]
     }

@@ -146,6 +146,7 @@ async fn voter_with_a_volume_from_before_it_joined_elects_no_shorter_log() {
     cluster.crash(damaged).await;
     cluster.crash(intact).await;
     cluster.disk(damaged).restore(&empty);
+    cluster.deliver_entries_to(behind.status().node);
 
     let damaged = cluster.start(damaged.0).await;
     let early = behind.wait_for_status(SILENT_VOTER_TIMEOUT / 2, |status| status.is_leader);
