@@ -232,6 +232,7 @@ fn keep_registered(
     background.spawn(node_registration::maintain_registration(
         regional.clone(),
         me.clone(),
+        local_node.security.process_runs().clone(),
         failure.clone(),
     ));
     let local_node = local_node.clone();

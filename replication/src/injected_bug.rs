@@ -10,6 +10,10 @@ pub enum InjectedBug {
     RestartKeepsEpoch,
     /// A restarted replica assumes that its disk has everything that it acknowledged.
     RestartedLogIsTrusted,
+    /// A restarted Raft voter assumes that its disk has all its votes and entries.
+    RestartedVoterIsTrusted,
+    /// Nodes accept a second process of another node, and the two register in turn.
+    SecondProcessIsAccepted,
     /// A joining replica is proposed, but commits do not wait for it.
     JoiningReplicaNotRequired,
     /// A new primary commits the entries that it inherited without an entry of its own epoch.
@@ -97,14 +101,17 @@ impl BugInjection {
         }
     }
 
+    /// Whether this rule is disabled.
     #[cfg(feature = "injected-bugs")]
-    pub(crate) fn has(self, bug: InjectedBug) -> bool {
+    #[must_use]
+    pub const fn has(self, bug: InjectedBug) -> bool {
         self.bugs & 1 << bug as u8 != 0
     }
 
+    /// Whether this rule is disabled.
     #[cfg(not(feature = "injected-bugs"))]
-    #[expect(clippy::unused_self, reason = "the result is the same for every value")]
-    pub(crate) const fn has(self, _bug: InjectedBug) -> bool {
+    #[must_use]
+    pub const fn has(self, _bug: InjectedBug) -> bool {
         false
     }
 }

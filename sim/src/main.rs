@@ -128,8 +128,11 @@ enum ReplicationBugArgument {
     JoinerNotNeeded,
     NoEpochEntry,
     RestartedLogIsTrusted,
+    RestartedVoterIsTrusted,
+    SecondProcessIsAccepted,
     OldEpochAckCounts,
     WipedDiskKeepsStoreId,
+    SegmentsAreNotListed,
     IndexBeforeCommit,
 }
 
@@ -145,11 +148,18 @@ impl ReplicationBugArgument {
             Self::RestartedLogIsTrusted => {
                 RegionInjectedBug::Replication(InjectedBug::RestartedLogIsTrusted)
             }
+            Self::RestartedVoterIsTrusted => {
+                RegionInjectedBug::Replication(InjectedBug::RestartedVoterIsTrusted)
+            }
+            Self::SecondProcessIsAccepted => {
+                RegionInjectedBug::Replication(InjectedBug::SecondProcessIsAccepted)
+            }
             Self::NoEpochEntry => RegionInjectedBug::Replication(InjectedBug::NoEpochEntry),
             Self::OldEpochAckCounts => {
                 RegionInjectedBug::Replication(InjectedBug::OldEpochAckCounts)
             }
             Self::WipedDiskKeepsStoreId => RegionInjectedBug::WipedDiskKeepsStoreId,
+            Self::SegmentsAreNotListed => RegionInjectedBug::SegmentsAreNotListed,
             Self::IndexBeforeCommit => {
                 RegionInjectedBug::Replication(InjectedBug::AppliedBeforeCommit)
             }

@@ -102,7 +102,7 @@ pub enum RunError {
 /// Why a simulation stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopCause {
-    /// A node stopped itself although its machine was healthy: one of its invariants was violated.
+    /// A node stopped itself although its machine was healthy, or ran on as a second process.
     Node,
     /// Something did not happen in time.
     Other,
@@ -121,7 +121,7 @@ impl RunError {
         Self::SimulationFailed {
             seed,
             message: error.to_string(),
-            cause: if error.is_node_stopped() {
+            cause: if error.is_violation() {
                 StopCause::Node
             } else {
                 StopCause::Other

@@ -50,6 +50,7 @@ use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;
 use scripted_scenarios::ScriptedScenario;
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
+use transport::components::Components;
 use volume_faults::{COPY_HOST, VolumeFaultContext};
 
 /// The outcome of a run.
@@ -62,6 +63,8 @@ pub enum RegionInjectedBug {
     Replication(InjectedBug),
     /// A machine keeps the id of its store when its disk is lost.
     WipedDiskKeepsStoreId,
+    /// No manifest tells a log that segments are missing.
+    SegmentsAreNotListed,
 }
 
 /// A simulation of one region.
@@ -156,10 +159,10 @@ impl RegionScenario {
     const fn bug_injection(&self) -> BugInjection {
         match self.injected_bug {
             Some(RegionInjectedBug::Replication(bug)) => BugInjection::with(bug),
-            // The validation of a restarted log is a second guard against an empty disk.
-            Some(RegionInjectedBug::WipedDiskKeepsStoreId) => {
-                BugInjection::with(InjectedBug::RestartedLogIsTrusted)
-            }
+            // The validation of a restarted log is a second guard against a disk that lacks entries.
+            Some(
+                RegionInjectedBug::WipedDiskKeepsStoreId | RegionInjectedBug::SegmentsAreNotListed,
+            ) => BugInjection::with(InjectedBug::RestartedLogIsTrusted),
             None => BugInjection::NONE,
         }
     }
@@ -362,6 +365,7 @@ impl SimulatedRegion {
         };
         let context = VolumeFaultContext {
             fault,
+            injected_bug: self.scenario.injected_bug,
             machine: self.machines[fault.host.0].clone(),
             node_log: node_log.clone(),
             rare_states: Rc::clone(&self.rare_states),
@@ -374,8 +378,9 @@ impl SimulatedRegion {
         let (_, host) = COPY_HOST;
         simulation.add_host(host, move || {
             let config = region_node_config(fault.host.0, NODES, scenario.durability, window);
-            let components = move |copy| {
-                build_components(scenario.seed, host, &HostClock::default(), Arc::new(copy))
+            let components = move |copy| Components {
+                injected_bug: scenario.bug_injection(),
+                ..build_components(scenario.seed, host, &HostClock::default(), Arc::new(copy))
             };
             context.clone().run_copy(config, components, driver.clone())
         });
@@ -467,7 +472,8 @@ impl SimulatedRegion {
     fn disk_loss_kind(&self, without_bug: DiskLossKind) -> DiskLossKind {
         match self.scenario.injected_bug {
             Some(RegionInjectedBug::WipedDiskKeepsStoreId) => DiskLossKind::StoreButNotItsId,
-            Some(RegionInjectedBug::Replication(_)) | None => without_bug,
+            Some(RegionInjectedBug::Replication(_) | RegionInjectedBug::SegmentsAreNotListed)
+            | None => without_bug,
         }
     }
 

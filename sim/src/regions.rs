@@ -312,7 +312,7 @@ impl MultiRegionError {
         let is_violation = !violations.is_empty()
             || simulation_error
                 .as_ref()
-                .is_some_and(SimulationError::is_node_stopped);
+                .is_some_and(SimulationError::is_violation);
         let simulation_message = simulation_error.map(|stopped| stopped.to_string());
         let messages: Vec<String> = violations.into_iter().chain(simulation_message).collect();
         (!messages.is_empty()).then(|| Self {

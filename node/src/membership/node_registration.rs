@@ -21,7 +21,7 @@ use tokio::{
 use transport::{
     components::Components,
     peer::{LocalNode, Mesh},
-    security::describe_second_process,
+    security::{ProcessRunTable, describe_second_process},
 };
 
 /// How long one attempt to register waits for a quorum.
@@ -67,6 +67,7 @@ pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> Regi
 pub async fn maintain_registration(
     regional: MetadataGroup<Placement>,
     own_node: RegisteredNode,
+    process_runs: ProcessRunTable,
     failure: watch::Sender<Option<String>>,
 ) {
     let mut states = regional.watch();
@@ -83,6 +84,7 @@ pub async fn maintain_registration(
         // The other process may have acknowledged writes that this one lacks.
         if let Some(other) = registered.filter(|it| it.process_run != own_node.process_run)
             && was_registered
+            && process_runs.is_enforced()
         {
             let reason = format!("it has registered at {}", other.addresses.peer);
             failure.send_replace(Some(describe_second_process(own_node.node, &reason)));

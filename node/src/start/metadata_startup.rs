@@ -30,6 +30,7 @@ use raft::{
     registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest},
     state_machine::StateMachine,
 };
+use replication::injected_bug::InjectedBug;
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
@@ -212,6 +213,8 @@ impl MetadataStartup<'_> {
         let settings = RaftGroupConfig {
             timing,
             is_only_voter_confirmed_by_node: !self.is_single(),
+            is_disk_trusted: (self.components.injected_bug)
+                .has(InjectedBug::RestartedVoterIsTrusted),
             ..RaftGroupConfig::default()
         };
         let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));

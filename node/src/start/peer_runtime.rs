@@ -107,7 +107,7 @@ pub(super) fn connect(
         cluster: ClusterMembership::default(),
         node: storage.node(),
         process_run: ProcessRunId(components.entropy.id()),
-        security: PeerSecurity::default(),
+        security: PeerSecurity::new(components.injected_bug),
     };
     enrollment::load_credentials(&me.security, storage, &components.clock)?;
     let (shard_events, shard_event_queue) = mpsc::channel(shard::runner::EVENT_QUEUE_CAPACITY);

@@ -36,6 +36,8 @@ pub struct RaftGroupConfig {
     /// Whether a member that restarts as the only voter waits for
     /// [`RaftGroup::resume_as_only_voter`](super::RaftGroup::resume_as_only_voter) before it leads.
     pub is_only_voter_confirmed_by_node: bool,
+    /// Whether a restarted member votes without asking the others. Only an injected bug sets it.
+    pub is_disk_trusted: bool,
 }
 
 /// Where a group stores its data.
@@ -81,6 +83,7 @@ impl Default for RaftGroupConfig {
             snapshot_piece_bytes: 1 << 20,
             segment_bytes: 16 << 20,
             is_only_voter_confirmed_by_node: false,
+            is_disk_trusted: false,
         }
     }
 }

@@ -146,6 +146,9 @@ impl<S: StateMachine> RaftGroup<S> {
         let elections = Arc::new(Elections::new(raft.clone(), log, peers, node, timing));
         elections.validation.lock().only_voter =
             needs_confirmation.then_some(OnlyVoterState::Unconfirmed);
+        if settings.is_disk_trusted && !needs_confirmation {
+            elections.validation.lock().trust_disk();
+        }
         let group = Self {
             raft,
             id,

@@ -241,6 +241,22 @@ impl ScenarioDriver {
         self.rare_states.borrow_mut().add(coverage::DISK_LOST, 1);
     }
 
+    /// Copies the volume of a running host.
+    #[must_use]
+    pub fn snapshot_volume(&self, host: Host) -> SimulatedMachine {
+        self.machines[host.0].snapshot_volume()
+    }
+
+    /// Crashes a host and puts a snapshot of its volume back.
+    pub async fn roll_back_volume(&self, host: Host, snapshot: &SimulatedMachine) {
+        self.crash(host);
+        // After this time the host is down.
+        sleep(LOG_READ_INTERVAL * 2).await;
+        self.machines[host.0].restore_volume(snapshot);
+        let mut rare_states = self.rare_states.borrow_mut();
+        rare_states.add(coverage::VOLUME_ROLLED_BACK, 1);
+    }
+
     pub fn pause(&self, host: Host) {
         self.inject(HostFault::Pause(host), HostFault::Resume(host));
     }

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     faults::{Host, HostFault},
     random::Random,
+    simulation::node::SHARDS,
 };
 use std::time::Duration;
 use tokio::time::sleep;
@@ -27,7 +28,7 @@ pub struct ScriptedScenario {
 }
 
 /// All scripted scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 7] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 8] = [
     ScriptedScenario {
         name: "growth-unknown-to-primary",
         replicas_per_shard: 2,
@@ -63,6 +64,12 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 7] = [
         replicas_per_shard: 3,
         log_retention: LogRetentionMode::Short,
         script: |driver, random| Box::pin(disk_lost_with_trimmed_log(driver, random)),
+    },
+    ScriptedScenario {
+        name: "voter-rolled-back",
+        replicas_per_shard: 3,
+        log_retention: LogRetentionMode::Production,
+        script: |driver, random| Box::pin(voter_rolled_back(driver, random)),
     },
     ScriptedScenario {
         name: "wrong-clocks",
@@ -178,6 +185,28 @@ async fn disk_lost_with_trimmed_log(driver: ScenarioDriver, mut random: Random) 
     wait_random_millis(&mut random, 1_500..3_000).await;
     driver.restart(host);
     driver.wait_until_fully_replicated().await;
+}
+
+/// Two voters commit smaller in-sync sets while the third one is down, and one of them then gets an
+/// older volume. It restarts together with the third one. They are a majority that knows neither those
+/// sets nor the writes since, so they must wait for the voter that does.
+async fn voter_rolled_back(driver: ScenarioDriver, mut random: Random) {
+    let [host, intact, behind] = shuffle_hosts(&mut random);
+    let snapshot = driver.snapshot_volume(host);
+    driver.crash(behind);
+    driver
+        .wait_for(|shards| {
+            let known = |shard| shards.configuration_known_to(intact, u64::from(shard));
+            (0..SHARDS).all(|shard| known(shard).in_sync_replicas == 2)
+        })
+        .await;
+    wait_random_millis(&mut random, 500..1_000).await;
+    driver.crash(intact);
+    driver.roll_back_volume(host, &snapshot).await;
+    driver.restart(host);
+    driver.restart(behind);
+    // The wait for a silent voter ends after 10 s.
+    wait_random_millis(&mut random, 4_000..7_000).await;
 }
 
 /// The clock of one node after the other jumps, returns, and then drifts away. Each node is a

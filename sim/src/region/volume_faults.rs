@@ -2,6 +2,7 @@
 //! deleted segments, and a second process on a copy. Each of them hits the store and the Raft logs.
 
 use super::{
+    RegionInjectedBug,
     coverage::{self, RareStateCounts},
     faults::{NODES, VolumeFault, VolumeFaultKind},
     operator::has_other_in_sync_replicas,
@@ -9,7 +10,10 @@ use super::{
 };
 use crate::{
     faults::Host,
-    simulation::{HostResult, NodeLog, SimulatedMachine, node::advertise_host},
+    simulation::{
+        HostResult, NodeLog, SimulatedMachine,
+        node::{NodeViolationError, advertise_host},
+    },
 };
 use node::config::NodeConfig;
 use std::{cell::RefCell, rc::Rc, time::Duration};
@@ -25,6 +29,7 @@ pub const COPY_LIFETIME: Duration = Duration::from_secs(18);
 #[derive(Clone)]
 pub struct VolumeFaultContext {
     pub fault: VolumeFault,
+    pub injected_bug: Option<RegionInjectedBug>,
     /// The machine of the fault's host.
     pub machine: SimulatedMachine,
     pub node_log: NodeLog,
@@ -49,6 +54,9 @@ impl VolumeFaultContext {
             }
             VolumeFaultKind::SegmentsDeleted { folder, count } => {
                 self.machine.delete_newest_segments(folder, count);
+                if self.injected_bug == Some(RegionInjectedBug::SegmentsAreNotListed) {
+                    self.machine.delete_manifests();
+                }
                 coverage::SEGMENTS_DELETED
             }
             VolumeFaultKind::SecondProcess => return Ok(()),
@@ -77,7 +85,7 @@ impl VolumeFaultContext {
             }
         };
         let reason = timeout(COPY_LIFETIME, run).await;
-        let reason = reason.map_err(|_| "the second process did not stop")?;
+        let reason = reason.map_err(|_| NodeViolationError::SecondProcess)?;
         if !reason.contains("a copy of the other's data directory") {
             return Err(format!("the second process stopped for another reason: {reason}").into());
         }

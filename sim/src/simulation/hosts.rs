@@ -3,7 +3,7 @@
 use super::{
     links::{LinkChange, LinkPartition, LinkTable, SimulatedLink},
     machine::HostResult,
-    node::NodeStoppedError,
+    node::NodeViolationError,
     trace::RunTrace,
 };
 use crate::{
@@ -53,11 +53,11 @@ pub enum SimulationError {
 }
 
 impl SimulationError {
-    /// Whether a node stopped itself although its machine was healthy.
+    /// Whether a node stopped itself although its machine was healthy, or ran on as a second process.
     #[must_use]
-    pub fn is_node_stopped(&self) -> bool {
+    pub fn is_violation(&self) -> bool {
         let Self::Stopped { source, .. } = self;
-        source.is::<NodeStoppedError>()
+        source.is::<NodeViolationError>()
     }
 }
 

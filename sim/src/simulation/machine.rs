@@ -176,6 +176,15 @@ impl SimulatedMachine {
         }
     }
 
+    /// Deletes the lists of segments while the machine is down, so that its logs miss none.
+    pub fn delete_manifests(&self) {
+        for (path, _) in self.disk.files() {
+            if path.contains("/manifest-") {
+                self.delete_file(&path);
+            }
+        }
+    }
+
     fn delete_file(&self, path: &str) {
         let deleted = self.disk.delete(path);
         deleted

@@ -151,17 +151,24 @@ pub async fn run_single(
     run_until_crash(machine, started).await
 }
 
-/// A node stopped itself because one of its invariants was violated.
+/// A guarantee is violated in a way that no client's history shows.
 #[derive(Debug, thiserror::Error)]
-#[error("the node stopped itself: {0}")]
-pub struct NodeStoppedError(String);
+pub enum NodeViolationError {
+    /// One of the node's own invariants was violated.
+    #[error("the node stopped itself: {0}")]
+    Stopped(String),
+    #[error("a second process of a node did not stop")]
+    SecondProcess,
+}
 
 async fn run_until_crash(
     machine: SimulatedMachine,
     started: Result<RunningNode, StartError>,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let stop_error: Box<dyn std::error::Error> = match started {
-        Ok(mut running) => NodeStoppedError(running.wait_for_failure().await.to_string()).into(),
+        Ok(mut running) => {
+            NodeViolationError::Stopped(running.wait_for_failure().await.to_string()).into()
+        }
         Err(error) => error.into(),
     };
     if machine.is_failing() {

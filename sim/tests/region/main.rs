@@ -24,7 +24,7 @@ const LOST_DISKS_PER_FIFTY_SEEDS: u64 = 8;
 /// Bugs that disable a rule of the replication protocol. Each has the fault scenario that leads to
 /// a violation, and the number of seeds within which it is detected. The first seed detects most of
 /// them. Scenarios in which messages must be in flight at a certain moment need more seeds.
-const INJECTED_BUGS: [(&str, &str, u64); 7] = [
+const INJECTED_BUGS: [(&str, &str, u64); 10] = [
     ("restart_keeps_epoch", "short-power-losses", 3),
     ("joiner_not_needed", "growth-unknown-to-primary", 3),
     ("no_epoch_entry", "stale-tail-promoted", 16),
@@ -32,6 +32,13 @@ const INJECTED_BUGS: [(&str, &str, u64); 7] = [
     ("wiped_disk_keeps_store_id", "disk-replaced-in-sync", 3),
     ("index_before_commit", "short-power-losses", 4),
     ("restarted_log_is_trusted", "volume-rolled-back", 6),
+    ("segments_are_not_listed", "newest-segments-deleted", 6),
+    ("restarted_voter_is_trusted", "voter-rolled-back", 3),
+    (
+        "second_process_is_accepted",
+        "second-process-from-a-copy",
+        2,
+    ),
 ];
 
 /// The number of seeds per scripted scenario that run without an injected bug.

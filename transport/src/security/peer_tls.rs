@@ -15,6 +15,7 @@ use proto::{
     environment::Clock,
     id::{ClusterId, NodeId},
 };
+use replication::injected_bug::BugInjection;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,
@@ -162,6 +163,14 @@ impl TimeProvider for CertificateClock {
 }
 
 impl PeerSecurity {
+    /// The state of a node without credentials.
+    #[must_use]
+    pub fn new(injected_bug: BugInjection) -> Self {
+        let mut security = Self::default();
+        security.process_runs.inject_bug(injected_bug);
+        security
+    }
+
     /// Refuses second processes of nodes, and tells whether this process is one.
     #[must_use]
     pub const fn process_runs(&self) -> &super::ProcessRunTable {

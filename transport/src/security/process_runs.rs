@@ -5,6 +5,7 @@
 
 use parking_lot::Mutex;
 use proto::id::{NodeId, ProcessRunId};
+use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{
     sync::{Arc, Weak},
     time::Duration,
@@ -28,6 +29,7 @@ const REFUSAL_GAP: Duration = Duration::from_secs(3);
 pub struct ProcessRunTable {
     connections: Arc<Mutex<Vec<Weak<ConnectedRun>>>>,
     own_run: Arc<watch::Sender<OwnRun>>,
+    injected_bug: BugInjection,
 }
 
 /// A connection from another node. It keeps other runs of that node out until it is dropped.
@@ -52,11 +54,22 @@ impl ConnectedRun {
 }
 
 impl ProcessRunTable {
+    pub(super) const fn inject_bug(&mut self, bug: BugInjection) {
+        self.injected_bug = bug;
+    }
+
+    /// Whether second processes are kept out: always, unless a test has injected that bug.
+    #[must_use]
+    pub const fn is_enforced(&self) -> bool {
+        !self.injected_bug.has(InjectedBug::SecondProcessIsAccepted)
+    }
+
     /// Whether another process with the id `node` was heard a moment ago.
     pub(crate) fn hears_other_run(&self, node: NodeId, process_run: ProcessRunId) -> bool {
         let connections = self.connections.lock();
         connections.iter().filter_map(Weak::upgrade).any(|other| {
-            other.node == node
+            self.is_enforced()
+                && other.node == node
                 && other.process_run != process_run
                 && other.heard_at.lock().elapsed() < SILENCE
         })

@@ -132,6 +132,7 @@ impl RaftTestCluster {
             snapshot_piece_bytes: 100,
             segment_bytes: 32 << 10,
             is_only_voter_confirmed_by_node: false,
+            is_disk_trusted: false,
         };
         let network = self.network(node);
         let group = RaftGroup::start(RaftGroupId::Global, node, storage, settings, network)
