@@ -176,6 +176,14 @@ impl Elections {
         if validation.only_voter.is_some() && self.is_from_newer_member(request) {
             validation.record_newer_member();
         }
+        if let RaftRequest::PreVote { last_log }
+        | RaftRequest::Vote(VoteRequest {
+            last_log_id: last_log,
+            ..
+        }) = request
+        {
+            validation.record_candidate(*last_log, self.now());
+        }
         let higher_vote = |vote: &Vote| {
             let highest = validation.highest_vote();
             highest.filter(|highest| highest.leader_id > vote.leader_id)

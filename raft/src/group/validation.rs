@@ -10,7 +10,8 @@
 //! since. It does not lead until its node has [confirmed](OnlyVoterState) that.
 //!
 //! A member without a log has nobody to ask either. If a candidate counts it as a voter, it has either
-//! just been added or lost its log, so it lets the other voters decide first.
+//! just been added or lost its log, so it lets the other voters decide first. Afterwards it supports
+//! only the longest log that candidates show it.
 //!
 //! A voter may be gone for good. So a majority waits only for [`SILENT_VOTER_TIMEOUT`], and then
 //! trusts its disks, as Raft does (`docs/decisions/0142-restarted-raft-voters.md`).
@@ -45,6 +46,8 @@ pub(super) struct VoterValidation {
     /// Since when a majority has responded.
     majority_since: Option<Duration>,
     validated_at: Option<Duration>,
+    /// The longest log of a recent candidate, and when that candidate last asked.
+    best_candidate: Option<(Option<LogId>, Duration)>,
     /// `None` if the member has other voters, or has resumed.
     pub(super) only_voter: Option<OnlyVoterState>,
 }
@@ -57,6 +60,7 @@ impl VoterValidation {
             descriptions: BTreeMap::new(),
             majority_since: None,
             validated_at: (!is_restart).then_some(Duration::ZERO),
+            best_candidate: None,
             only_voter: None,
         }
     }
@@ -133,6 +137,20 @@ impl VoterValidation {
         votes.max_by(|one, other| by_leader(one, other).unwrap_or(Ordering::Equal))
     }
 
+    /// Records that a candidate with this last entry asks for a vote or a pre-vote.
+    pub(super) fn record_candidate(&mut self, last_log: Option<LogId>, now: Duration) {
+        if !self.knows_better_candidate(last_log, now) {
+            self.best_candidate = Some((last_log, now));
+        }
+    }
+
+    /// A candidate that no longer asks may be gone for good, like a silent voter.
+    fn knows_better_candidate(&self, last_log: Option<LogId>, now: Duration) -> bool {
+        self.best_candidate.is_some_and(|(best, asked_at)| {
+            best > last_log && now < asked_at + SILENT_VOTER_TIMEOUT
+        })
+    }
+
     /// Whether the member may vote for a candidate with this last entry, which may be itself.
     pub(super) fn may_support(
         &self,
@@ -147,6 +165,7 @@ impl VoterValidation {
             let mut logs = self.descriptions.values().map(|one| one.last_log);
             logs.all(|log| log <= last_log) && !may_have_lost_log
                 || now >= validated_at + SILENT_VOTER_TIMEOUT
+                    && !self.knows_better_candidate(last_log, now)
         })
     }
 }

@@ -155,3 +155,31 @@ async fn voter_with_a_volume_from_before_it_joined_elects_no_shorter_log() {
     let committed = damaged.read_linearizable(TIMEOUT).await.unwrap();
     assert_eq!(committed.state.revision, Revision(2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn voter_without_a_log_supports_no_shorter_log_while_a_longer_one_asks() {
+    let cluster = RaftTestCluster::new(4);
+    let [leader, ..] = start_three(&cluster).await;
+    let last_log = async || match leader.handle_request(RaftRequest::Describe).await {
+        RaftResponse::Describe(description) => description.last_log,
+        _ => panic!("a member describes itself"),
+    };
+    let shorter = last_log().await;
+    leader.propose(&command(2), TIMEOUT).await.unwrap();
+    let longer = last_log().await;
+
+    let empty = cluster.start(4).await;
+    let supports = async |last_log| {
+        let response = empty.handle_request(RaftRequest::PreVote { last_log });
+        matches!(response.await, RaftResponse::PreVote(true))
+    };
+    // Time is simulated.
+    for _ in 0..30 {
+        tokio::time::sleep(SILENT_VOTER_TIMEOUT / 10).await;
+        supports(longer).await;
+        assert!(!supports(shorter).await);
+    }
+    assert!(supports(longer).await);
+    tokio::time::sleep(SILENT_VOTER_TIMEOUT).await;
+    assert!(supports(shorter).await, "the better candidate is gone");
+}
