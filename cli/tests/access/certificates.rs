@@ -293,19 +293,21 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
         nodes.atoll(second, second, &admin_token, arguments)
     };
 
-    // The first node is the only voter, so it has the only copy of the authority's key.
+    // The second node takes over the only vote, but a folder keeps it from storing the authority's key.
+    let key = nodes.secret_path(second, "authority.key");
+    fs::create_dir(&key).unwrap();
     let drain = ["node", "drain", "eu-0", "--fewer-copies", "--wait", "1m"];
     wait_for("the drain", || {
-        (run(&nodes, &drain).status == Some(0)).then_some(())
+        let output = run(&nodes, &drain);
+        println!("{output:?}");
+        (output.status == Some(0)).then_some(())
     });
     run(&nodes, &["node", "remove", "eu-0"]).expect_failure(1, &["certificate authority"]);
     run(&nodes, &["node", "drain", "eu-0", "--cancel"]).expect_success();
+    fs::remove_dir(&key).unwrap();
     let join_token = nodes.create_join_token(first, &admin_token);
     nodes.add_node("eu-2", &voter(&[nodes.port(second)], Some(&join_token)));
-    wait_for("the key at another voter", || {
-        let key = nodes.secret_path(second, "authority.key");
-        key.exists().then_some(())
-    });
+    wait_for("the key at another voter", || key.exists().then_some(()));
     wait_for("the second drain", || {
         (run(&nodes, &drain).status == Some(0)).then_some(())
     });

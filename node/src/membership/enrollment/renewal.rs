@@ -80,18 +80,16 @@ impl CertificateIssuer {
     /// Fetches the authority's key from another voter. Refuses the key if it did not sign this
     /// node's credentials.
     async fn fetch_authority(&self, storage: &dyn NodeStorage, identity: &NodeIdentity) {
-        // A voter that is drained may lose its vote before any other one has fetched the key.
+        // A voter that is drained may lose its vote before any other one has fetched the key. It still
+        // has the key if the drain is cancelled.
         let mut signers = self.global.voters();
         let others = self.region_directory.others().into_iter();
         let own_region = self
             .region_directory
             .members_of(self.region_directory.region());
         for region in others.chain(own_region) {
-            let draining = region
-                .members
-                .values()
-                .filter(|member| member.can_vote && member.draining);
-            signers.extend(draining.map(|member| {
+            let possible_voters = region.members.values().filter(|member| member.can_vote);
+            signers.extend(possible_voters.map(|member| {
                 let address = member.addresses.peer.clone();
                 (
                     member.node,
