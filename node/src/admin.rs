@@ -42,6 +42,7 @@ use data_plane::{
     region_link::other_regions::OtherRegions,
     scans::BackupReader,
     shard::ShardStatusTable,
+    shard::storage_quota::sum_projects,
 };
 use gateway::{
     access::{AuditLog, AuditNote, Caller},
@@ -292,8 +293,10 @@ impl AdminService for AdminHandler {
         &self,
         _: Request<v1::ListQuotasRequest>,
     ) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        let quotas = registry_handler::list_quotas(&self.global.catalog());
-        Ok(Response::new(v1::ListQuotasResponse { quotas }))
+        let usages = self.liveness.usages();
+        let stored = sum_projects(usages.values().map(|usage| &usage.projects));
+        let response = registry_handler::list_quotas(&self.global.catalog(), &stored);
+        Ok(Response::new(response))
     }
 
     async fn back_up_registry(

@@ -7,7 +7,7 @@ use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE};
 use node::config::{ByteSize, ItemCount};
 use serde_json::{Value as Json, json};
 use std::str::FromStr;
-use wire::v1::{ListQuotasRequest, Quota, SetQuotaRequest};
+use wire::v1::{ListQuotasRequest, ListQuotasResponse, Quota, SetQuotaRequest, StoredData};
 
 /// The arguments of `atoll quota`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub enum QuotaCommand {
         #[arg(long, value_name = "SIZE")]
         stored_bytes: Option<QuotaLimit<ByteSize>>,
     },
-    /// List the projects that have a quota
+    /// List the projects that have a quota, and how much of it they store in this region
     List,
 }
 
@@ -87,7 +87,7 @@ impl<T> QuotaLimit<T> {
 pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow::Result<()> {
     let request = ListQuotasRequest {};
     let call = context.gateways.list_quotas(request, COMMAND_DEADLINE);
-    let quotas = call.await?.quotas;
+    let ListQuotasResponse { quotas, stored } = call.await?;
     match arguments.command {
         QuotaCommand::List => {
             let header = [
@@ -98,10 +98,17 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
                 "stored rows",
                 "stored bytes",
             ];
-            let table = || format_table(header, quotas.iter().map(format_row));
-            Ok(context
-                .output
-                .print_records(table, quotas.iter().map(to_json))?)
+            let usage_of = |quota: &Quota| stored.iter().find(|it| it.project == quota.project);
+            let rows = quotas.iter().map(|it| format_row(it, usage_of(it)));
+            let records = quotas.iter().map(|quota| {
+                let mut record = to_json(quota);
+                if let Some(usage) = usage_of(quota) {
+                    record["usage"] = json!({ "rows": usage.rows, "bytes": usage.bytes });
+                }
+                record
+            });
+            let table = || format_table(header, rows);
+            Ok(context.output.print_records(table, records)?)
         }
         QuotaCommand::Set {
             project,
@@ -182,16 +189,20 @@ fn describe_quota(quota: &Quota) -> String {
     }
 }
 
-fn format_row(quota: &Quota) -> [String; 6] {
+fn format_row(quota: &Quota, usage: Option<&StoredData>) -> [String; 6] {
     let format_limit =
         |limit: Option<u64>| limit.map_or_else(|| "-".into(), |limit| limit.to_string());
+    let format_usage = |used: Option<u64>, limit| match used {
+        Some(used) => format!("{used} of {}", format_limit(limit)),
+        None => format_limit(limit),
+    };
     [
         quota.project.clone(),
         format_limit(quota.lookups_per_second),
         format_limit(quota.rows_per_second),
         format_limit(quota.bytes_per_second),
-        format_limit(quota.stored_rows),
-        format_limit(quota.stored_bytes),
+        format_usage(usage.map(|usage| usage.rows), quota.stored_rows),
+        format_usage(usage.map(|usage| usage.bytes), quota.stored_bytes),
     ]
 }
 

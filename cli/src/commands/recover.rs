@@ -5,7 +5,7 @@ use super::{
     arguments::AccessArguments, context::CommandContext, exit_status::PartialFailureError,
 };
 use crate::output::{confirm_cluster_name, format_table};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use serde_json::{Value as Json, json};
@@ -26,9 +26,13 @@ pub struct RecoverArguments {
     #[arg(long = "shard", value_name = "SHARD")]
     pub shards: Vec<u32>,
 
-    /// Recover and accept the data loss; without this flag, only show what would be done
+    /// Recover and accept the data loss; without this flag, show what would be done and fail
     #[arg(long)]
     pub accept_loss: bool,
+
+    /// Only show what would be done and what may be lost
+    #[arg(long, conflicts_with = "accept_loss")]
+    pub dry_run: bool,
 
     /// Name of the cluster, to confirm the loss without a prompt
     #[arg(long, value_name = "NAME", requires = "accept_loss")]
@@ -61,7 +65,11 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
     }
     if !arguments.accept_loss {
         print_shards(context, &planned)?;
-        bail!("nothing was changed: pass --accept-loss to recover the shards as shown");
+        ensure!(
+            arguments.dry_run,
+            "nothing was changed: pass --accept-loss to recover the shards as shown"
+        );
+        return Ok(());
     }
     context.output.print_note(&format_shards(&planned));
     request.accept_loss_of = match arguments.cluster {
@@ -107,7 +115,11 @@ async fn recover_group(
     };
     if !arguments.accept_loss {
         output.print_result(|| format_group(name, &plan), || group_to_json(&plan))?;
-        bail!("nothing was changed: pass --accept-loss to rebuild the group as shown");
+        ensure!(
+            arguments.dry_run,
+            "nothing was changed: pass --accept-loss to rebuild the group as shown"
+        );
+        return Ok(());
     }
     output.print_note(&format_group(name, &plan));
     request.accept_loss_of = match &arguments.cluster {

@@ -234,7 +234,7 @@ async fn wait_for_target_state(
                 "region {} is not {} after {timeout:?}: {waits}. The operation continues; follow it with `atoll region list`{}",
                 operation.name,
                 operation.goal,
-                cancel_hint(operation)
+                next_step_hint(operation)
             ),
             None if Instant::now() >= deadline => {
                 anyhow::bail!(
@@ -247,12 +247,13 @@ async fn wait_for_target_state(
     }
 }
 
-fn cancel_hint(operation: &RegionOperation) -> String {
+fn next_step_hint(operation: &RegionOperation) -> String {
     match operation.state.as_str() {
         "draining" => format!(
             ", or cancel it with `atoll region rejoin {}`",
             operation.name
         ),
+        "lost" => "; if another region is lost too, decommission it as well".to_owned(),
         _ => String::new(),
     }
 }

@@ -326,6 +326,8 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     });
     assert_eq!(count_present(&cluster, 2).unwrap_or(0), 0);
     assert_eq!(status, Some(1), "{plan}");
+    let dry_run = run_at_survivor(&cluster, &["recover", "--group", "eu", "--dry-run"]);
+    assert_eq!(dry_run, (Some(0), plan.clone()));
     assert_eq!(plan["group"]["survivor"], "eu-2", "{plan}");
     assert_eq!(plan["group"]["lost_nodes"], json!(["eu-0", "eu-1"]));
     let accept = |what, name| {

@@ -310,7 +310,11 @@ fn removed_node_stays_removed_and_the_last_region_rebuilds_the_global_group() {
         &[&["recover", "--group", "global"][..], &accept].concat(),
     );
     apply(&cluster, c, &definitions_with_view("second"));
-    for region in ["a", "b"] {
+    let first = ["region", "decommission", "a", "--timeout", "1s"];
+    let (is_success, output) = cluster.run(c, &[&first[..], &accept].concat());
+    let advice = "if another region is lost too, decommission it as well";
+    assert!(!is_success && output.contains(advice), "{output}");
+    for region in ["b", "a"] {
         run_until_success(
             &cluster,
             c,

@@ -63,7 +63,7 @@ async fn send_unread_lookups(
     };
     let length = u32::try_from(lookup.encoded_len()).unwrap().to_be_bytes();
     let message = [&[0][..], &length, &lookup.encode_to_vec()].concat();
-    let mut responses: Vec<ResponseFuture> = Vec::new();
+    let mut responses: Vec<(ResponseFuture, bool)> = Vec::new();
     for _ in 0..count {
         let request = Request::post("http://gateway/atoll.v1.FeatureService/Lookup")
             .header("content-type", "application/grpc")
@@ -72,15 +72,17 @@ async fn send_unread_lookups(
         let (response, mut body) = calls
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
-        body.send_data(message.clone().into(), true).unwrap();
-        responses.push(response);
+        // The node may have refused the call by its headers already.
+        let is_sent = body.send_data(message.clone().into(), true).is_ok();
+        responses.push((response, is_sent));
     }
     let mut unread = Vec::new();
-    for response in responses {
+    for (response, is_sent) in responses {
         let response = response.await.unwrap();
         match Status::from_header_map(response.headers()) {
             Some(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
-            None => unread.push(response.into_body()),
+            None if is_sent => unread.push(response.into_body()),
+            None => panic!("a call without its message was not refused: {response:?}"),
         }
     }
     unread

@@ -87,6 +87,11 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
         &node,
         "project lab has reached its quota of 100 stored rows",
     );
+    let quotas = node.atoll(&["quota", "list"]).expect_success();
+    assert!(
+        quotas.contains("100 of 100") && quotas.contains("8000 of -"),
+        "{quotas}"
+    );
     let mut new_ids = (100..).map(|id| id..id + 1);
     let mut write_new_key = || write(&node, "lab", new_ids.next().unwrap());
     let refusal = wait_for("a new key to be refused", || write_new_key().err());

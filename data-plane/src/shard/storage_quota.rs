@@ -32,6 +32,16 @@ pub fn measure_projects(
     usages
 }
 
+/// Adds up what the nodes store for each project.
+#[must_use]
+pub fn sum_projects<'a>(nodes: impl Iterator<Item = &'a ProjectUsageMap>) -> ProjectUsageMap {
+    let mut totals = ProjectUsageMap::new();
+    for (project, usage) in nodes.flatten() {
+        *totals.entry(*project).or_default() += *usage;
+    }
+    totals
+}
+
 /// A limit on stored data, with its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StorageLimit {
@@ -47,10 +57,7 @@ impl StorageQuotaCheck {
     /// Compares the quotas with the sum of what each node stores as a primary.
     #[must_use]
     pub fn new<'a>(catalog: &Catalog, nodes: impl Iterator<Item = &'a ProjectUsageMap>) -> Self {
-        let mut totals = ProjectUsageMap::new();
-        for (project, usage) in nodes.flatten() {
-            *totals.entry(*project).or_default() += *usage;
-        }
+        let totals = sum_projects(nodes);
         let registry = catalog.registry();
         let reached = totals.into_iter().filter_map(|(project, usage)| {
             let quota = registry.quota(project);

@@ -107,7 +107,9 @@ fn describe_node(
             .unwrap_or_default(),
         grpc_address: member.addresses.grpc.clone(),
         http_address: member.addresses.http.clone(),
-        staleness_seconds: usage.staleness.map(|staleness| staleness.as_secs_f64()),
+        // The last report of a silent node says nothing about its rows now.
+        staleness_seconds: (usage.staleness.filter(|_| details.is_alive))
+            .map(|staleness| staleness.as_secs_f64()),
         state: node_state(member, placement, details).to_owned(),
         is_voter: details.is_voter,
         joining_replicas: shards().filter(has_joining).count() as u32,

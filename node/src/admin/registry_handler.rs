@@ -6,6 +6,7 @@ mod responses;
 
 use crate::endpoints::catalog_feed::CatalogFeed;
 use async_trait::async_trait;
+use data_plane::shard::storage_quota::ProjectUsageMap;
 use data_plane::{
     ingest::{SourceConnector, check_mappings},
     metadata::registry_client::{RegistryClient, idempotency_key},
@@ -402,7 +403,7 @@ pub async fn set_quota(
 }
 
 /// Lists the quotas of all projects that have one.
-pub fn list_quotas(catalog: &Catalog) -> Vec<v1::Quota> {
+pub fn list_quotas(catalog: &Catalog, stored: &ProjectUsageMap) -> v1::ListQuotasResponse {
     let registry = catalog.registry();
     let quotas = registry.quotas.iter().filter_map(|(project, quota)| {
         Some(v1::Quota {
@@ -414,5 +415,17 @@ pub fn list_quotas(catalog: &Catalog) -> Vec<v1::Quota> {
             stored_bytes: quota.stored_bytes,
         })
     });
-    quotas.collect()
+    let limited = (registry.quotas.iter()).filter(|(_, quota)| quota.limits_storage());
+    let stored = limited.filter_map(|(project, _)| {
+        let usage = stored.get(project).copied().unwrap_or_default();
+        Some(v1::StoredData {
+            project: registry.projects.get(project)?.to_string(),
+            rows: usage.rows,
+            bytes: usage.bytes,
+        })
+    });
+    v1::ListQuotasResponse {
+        quotas: quotas.collect(),
+        stored: stored.collect(),
+    }
 }

@@ -20,6 +20,8 @@ const CLIENT_VARIABLES: [&str; 5] = [
     "ATOLL_CLIENT_KEY_FILE",
 ];
 
+/// Begins the source of a key that a variable has set.
+const ENVIRONMENT: &str = "environment";
 /// The sections with user names and passwords.
 const CREDENTIALS: &str = "credentials";
 
@@ -59,10 +61,24 @@ pub fn load<T: DeserializeOwned>(
     let mut sources = BTreeMap::new();
     record_sources("", &table, &path.display().to_string(), &mut sources);
     set_from_environment(&mut table, environment, &mut sources);
-    let settings = table
-        .try_into()
-        .map_err(|error: toml::de::Error| invalid(one_line(&error)))?;
+    let settings = deserialize(table, &sources, path)?;
     Ok((settings, sources))
+}
+
+/// Converts the table. An error names the variable that set the key, if one did, and else `path`.
+fn deserialize<T: DeserializeOwned>(
+    table: Table,
+    sources: &BTreeMap<String, String>,
+    path: &Path,
+) -> Result<T, ConfigError> {
+    serde_path_to_error::deserialize(table).map_err(|error| {
+        let source = sources.get(&error.path().to_string());
+        let variable = source.filter(|source| source.starts_with(ENVIRONMENT));
+        ConfigError::Invalid {
+            path: variable.map_or(path, Path::new).to_owned(),
+            message: one_line(error.inner()),
+        }
+    })
 }
 
 /// Lets variables of the `environment` override settings that come from no file.
@@ -73,11 +89,7 @@ pub fn override_settings(
 ) -> Result<(NodeConfig, BTreeMap<String, String>), ConfigError> {
     let mut table = Table::try_from(settings).expect("settings are a table");
     set_from_environment(&mut table, environment, &mut sources);
-    let settings = table.try_into();
-    let settings = settings.map_err(|error: toml::de::Error| ConfigError::Invalid {
-        path: "the environment".into(),
-        message: one_line(&error),
-    })?;
+    let settings = deserialize(table, &sources, Path::new("the environment"))?;
     Ok((settings, sources))
 }
 
@@ -95,7 +107,7 @@ fn set_from_environment(
                 false => parse_value(&text),
             };
             let key = set_key(table, &key, value);
-            sources.insert(key, format!("environment {variable}"));
+            sources.insert(key, format!("{ENVIRONMENT} {variable}"));
         }
     }
 }
@@ -264,6 +276,27 @@ mod tests {
         assert!(
             printed.contains("segment_bytes = \"64MiB\"  # default"),
             "{printed}"
+        );
+    }
+
+    #[test]
+    fn invalid_value_is_blamed_on_its_source() {
+        let error_of = |text: &str, pairs| {
+            let loaded = load::<NodeConfig>(file(text).path(), environment(pairs));
+            loaded.unwrap_err().to_string()
+        };
+        let error = error_of(NODE, &[("ATOLL_NODE__MEMORY", "plenty")]);
+        assert!(
+            error.contains("in environment ATOLL_NODE__MEMORY:"),
+            "{error}"
+        );
+        let error = error_of(
+            &NODE.replace("1GiB", "plenty"),
+            &[("ATOLL_NODE__MEMORY", "1GiB")],
+        );
+        assert!(
+            !error.contains("environment") && error.contains("store.max_bytes"),
+            "{error}"
         );
     }
 

@@ -1466,10 +1466,22 @@ class ListQuotasRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListQuotasResponse(_message.Message):
-    __slots__ = ("quotas",)
+    __slots__ = ("quotas", "stored")
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    STORED_FIELD_NUMBER: _ClassVar[int]
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
-    def __init__(self, quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
+    stored: _containers.RepeatedCompositeFieldContainer[StoredData]
+    def __init__(self, quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., stored: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ...) -> None: ...
+
+class StoredData(_message.Message):
+    __slots__ = ("project", "rows", "bytes")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    rows: int
+    bytes: int
+    def __init__(self, project: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
 
 class ListRegionsRequest(_message.Message):
     __slots__ = ()
