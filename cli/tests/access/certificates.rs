@@ -299,7 +299,7 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     let drain = ["node", "drain", "eu-0", "--fewer-copies", "--wait", "1m"];
     wait_for("the drain", || {
         let output = run(&nodes, &drain);
-        println!("{output:?}");
+        println!("{}", output.stderr);
         (output.status == Some(0)).then_some(())
     });
     run(&nodes, &["node", "remove", "eu-0"]).expect_failure(1, &["certificate authority"]);

@@ -453,18 +453,22 @@ fn changed_configurations(
 /// Changes the voters of a group. Succeeds on the leader only.
 pub async fn change_voters<S: StateMachine>(
     group: &MetadataGroup<S>,
-    voters: BTreeMap<NodeId, PeerAddress>,
+    mut voters: BTreeMap<NodeId, PeerAddress>,
 ) {
     let Some(member) = group.member() else {
         return;
     };
     let status = member.status();
     let stays = |node: NodeId| voters.contains_key(&node);
-    if !stays(status.node) && status.voters.iter().copied().any(stays) {
-        // A leader that removes itself leaves the group without one until the next election. So a
-        // voter that stays takes over, if there is one, and requests this change again.
-        group.transfer_leadership(stays).await;
-        return;
+    // A leader that removes itself can no longer be elected. If it loses the leadership before the others
+    // have that entry, they cannot be elected either, because its log is longer. So a voter that stays
+    // takes over, and requests this change again. If there is none, the new voters are added first.
+    if !stays(status.node) {
+        if status.voters.iter().copied().any(stays) {
+            group.transfer_leadership(stays).await;
+            return;
+        }
+        voters.extend(member.voters());
     }
     set_voters(group, voters).await;
 }

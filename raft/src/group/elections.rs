@@ -301,7 +301,8 @@ impl Elections {
             // A group that was just initialized, or a leader that restarts, needs no help.
             let mut metrics = self.raft.metrics();
             let leads = metrics.wait_for(|now| now.state == ServerState::Leader);
-            if timeout(self.timing.lease, leads).await.is_err() {
+            // A new member may have heard of the other voters meanwhile.
+            if timeout(self.timing.lease, leads).await.is_err() && self.other_voters().is_empty() {
                 self.elect().await;
             }
             return;
