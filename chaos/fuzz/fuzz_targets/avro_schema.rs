@@ -23,6 +23,6 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
             headers: &[],
             timestamp_ms: Some(1_795_168_800_128),
         };
-        decoder.explain(&record, NOW);
+        let _ = decoder.explain(&record, NOW);
     }
 });

@@ -25,5 +25,5 @@ libfuzzer_sys::fuzz_target!(|value: &[u8]| {
         headers: &[],
         timestamp_ms: Some(1_795_168_800_128),
     };
-    DECODER.explain(&record, NOW);
+    let _ = DECODER.explain(&record, NOW);
 });
