@@ -10,6 +10,7 @@ mod ingest {
     mod formats;
     mod how_to;
     mod one_node;
+    mod processors;
     mod producers;
     mod regions;
 }

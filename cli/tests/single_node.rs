@@ -29,6 +29,7 @@ mod single_node {
     mod refused_starts;
     mod registry;
     mod roles;
+    mod routine_changes;
     mod slow_grpc;
     mod stored_rows;
     mod ttl;

@@ -29,6 +29,7 @@ pub use event::{
 };
 pub use peer_messages::PeerMessageBuffer;
 pub use pieces::PartWriteResponse;
+pub(crate) use prepare::{check_event_time, is_too_old};
 pub use recovery::{RecoveredShards, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};

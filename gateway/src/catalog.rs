@@ -200,7 +200,8 @@ impl GatewayProject {
         }
     }
 
-    /// Finds a view by a reference: `view` (its newest version) or `view@version`.
+    /// Finds a view by a reference: `view@version`, or `view` for the newest version that is not
+    /// deprecated as a whole, as a rollback leaves one.
     pub fn view(&self, reference: &str) -> Result<&Arc<GatewayView>, ApiError> {
         let (name, version) = match reference.split_once('@') {
             Some((name, version)) => (name, Some(version)),
@@ -219,11 +220,10 @@ impl GatewayProject {
                     self.name
                 ))
             })?;
-        let newest = versions
-            .last()
-            .expect("the catalog has no views without a version");
         let Some(version) = version else {
-            return Ok(newest);
+            let is_in_use = |view: &GatewayView| view.features.iter().any(|it| !it.is_deprecated);
+            let newest = versions.iter().max_by_key(|view| is_in_use(view));
+            return Ok(newest.expect("the catalog has no views without a version"));
         };
         let requested = version.parse().ok();
         versions
@@ -239,6 +239,31 @@ impl GatewayProject {
                     known.join(", ")
                 ))
             })
+    }
+
+    /// Like [`Self::view`], for a write or deletion. Refuses a name without a version while a service
+    /// reads another version, because the write would never reach that service.
+    pub fn view_to_write(&self, reference: &str) -> Result<&Arc<GatewayView>, ApiError> {
+        let view = self.view(reference)?;
+        if reference.contains('@') || self.views[&view.name].len() == 1 {
+            return Ok(view);
+        }
+        for (service, columns) in &self.services {
+            let mut read_views = columns.iter().map(|column| &column.view);
+            if let Some(other) = read_views.find(|it| it.name == view.name && it.id != view.id) {
+                let message = format!(
+                    "{reference} means {reference}@{}, but service {service} reads {reference}@{}; name the version to write, \
+                     and write both while services read both",
+                    view.version, other.version
+                );
+                return Err(ApiError::for_field(
+                    ErrorReason::InvalidRequest,
+                    "view",
+                    message,
+                ));
+            }
+        }
+        Ok(view)
     }
 
     /// Finds an entity by name.

@@ -30,6 +30,7 @@ struct StatusLabels {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ViewLabels {
+    project: String,
     view: String,
 }
 
@@ -204,13 +205,14 @@ impl GatewayMetrics {
     /// Records the rows and values of a response, and returns how many values have each status.
     pub fn record_values(
         &self,
+        project: &str,
         selection: &FeatureSelection,
         row_count: usize,
         counts: &ValueCounts,
     ) -> StatusTotals {
         self.lookup_rows.observe(row_count as f64);
         for (selected, count) in selection.views.iter().zip(&counts.defaults_by_view) {
-            self.record_defaults(selected.view.name.as_str(), *count);
+            self.record_defaults(project, selected.view.name.as_str(), *count);
         }
         for (status, count) in ValueStatus::ALL.into_iter().zip(counts.total.by_status) {
             if count > 0 {
@@ -225,10 +227,16 @@ impl GatewayMetrics {
     }
 
     /// Records the ages of served rows, each with the index of its view in the selection.
-    pub fn record_value_ages(&self, selection: &FeatureSelection, ages: &[(usize, Duration)]) {
+    pub fn record_value_ages(
+        &self,
+        project: &str,
+        selection: &FeatureSelection,
+        ages: &[(usize, Duration)],
+    ) {
         for (view, age) in ages {
             let view = selection.views[*view].view.name.as_str();
             let labels = ViewLabels {
+                project: project.to_owned(),
                 view: view.to_owned(),
             };
             let ages = self.value_age.get_or_create(&labels);
@@ -236,10 +244,11 @@ impl GatewayMetrics {
         }
     }
 
-    fn record_defaults(&self, view: &str, count: u64) {
+    fn record_defaults(&self, project: &str, view: &str, count: u64) {
         if count > 0 {
             self.lookup_defaults
                 .get_or_create(&ViewLabels {
+                    project: project.to_owned(),
                     view: view.to_owned(),
                 })
                 .inc_by(count);

@@ -367,10 +367,14 @@ impl Gateway {
         };
         self.metrics
             .record_lookup(&request.project, service, elapsed);
-        let totals = self
-            .metrics
-            .record_values(&selection, profile.row_count, &value_counts);
-        self.metrics.record_value_ages(&selection, &ages);
+        let totals = self.metrics.record_values(
+            &request.project,
+            &selection,
+            profile.row_count,
+            &value_counts,
+        );
+        self.metrics
+            .record_value_ages(&request.project, &selection, &ages);
         let outcome = Ok((&profile, totals));
         self.slow_lookups
             .record_lookup(request, caller.trace(), elapsed, outcome);

@@ -280,7 +280,7 @@ fn find_views_to_delete<'a>(
             ErrorReason::InvalidRequest,
             "the request names neither a view nor an entity; name one of them",
         )),
-        Some(DeleteTarget::View(reference)) => Ok(vec![project.view(reference)?]),
+        Some(DeleteTarget::View(reference)) => Ok(vec![project.view_to_write(reference)?]),
         Some(DeleteTarget::Entity(name)) => {
             let entity = project.entity(name)?.id;
             let views = project

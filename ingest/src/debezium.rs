@@ -28,11 +28,29 @@ pub enum ChangeEvent<'v, 'a> {
     Message,
 }
 
-/// Whether a value is a change event.
+/// Whether a value is a change event. Those of Flink have only `before`, `after` and `op`.
 #[must_use]
 pub fn is_change_event(value: &FieldValue<'_>) -> bool {
     let operation = value.field("op").and_then(FieldValue::as_text);
-    operation.is_some() && value.field("source").is_some() && value.field("ts_ms").is_some()
+    let has = |name| value.field(name).is_some();
+    let is_row = |name| matches!(value.field(name), Some(FieldValue::Record(_)));
+    let is_from_flink = || {
+        let is_known = |name: &str| ["before", "after", "op"].contains(&name);
+        (is_row("before") || is_row("after"))
+            && matches!(value, FieldValue::Record(fields) if fields.iter().all(|(name, _)| is_known(name)))
+    };
+    operation.is_some() && (has("source") && has("ts_ms") || is_from_flink())
+}
+
+/// Whether a row is a change event that the connector flattened, and to which it added a field.
+#[must_use]
+pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
+    let is_added = |name: &str| {
+        name.strip_prefix("__").is_some_and(|name| {
+            ["deleted", "op", "table", "db", "ts_ms"].contains(&name) || name.starts_with("source_")
+        })
+    };
+    matches!(row, FieldValue::Record(fields) if fields.iter().any(|(name, _)| is_added(name)))
 }
 
 /// Whether a row is a deletion that the connector flattened, with `delete.tombstone.handling.mode` set to

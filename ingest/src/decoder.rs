@@ -8,11 +8,13 @@ use crate::{
     field_value::FieldValue,
     hopsworks, invalid,
     mapping::{CompiledMapping, RecordFields, read_timestamp},
+    observations::{KeyCheck, TopicObservations},
     record_schema::{ContentsFormat, DecodedContents, RecordSchema},
     registry::RegisteredSchema,
 };
 use proto::{
     cell_list::CellListBuilder,
+    key::EntityKey,
     panic_guard::catch_decoder_panic,
     reason::{ErrorReason, RequestError},
     source::{RecordFormat, TombstoneHandling},
@@ -20,10 +22,7 @@ use proto::{
 };
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 /// The number of schemas that a decoder keeps. A topic has a few. If a fault causes more, the
@@ -33,16 +32,21 @@ const MAX_SCHEMAS: usize = 20_000;
 /// How much of its start and of its end a long message keeps.
 const MESSAGE_END_BYTES: usize = 500;
 
+pub(crate) const OTHER_KEY_WARNING: &str = "the Kafka key is not the join key, so tombstones delete nothing; if the key has \
+     another format, set key_format or key_schema in the source, and otherwise from.tombstones: ignore";
+
 /// Decodes the records of one source for one view.
 ///
-/// It is pure, except that it remembers whether the topic has change events of Debezium. Clones are
+/// It is pure, except that it remembers what earlier records have shown about the topic. Clones are
 /// cheap and share that.
 #[derive(Debug, Clone)]
 pub struct RecordDecoder {
     pub(crate) reader: ContentsReader,
     pub(crate) mapping: Arc<CompiledMapping>,
-    tombstones: TombstoneHandling,
-    has_change_events: Arc<AtomicBool>,
+    pub(crate) tombstones: TombstoneHandling,
+    /// Whether a field is taken from the record's key.
+    needs_record_key: bool,
+    observations: Arc<TopicObservations>,
 }
 
 /// The row that a record is about.
@@ -64,24 +68,71 @@ impl RecordDecoder {
         view: ViewFields,
         mapping: &ViewMapping,
     ) -> Result<Self, RequestError> {
-        let fixed_schema = settings.schema.as_deref().map(RecordSchema::parse_fixed);
-        let fixed_schema = fixed_schema.transpose().map_err(|error| {
-            let message = format!(
-                "the schema for topic {} is invalid: {error}",
-                settings.topic
-            );
-            RequestError::for_field(ErrorReason::InvalidDefinition, "schema", message)
-        })?;
+        let parse = |setting: &str, text: &Option<String>| {
+            let schema = text.as_deref().map(RecordSchema::parse_fixed).transpose();
+            schema.map(|schema| schema.map(Arc::new)).map_err(|error| {
+                let message = format!(
+                    "the {setting} for topic {} is invalid: {error}",
+                    settings.topic
+                );
+                RequestError::for_field(ErrorReason::InvalidDefinition, setting, message)
+            })
+        };
+        let reader = ContentsReader {
+            format: settings.format,
+            fixed_schema: parse("schema", &settings.schema)?,
+            key_format: settings.key_format,
+            key_schema: parse("key_schema", &settings.key_schema)?,
+            schemas: BTreeMap::new(),
+        };
+        let compiled = CompiledMapping::new(&view, mapping, settings.key_format)?;
+        let needs_record_key = compiled.needs_record_key();
+        if needs_record_key && reader.are_keys_ambiguous() {
+            let message = "the values are Avro without a prefix, and a key in that form cannot be told from a text; \
+                 set key_format: string or a key_schema in the source";
+            return Err(RequestError::for_field(
+                ErrorReason::InvalidDefinition,
+                "key_format",
+                message,
+            ));
+        }
         Ok(Self {
-            reader: ContentsReader {
-                format: settings.format,
-                fixed_schema: fixed_schema.map(Arc::new),
-                schemas: BTreeMap::new(),
-            },
-            mapping: Arc::new(CompiledMapping::new(&view, mapping)?),
+            reader,
+            observations: Arc::new(TopicObservations::new(&compiled)),
+            mapping: Arc::new(compiled),
             tombstones: mapping.tombstones,
-            has_change_events: Arc::default(),
+            needs_record_key,
         })
+    }
+
+    /// What the records so far have shown about their Kafka keys.
+    #[must_use]
+    pub fn key_check(&self) -> KeyCheck {
+        self.observations.key_check()
+    }
+
+    /// Adds what records have shown to another decoder of the same definitions.
+    pub fn record_key_check(&self, check: KeyCheck) {
+        self.observations.record_key_check(check);
+    }
+
+    /// What the view misses of the records so far, although none of them was refused.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let lost = self.observations.lost_features().map(|index| {
+            let feature = &self.mapping.features[index];
+            format!(
+                "the schema of the newest record has no field {}, so feature {name} is not updated; correct from.features.{name}",
+                feature.path.text,
+                name = feature.name
+            )
+        });
+        let has_skipped = self
+            .observations
+            .has_skipped_tombstone
+            .load(Ordering::Relaxed);
+        lost.chain(has_skipped.then(|| OTHER_KEY_WARNING.to_owned()))
+            .collect()
     }
 
     /// Adds a schema that [`IngestOutcome::SchemaNeeded`] asked for. If it is invalid, its records are
@@ -114,6 +165,7 @@ impl RecordDecoder {
         let outcome = outcome.unwrap_or_else(|panic| Err(invalid(panic.to_string()).into()));
         outcome.unwrap_or_else(|error| match error {
             RecordError::Refused(error) => IngestOutcome::Refuse(shorten_message(error)),
+            RecordError::Unrelated(error) => IngestOutcome::Unrelated(error),
             RecordError::SchemaNeeded(reference) => IngestOutcome::SchemaNeeded(reference),
             RecordError::Skipped(reason) => IngestOutcome::Skip(reason),
         })
@@ -124,23 +176,62 @@ impl RecordDecoder {
         record: &SourceRecord<'_>,
         now: EventTime,
     ) -> Result<IngestOutcome, RecordError> {
-        // Debezium sends a change event for the deletion first. The timestamp of the tombstone can be
-        // later than the next insert.
+        // Debezium sends a change event for the deletion first, which has the whole row.
         let follows_event = self.reader.format == RecordFormat::Debezium
-            || self.has_change_events.load(Ordering::Relaxed);
+            || self.observations.has_change_events.load(Ordering::Relaxed);
         if follows_event {
             return Err(SkipReason::AfterDeletion.into());
         }
-        match self.tombstones {
-            TombstoneHandling::Ignore => Err(SkipReason::Tombstone.into()),
-            TombstoneHandling::Delete => {
-                let key = self.reader.read_key(record)?;
-                Ok(IngestOutcome::Delete {
-                    key: self.mapping.read_key_of_tombstone(&key)?,
-                    event_time: read_timestamp(record.timestamp_ms, now)?,
-                })
-            }
+        if self.tombstones == TombstoneHandling::Ignore {
+            return Err(SkipReason::Tombstone.into());
         }
+        let check = self.key_check();
+        if check == KeyCheck::Different {
+            self.observations
+                .has_skipped_tombstone
+                .store(true, Ordering::Relaxed);
+            return Err(SkipReason::OtherKey.into());
+        }
+        let key = self.reader.read_key(record)?;
+        let is_join_key = check == KeyCheck::Same
+            || self.mapping.is_keyed_by_record_key()
+            || self.mapping.names_join_keys(&key);
+        if !is_join_key {
+            let message = "no record with a value has shown yet that the Kafka key is the join key, so the tombstone \
+                 deletes nothing; if it is, take the join key from $key in from.keys";
+            return Err(RecordError::Unrelated(invalid(message)));
+        }
+        Ok(IngestOutcome::Delete {
+            key: self.mapping.read_key_of_tombstone(&key)?,
+            event_time: read_timestamp(record.timestamp_ms, now)?,
+        })
+    }
+
+    /// Compares the row that a tombstone with this record's Kafka key would delete with the record's own
+    /// row. A record without the view's join keys counts if its Kafka key could be taken for them.
+    fn check_kafka_key(
+        &self,
+        record: &SourceRecord<'_>,
+        row_key: Option<&EntityKey>,
+    ) -> Result<(), RecordError> {
+        if record.key.is_none() || self.key_check() == KeyCheck::Different {
+            return Ok(());
+        }
+        let kafka_key = match self.reader.read_key(record) {
+            Ok(key) => self.mapping.read_key_of_tombstone(&key).ok(),
+            Err(error @ RecordError::SchemaNeeded(_))
+                if self.tombstones == TombstoneHandling::Delete =>
+            {
+                return Err(error);
+            }
+            Err(_) => None,
+        };
+        if kafka_key.as_ref() != row_key {
+            self.record_key_check(KeyCheck::Different);
+        } else if row_key.is_some() {
+            self.record_key_check(KeyCheck::Same);
+        }
+        Ok(())
     }
 
     fn apply_contents(
@@ -151,31 +242,60 @@ impl RecordDecoder {
         cells: &mut CellListBuilder,
     ) -> Result<IngestOutcome, RecordError> {
         let described = self.find_row(record, &contents.value)?;
-        let key = if self.mapping.needs_record_key() {
-            Some(self.reader.read_key(record)?)
-        } else {
-            None
-        };
+        let record_key = self.needs_record_key.then(|| self.reader.read_key(record));
+        let record_key = record_key.transpose()?;
         let fields = RecordFields {
             value: described.row,
-            key: key.as_ref(),
+            key: record_key.as_ref(),
         };
-        let key = self.mapping.read_key(fields)?;
         if described.is_deleted {
+            return self.apply_deletion(record, fields, described.event, now);
+        }
+        // The row that an update replaced, if the view had taken it.
+        let before = described
+            .before
+            .map(|value| RecordFields { value, ..fields });
+        let before = before.filter(|before| self.mapping.matches_filters(*before) == Some(true));
+        let previous_key = before.and_then(|before| self.mapping.read_key(before).ok());
+        let key = self.mapping.read_key(fields);
+        if self.mapping.matches_filters(fields) != Some(true) {
+            self.check_kafka_key(record, key.as_ref().ok())?;
+            let key = previous_key.ok_or(SkipReason::Filtered)?;
             let event_time = self.read_deletion_time(record, fields, described.event, now)?;
             return Ok(IngestOutcome::Delete { key, event_time });
         }
         // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
-        let may_have_base64_decimals =
-            described.event.is_some() && contents.format == ContentsFormat::Json;
-        let cells = self.mapping.read_cells(
-            fields,
-            may_have_base64_decimals,
-            cells,
-            |feature, value| {
-                described.event.is_some() && debezium::is_left_out(feature, value, described.before)
-            },
-        )?;
+        let may_have_base64_decimals = contents.format == ContentsFormat::Json
+            && described.event.map_or_else(
+                || debezium::is_flat_event(described.row),
+                |event| event.field("source").is_some(),
+            );
+        let cells =
+            self.mapping
+                .read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
+                    debezium::is_left_out(feature, value, described.before)
+                });
+        let key = key.map_err(|error| {
+            let is_absent = self
+                .mapping
+                .keys
+                .iter()
+                .any(|key| fields.find(&key.path).is_none());
+            if is_absent {
+                RecordError::Unrelated(error)
+            } else {
+                error.into()
+            }
+        })?;
+        self.check_kafka_key(record, Some(&key))?;
+        let cells = cells?;
+        if matches!(
+            contents.format,
+            ContentsFormat::Avro | ContentsFormat::Protobuf
+        ) {
+            self.observations
+                .record_fields(&self.mapping, fields, cells.count().into());
+        }
         if cells.count() == 0 {
             return Err(SkipReason::NoValue.into());
         }
@@ -184,10 +304,46 @@ impl RecordDecoder {
             .mapping
             .read_event_time(fields, described.event, timestamp, now)?;
         Ok(IngestOutcome::Write(RecordRow {
+            previous_key: previous_key
+                .filter(|previous| *previous != key)
+                .map(Box::new),
             key,
             event_time,
             cells,
         }))
+    }
+
+    /// Applies a record that has the row which it deletes.
+    fn apply_deletion(
+        &self,
+        record: &SourceRecord<'_>,
+        fields: RecordFields<'_, '_>,
+        event: Option<&FieldValue<'_>>,
+        now: EventTime,
+    ) -> Result<IngestOutcome, RecordError> {
+        let key = self.mapping.read_key(fields)?;
+        // By default, a database logs only the primary key of a deleted row, which is the Kafka key.
+        // Debezium fills the other columns with null, or with zero if they cannot be null.
+        let is_zero = |path| match fields.find(path) {
+            Some(FieldValue::Integer(0) | FieldValue::Timestamp(0) | FieldValue::Bool(false)) => {
+                true
+            }
+            other => other.and_then(FieldValue::as_text) == Some(""),
+        };
+        if record.key.is_some() && self.mapping.keys.iter().any(|key| is_zero(&key.path)) {
+            let kafka_key = self.reader.read_key(record)?;
+            if self.mapping.read_key_of_tombstone(&kafka_key).ok().as_ref() != Some(&key) {
+                let message = "the deleted row has an empty join key that is not in the Kafka key, so the database has \
+                     probably left it out; set REPLICA IDENTITY FULL on the table";
+                return Err(invalid(message).into());
+            }
+        }
+        // The fields of `where` may be left out too, so they cannot show that the view lacks the row.
+        if event.is_none() && self.mapping.matches_filters(fields) == Some(false) {
+            return Err(SkipReason::Filtered.into());
+        }
+        let event_time = self.read_deletion_time(record, fields, event, now)?;
+        Ok(IngestOutcome::Delete { key, event_time })
     }
 
     /// Finds the row in a record's value.
@@ -201,7 +357,7 @@ impl RecordDecoder {
         }
         if !debezium::is_change_event(value) {
             if self.reader.format == RecordFormat::Debezium {
-                let message = "the record is not a change event with op, source and ts_ms; if the connector flattens its events, set the format to json or avro";
+                let message = "the record is not a change event with op and before or after; if the connector flattens its events, set the format to json or avro";
                 return Err(invalid(message).into());
             }
             return Ok(DescribedRow {
@@ -211,7 +367,9 @@ impl RecordDecoder {
                 is_deleted: hopsworks::is_deletion(record) || debezium::is_flat_deletion(value),
             });
         }
-        self.has_change_events.store(true, Ordering::Relaxed);
+        self.observations
+            .has_change_events
+            .store(true, Ordering::Relaxed);
         let (row, before, is_deleted) = match ChangeEvent::read(value)? {
             ChangeEvent::Write { row, before } => (row, before, false),
             ChangeEvent::Delete { row } => (row, None, true),

@@ -1,8 +1,8 @@
 //! Shows a record as it was read, and what it does to a view. For people.
 
 use crate::{
-    IngestOutcome, RecordDecoder, RecordRow, SourceRecord, debezium, field_value::FieldValue,
-    hopsworks, mapping::RecordFields, record_schema::DecodedContents,
+    IngestOutcome, RecordDecoder, RecordRow, SkipReason, SourceRecord, debezium,
+    field_value::FieldValue, hopsworks, mapping::RecordFields, record_schema::DecodedContents,
 };
 use proto::{
     cell_list::CellListBuilder,
@@ -11,6 +11,7 @@ use proto::{
     key::EntityKey,
     name::EVENT_TIME,
     panic_guard::catch_decoder_panic,
+    reason::RequestError,
     time::EventTime,
     value::TypedValue,
 };
@@ -31,6 +32,20 @@ pub struct RecordExplanation {
     pub is_change_event: bool,
     /// The features whose fields the record has. `None` if it deletes a row or has none.
     pub found_features: Option<Vec<FeatureId>>,
+}
+
+impl RecordExplanation {
+    /// Lets the record be refused, for a reason that the decoder does not know.
+    pub fn refuse(&mut self, error: RequestError) {
+        self.result = json!({ "refuse": error });
+        self.outcome = IngestOutcome::Refuse(error);
+    }
+
+    /// Like [`Self::refuse`], for a record that is skipped.
+    pub fn skip(&mut self, reason: SkipReason) {
+        self.result = json!({ "skip": reason.to_string() });
+        self.outcome = IngestOutcome::Skip(reason);
+    }
 }
 
 impl RecordDecoder {
@@ -113,7 +128,9 @@ impl RecordDecoder {
                 json!({ "delete": self.describe_key(key, *event_time) })
             }
             IngestOutcome::Skip(reason) => json!({ "skip": reason.to_string() }),
-            IngestOutcome::Refuse(error) => json!({ "refuse": error }),
+            IngestOutcome::Refuse(error) | IngestOutcome::Unrelated(error) => {
+                json!({ "refuse": error })
+            }
             IngestOutcome::SchemaNeeded(reference) => {
                 json!({ "schema_needed": reference.to_string() })
             }

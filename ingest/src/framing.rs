@@ -83,6 +83,10 @@ pub fn find_schema_in_headers<'a>(
 pub fn find_schema_in_prefix(contents: &[u8]) -> Option<NamedSchema<'_>> {
     let (prefix, rest) = contents.split_at_checked(PREFIX_BYTES)?;
     let (reference, _) = read_schema_name(prefix).filter(|_| prefix[0] == 0)?;
+    // Registries count from 1. Five zeros are the start of a small number in eight bytes.
+    if reference == SchemaReference::Id(0) {
+        return None;
+    }
     Some(NamedSchema {
         reference,
         header_rest: None,

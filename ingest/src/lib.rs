@@ -10,6 +10,7 @@
 mod convert;
 mod field_shape;
 mod field_value;
+mod lenient_json;
 
 mod avro;
 mod connect;
@@ -25,6 +26,7 @@ mod decoder;
 mod explanation;
 mod mapping;
 mod mapping_report;
+mod observations;
 
 pub mod registry;
 
@@ -35,12 +37,15 @@ pub use decoder::RecordDecoder;
 pub use explanation::RecordExplanation;
 pub use field_shape::FieldProblem;
 pub use mapping_report::{FieldReport, MappingReport};
+pub use observations::KeyCheck;
 
 use proto::{
     cell_list::CellList,
     key::EntityKey,
     reason::{ErrorReason, RequestError},
-    source::{NullHandling, RecordFormat, TombstoneHandling},
+    source::{
+        FieldFilter, KeyFormat, MissingHandling, NullHandling, RecordFormat, TombstoneHandling,
+    },
     time::{EventTime, TimeUnit},
     types::{FeatureType, ScalarType},
 };
@@ -56,12 +61,15 @@ pub struct SourceSettings {
     /// The text of the schema for records that name none, in Avro or Protobuf. In Protobuf, records are
     /// its first message.
     pub schema: Option<String>,
+    pub key_format: KeyFormat,
+    /// Like `schema`, for keys.
+    pub key_schema: Option<String>,
 }
 
 /// How a view takes its rows from records.
 ///
-/// A field is a path such as `user.id`. `$key` is the record's key, and `$key.id` a field in it. The
-/// field of a timestamp can end with the unit of its numbers, as `seen_at:ms`.
+/// A field is a path such as `user.id`. `$key` is the record's key, and `$key.id` a field in it.
+/// `$value` is the whole value. The field of a timestamp can end with the unit of its numbers, as `seen_at:ms`.
 #[derive(Debug, Clone, Default)]
 pub struct ViewMapping {
     /// The event time; by default the timestamp of the Kafka record.
@@ -70,6 +78,9 @@ pub struct ViewMapping {
     pub keys: BTreeMap<String, String>,
     /// The field of each feature; by default the one of the same name.
     pub features: BTreeMap<String, String>,
+    /// The values that these fields must have in a record that the view takes.
+    pub filters: BTreeMap<String, FieldFilter>,
+    pub missing: MissingHandling,
     pub nulls: NullHandling,
     pub tombstones: TombstoneHandling,
 }
@@ -117,6 +128,8 @@ pub enum IngestOutcome {
     Skip(SkipReason),
     /// It cannot be used. The error names the field of the record.
     Refuse(RequestError),
+    /// It lacks a join key or all features of the view. It is refused unless another view takes it.
+    Unrelated(RequestError),
     /// Its schema is needed first: fetch it, add it with [`RecordDecoder::add_schema`], and decode the
     /// record again.
     SchemaNeeded(SchemaReference),
@@ -126,6 +139,8 @@ pub enum IngestOutcome {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordRow {
     pub key: EntityKey,
+    /// The key that the row had before an update changed it. That row is deleted.
+    pub previous_key: Option<Box<EntityKey>>,
     /// `None`: the primary uses the write time.
     pub event_time: Option<EventTime>,
     /// At least one value, in the order of the features' ids. Each is within the limit for a cell; the
@@ -138,6 +153,14 @@ pub struct RecordRow {
 pub enum SkipReason {
     /// It has no value, and the view ignores such records.
     Tombstone,
+    /// It has no value, and the Kafka key is not the view's join key.
+    OtherKey,
+    /// It does not match the view's `where`.
+    Filtered,
+    /// It has nothing for this view, and another view takes it.
+    OtherView,
+    /// Its event is older than the view's `max_late`.
+    TooLate,
     /// It follows a deletion that had its own record.
     AfterDeletion,
     /// It has no value for any feature of the view.
@@ -152,6 +175,12 @@ impl fmt::Display for SkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tombstone => "the record has no value, and the view ignores such records",
+            Self::OtherKey => {
+                "the tombstone deletes nothing, because the Kafka key is not the join key"
+            }
+            Self::Filtered => "the record does not match from.where",
+            Self::OtherView => "the record is for another view",
+            Self::TooLate => "the event is older than the view's max_late",
             Self::AfterDeletion => "the record follows a deletion that had its own record",
             Self::NoValue => "the record has no value for any feature of the view",
             Self::LogMessage => "the record is a message in the database's log",

@@ -2,6 +2,7 @@
 
 use crate::{
     ViewFields, ViewMapping,
+    contents::RecordError,
     convert::{ConversionRules, convert},
     field_value::FieldValue,
 };
@@ -12,7 +13,7 @@ use proto::{
     key::EntityKey,
     limits::CELL_BYTES,
     reason::{ErrorReason, RequestError},
-    source::NullHandling,
+    source::{FilterValue, KeyFormat, MissingHandling, NullHandling},
     suggestion::suggest_names,
     time::{EventTime, TimeUnit},
     types::{FeatureType, ScalarType},
@@ -22,6 +23,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// A field that stands for the record's key.
 const RECORD_KEY: &str = "$key";
+/// A field that stands for the record's whole value.
+const RECORD_VALUE: &str = "$value";
 
 /// The start of 2000. Earlier times are almost certainly in the wrong unit.
 const MIN_EVENT_TIME: EventTime = EventTime::saturating(946_684_800_000_000);
@@ -73,6 +76,9 @@ pub struct CompiledMapping {
     pub keys: Vec<MappedKey>,
     pub features: Vec<MappedFeature>,
     pub event_time: Option<MappedEventTime>,
+    /// Fields with the values for which the view takes a record.
+    filters: Vec<(RecordPath, Vec<FilterValue>)>,
+    missing: MissingHandling,
     nulls: NullHandling,
 }
 
@@ -92,7 +98,10 @@ impl RecordPath {
             None => None,
         };
         let is_in_key = in_key.is_some();
-        let names: Vec<&str> = in_key.unwrap_or_else(|| text.split('.').collect());
+        let names: Vec<&str> = in_key.unwrap_or_else(|| match text {
+            RECORD_VALUE => Vec::new(),
+            _ => text.split('.').collect(),
+        });
         Self {
             text: text.to_owned(),
             names: names.into_iter().map(str::to_owned).collect(),
@@ -132,7 +141,19 @@ impl<'v, 'a> RecordFields<'v, 'a> {
 
 impl CompiledMapping {
     /// Checks that the mapping names existing join keys and features. An error names the setting.
-    pub fn new(view: &ViewFields, mapping: &ViewMapping) -> Result<Self, RequestError> {
+    pub fn new(
+        view: &ViewFields,
+        mapping: &ViewMapping,
+        key_format: KeyFormat,
+    ) -> Result<Self, RequestError> {
+        if mapping.missing == MissingHandling::Null && mapping.nulls == NullHandling::Absent {
+            let message = "missing: null makes a missing field null, and nulls: absent ignores nulls; remove one";
+            return Err(RequestError::for_field(
+                ErrorReason::InvalidDefinition,
+                "from.missing",
+                message,
+            ));
+        }
         let key_names = view.keys.iter().map(|(name, _)| name.as_str());
         check_names(&view.view, "keys", "join key", &mapping.keys, key_names)?;
         let features = view.features.iter().map(|(name, _)| name.as_str());
@@ -143,8 +164,12 @@ impl CompiledMapping {
             &mapping.features,
             features,
         )?;
-        let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| {
-            split_unit(fields.get(name).map_or(name, String::as_str), ty)
+        let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| match fields
+            .get(name)
+            .map_or(name, String::as_str)
+        {
+            RECORD_KEY if key_format == KeyFormat::KafkaStreamsWindow => split_unit("$key.key", ty),
+            field => split_unit(field, ty),
         };
         let keys = view.keys.iter().map(|(name, ty)| {
             let (path, rules) = path_of(&mapping.keys, name, FeatureType::Scalar(*ty));
@@ -176,6 +201,10 @@ impl CompiledMapping {
                     ..Default::default()
                 },
             }),
+            filters: (mapping.filters.iter())
+                .map(|(field, filter)| (RecordPath::new(field), filter.values().to_vec()))
+                .collect(),
+            missing: mapping.missing,
             nulls: mapping.nulls,
         })
     }
@@ -186,12 +215,50 @@ impl CompiledMapping {
         self.paths().any(|path| path.is_in_key)
     }
 
-    /// The fields of the join keys, the features and the event time.
+    /// Whether all join keys are taken from the record's key.
+    #[must_use]
+    pub fn is_keyed_by_record_key(&self) -> bool {
+        self.keys.iter().all(|key| key.path.is_in_key)
+    }
+
+    /// Whether a Kafka key has each join key under the name of the key or of its field.
+    #[must_use]
+    pub fn names_join_keys(&self, key: &FieldValue<'_>) -> bool {
+        let is_named = |mapped: &MappedKey| {
+            mapped
+                .path
+                .find_in(key)
+                .or(key.field(&mapped.name))
+                .is_some()
+        };
+        matches!(key, FieldValue::Record(_)) && self.keys.iter().all(is_named)
+    }
+
+    /// Whether a record matches the view's `where`. `None` if it lacks a field, or has null in one.
+    #[must_use]
+    pub fn matches_filters(&self, fields: RecordFields<'_, '_>) -> Option<bool> {
+        self.filters
+            .iter()
+            .try_fold(true, |is_match, (path, values)| {
+                let field = fields
+                    .find(path)
+                    .filter(|field| **field != FieldValue::Null)?;
+                let is_equal = |value: &FilterValue| match value {
+                    FilterValue::Bool(value) => *field == FieldValue::Bool(*value),
+                    FilterValue::Integer(value) => *field == FieldValue::Integer(*value),
+                    FilterValue::Text(value) => field.as_text() == Some(value),
+                };
+                Some(is_match && values.iter().any(is_equal))
+            })
+    }
+
+    /// The fields of the join keys, the features, the event time and the filters.
     pub fn paths(&self) -> impl Iterator<Item = &RecordPath> {
         let keys = self.keys.iter().map(|key| &key.path);
         let features = self.features.iter().map(|feature| &feature.path);
         let event_time = self.event_time.iter().map(|time| &time.path);
-        keys.chain(features).chain(event_time)
+        let filters = self.filters.iter().map(|(path, _)| path);
+        keys.chain(features).chain(event_time).chain(filters)
     }
 
     /// Reads the join keys of a record.
@@ -247,13 +314,15 @@ impl CompiledMapping {
         may_have_base64_decimals: bool,
         cells: &mut CellListBuilder,
         is_placeholder: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
-    ) -> Result<CellList, RequestError> {
+    ) -> Result<CellList, RecordError> {
         // A record that was refused may have left some cells.
         cells.discard_row();
         let mut has_field = false;
         for feature in &self.features {
-            let Some(value) = fields.find(&feature.path) else {
-                continue;
+            let value = match (fields.find(&feature.path), self.missing) {
+                (Some(value), _) => value,
+                (None, MissingHandling::Null) => &FieldValue::Null,
+                (None, MissingHandling::Keep) => continue,
             };
             has_field = true;
             let is_null = matches!(value, FieldValue::Null);
@@ -291,10 +360,12 @@ impl CompiledMapping {
                 .map(|feature| feature.path.text.as_str());
             let names: Vec<&str> = names.take(5).collect();
             let message = format!(
-                "the record has no field of the view's features ({}); name the fields in from.features",
+                "the record has no field of the view's features ({}); name the fields in from.features, or set from.missing: null if its \
+                 producer leaves out nulls, or from.where if it is another type of event",
                 names.join(", ")
             );
-            return Err(RequestError::new(ErrorReason::InvalidRequest, message));
+            let error = RequestError::new(ErrorReason::InvalidRequest, message);
+            return Err(RecordError::Unrelated(error));
         }
         Ok(cells.finish_row())
     }

@@ -2,8 +2,9 @@
 //! the first row is written.
 
 use crate::{
-    RecordDecoder, RecordExplanation,
+    IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, SkipReason,
     convert::ConversionRules,
+    decoder::OTHER_KEY_WARNING,
     field_shape::{FieldProblem, FieldShape},
     mapping::{MappedFeature, RecordPath},
     record_schema::RecordSchema,
@@ -11,7 +12,7 @@ use crate::{
 };
 use proto::{
     name::EVENT_TIME,
-    source::RecordFormat,
+    source::{RecordFormat, TombstoneHandling},
     types::{FeatureType, ScalarType},
 };
 use std::collections::BTreeSet;
@@ -94,6 +95,21 @@ impl RecordDecoder {
             warnings.extend(self.warn_about_long_values());
         }
         warnings.extend(self.warn_about_missing_fields(sample));
+        if self.key_check() == KeyCheck::Different && self.tombstones == TombstoneHandling::Delete {
+            warnings.push(OTHER_KEY_WARNING.to_owned());
+        }
+        let is_passed_over = |record: &RecordExplanation| {
+            matches!(
+                record.outcome,
+                IngestOutcome::Skip(SkipReason::Filtered | SkipReason::OtherView)
+            )
+        };
+        if !sample.is_empty() && sample.iter().all(is_passed_over) {
+            let count = sample.len();
+            warnings.push(format!(
+                "the view takes none of {count} recent records; check from.where and the fields"
+            ));
+        }
         let mut format = match (registered, &schema) {
             (Some(registered), _) => registered.to_string(),
             (None, Some(_)) => "the schema of the source".to_owned(),
@@ -187,7 +203,7 @@ impl<'a> CheckedSchema<'a> {
         let has_field = |name| schema.field_shape(&[name]).is_some();
         Self {
             schema,
-            has_events: ["op", "after", "source"].into_iter().all(has_field),
+            has_events: ["op", "after", "before"].into_iter().all(has_field),
         }
     }
 

@@ -1,5 +1,7 @@
 //! Reads records in Protocol Buffers, as their schema says.
 
+mod google_types;
+
 use crate::{
     field_shape::FieldShape,
     field_value::{FieldValue, integer_from},
@@ -260,6 +262,13 @@ fn find_field(message: &MessageDescriptor, path: &[&str]) -> Option<FieldDescrip
     let field = message.get_field_by_name(name)?;
     match rest {
         [] => Some(field),
+        [_, rest @ ..] if field.is_map() => {
+            let value = field.kind().as_message()?.map_entry_value_field();
+            match rest {
+                [] => Some(value),
+                _ => find_field(value.kind().as_message()?, rest),
+            }
+        }
         _ => find_field(field.kind().as_message()?, rest),
     }
 }
@@ -302,7 +311,10 @@ impl FileResolver for SchemaFileResolver {
                 Some(descriptor) => Ok(File::from_file_descriptor_proto(descriptor)),
                 None => File::from_source(name, text),
             },
-            None => self.google.open_file(name),
+            None => match google_types::find_file(name) {
+                Some(text) => File::from_source(name, &text),
+                None => self.google.open_file(name),
+            },
         }
     }
 }

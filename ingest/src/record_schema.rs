@@ -6,6 +6,7 @@ use crate::{
     field_shape::FieldShape,
     field_value::FieldValue,
     framing::read_message_indexes,
+    lenient_json::{parse_with_non_finite, remove_comments},
     protobuf::ProtobufSchema,
     registry::{RegisteredSchema, SchemaKind},
 };
@@ -21,6 +22,8 @@ pub enum ContentsFormat {
     JsonWithSchema,
     Avro,
     Protobuf,
+    /// One number or text, as Kafka's own serializers write it.
+    Scalar,
 }
 
 impl fmt::Display for ContentsFormat {
@@ -30,6 +33,7 @@ impl fmt::Display for ContentsFormat {
             Self::JsonWithSchema => "JSON with its schema",
             Self::Avro => "Avro",
             Self::Protobuf => "Protobuf",
+            Self::Scalar => "a single value",
         })
     }
 }
@@ -58,7 +62,10 @@ impl RecordSchema {
         let parsed = catch_decoder_panic(|| {
             #[cfg(test)]
             crate::injected_panics::panic_at(text.as_bytes());
-            if text.trim_start().starts_with(['{', '[', '"']) {
+            if remove_comments(text)
+                .trim_start()
+                .starts_with(['{', '[', '"'])
+            {
                 AvroSchema::parse(text, []).map(Self::Avro)
             } else {
                 ProtobufSchema::parse(text, []).map(Self::Protobuf)
@@ -191,9 +198,13 @@ pub fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error
     #[cfg(test)]
     crate::injected_panics::panic_at(bytes);
     // One check of the whole text is faster than the parser's checks of each string.
-    let value: FieldValue<'_> = match std::str::from_utf8(bytes) {
-        Ok(text) => serde_json::from_str(text)?,
-        Err(_) => serde_json::from_slice(bytes)?,
+    let parsed: Result<FieldValue<'_>, _> = match std::str::from_utf8(bytes) {
+        Ok(text) => serde_json::from_str(text),
+        Err(_) => serde_json::from_slice(bytes),
+    };
+    let value = match parsed {
+        Ok(value) => value,
+        Err(error) => parse_with_non_finite(bytes).ok_or(error)?,
     };
     Ok(if connect::has_schema(&value) {
         DecodedContents {

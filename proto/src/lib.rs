@@ -32,6 +32,7 @@ pub mod row;
 pub mod schema;
 pub mod tombstone;
 
+pub mod changelog;
 pub mod codec;
 pub mod entry;
 pub mod record;

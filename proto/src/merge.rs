@@ -19,7 +19,8 @@ use std::cmp::Ordering;
 /// Merges two rows of one key under one schema.
 #[must_use]
 pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
-    let deletion = left.deletion.max(right.deletion);
+    let (deletion, deletion_mark) =
+        (left.deletion, left.deletion_mark).max((right.deletion, right.deletion_mark));
     let (mut longer, shorter) = if left.cells.len() >= right.cells.len() {
         (left.cells, right.cells)
     } else {
@@ -31,6 +32,7 @@ pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
     }
     let mut merged = Row {
         deletion,
+        deletion_mark,
         cells: longer,
     };
     merged.retain(|version| deletion.is_none_or(|deletion| *version > deletion));
@@ -68,12 +70,8 @@ pub fn changes_from_region(before: &Row, merged: &Row, origin: RegionId) -> Row 
     let is_new = |version: &CellVersion, previous: Option<CellVersion>| {
         version.origin == origin && previous != Some(*version)
     };
-    let mut changes = Row {
-        deletion: merged
-            .deletion
-            .filter(|version| is_new(version, before.deletion)),
-        cells: merged.cells.clone(),
-    };
+    let mut changes = merged.clone();
+    changes.retain_deletion(|version| is_new(version, before.deletion));
     for (index, cell) in changes.cells.iter_mut().enumerate() {
         let old_cell = before.cells.get(index).and_then(Option::as_ref);
         let has_changes = match cell {
@@ -369,6 +367,7 @@ mod tests {
         )
             .prop_map(|(deletion, first, second, third)| {
                 let mut row = Row {
+                    deletion_mark: None,
                     deletion,
                     cells: vec![first, second, third],
                 };

@@ -8,6 +8,7 @@
 //!   32 log position 6 | origin 2
 //!   40 key length 2 | start of cells 2 | extra versions 2 | columns 2
 //! key | extra versions, 18 bytes each | version of the last deletion, 18 (flag)
+//! mark of the deletion, 24 (flag): changelog 8 | offset 8 | newest raised event time 8
 //! cells: states, 2 bits a column (absent where all are values)
 //!        version of each column, 1 byte, or 2 where there are more than 255 (only with extra versions)
 //!        fixed area (see `schema`) | variable area
@@ -33,6 +34,8 @@ pub use view::{RecordCells, RecordView};
 pub const HEADER_BYTES: usize = 48;
 /// The size of a version outside the header, in bytes.
 pub(crate) const VERSION_BYTES: usize = 18;
+/// The size of the mark of a deletion in bytes.
+pub(crate) const MARK_BYTES: usize = 24;
 /// The size of a regional value in bytes.
 pub(crate) const REGIONAL_VALUE_BYTES: usize = 32;
 
@@ -42,6 +45,8 @@ pub(crate) const FLAG_ALL_VALUES: u8 = 1;
 pub(crate) const FLAG_DELETION: u8 = 2;
 /// All columns are set with one version, and the row stores no deletion.
 pub(crate) const FLAG_FULL: u8 = 4;
+/// The mark of the last deletion precedes the cells.
+pub(crate) const FLAG_MARK: u8 = 8;
 
 /// The role of a record in its entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -4,6 +4,7 @@
 //! repair.
 
 use crate::{
+    changelog::DeletionMark,
     hlc::Hlc,
     id::{FeatureId, RegionId},
     schema::RowSchema,
@@ -53,6 +54,8 @@ pub enum Cell {
 pub struct Row {
     /// The last deletion. It hides every cell whose version is not larger.
     pub deletion: Option<CellVersion>,
+    /// Where that deletion stands in a changelog, if it came from one.
+    pub deletion_mark: Option<DeletionMark>,
     /// The cells by feature id; `None` was never set. Trailing cells may be missing.
     pub cells: Vec<Option<Cell>>,
 }
@@ -88,6 +91,7 @@ impl Row {
     pub const fn deleted(version: CellVersion) -> Self {
         Self {
             deletion: Some(version),
+            deletion_mark: None,
             cells: Vec::new(),
         }
     }
@@ -189,9 +193,13 @@ impl Row {
     /// Drops everything older than the view's expiry watermark: that data no longer exists.
     pub fn drop_expired(&mut self, watermark: EventTime) {
         self.retain(|version| version.event_time >= watermark);
-        self.deletion = self
-            .deletion
-            .filter(|version| version.event_time >= watermark);
+        self.retain_deletion(|version| version.event_time >= watermark);
+    }
+
+    /// Forgets the deletion and its mark, unless `keep` returns true for its version.
+    pub fn retain_deletion(&mut self, keep: impl FnOnce(&CellVersion) -> bool) {
+        self.deletion = self.deletion.filter(keep);
+        self.deletion_mark = self.deletion.and(self.deletion_mark);
     }
 
     /// Brings the row into its canonical form, which has no unset cells at its end. Regional cells

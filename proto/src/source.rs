@@ -13,6 +13,90 @@ pub enum RecordFormat {
     Protobuf,
     Debezium,
     Hopsworks,
+    /// Eight bytes of Kafka's `LongSerializer`.
+    Long,
+    /// Eight bytes of Kafka's `DoubleSerializer`.
+    Double,
+    /// A text in UTF-8.
+    String,
+}
+
+/// The format of the keys of a topic's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyFormat {
+    /// A key that names its schema, a JSON object or string, or plain text.
+    #[default]
+    Auto,
+    Json,
+    String,
+    /// Eight bytes of Kafka's `LongSerializer`.
+    Long,
+    /// Four bytes of Kafka's `IntegerSerializer`.
+    Integer,
+    Avro,
+    Protobuf,
+    /// A text, followed by the start of a time window, as Kafka Streams writes them.
+    KafkaStreamsWindow,
+}
+
+/// What a field that a record lacks means. In files it is the word `keep`, or null.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(try_from = "Option<String>", into = "Option<String>")]
+pub enum MissingHandling {
+    /// The feature keeps its value.
+    #[default]
+    Keep,
+    /// The feature becomes null.
+    Null,
+}
+
+impl TryFrom<Option<String>> for MissingHandling {
+    type Error = String;
+
+    fn try_from(word: Option<String>) -> Result<Self, String> {
+        match word.as_deref() {
+            None | Some("null") => Ok(Self::Null),
+            Some("keep") => Ok(Self::Keep),
+            Some(other) => Err(format!("missing is keep or null, not {other:?}")),
+        }
+    }
+}
+
+impl From<MissingHandling> for Option<String> {
+    fn from(handling: MissingHandling) -> Self {
+        (handling == MissingHandling::Keep).then(|| "keep".to_owned())
+    }
+}
+
+/// The values of a field for which a view takes a record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "where takes a text, a whole number or a boolean for each field, or a list of them"
+)]
+pub enum FieldFilter {
+    One(FilterValue),
+    Any(Vec<FilterValue>),
+}
+
+/// A value that a field is compared with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum FilterValue {
+    Bool(bool),
+    Integer(i64),
+    Text(String),
+}
+
+impl FieldFilter {
+    #[must_use]
+    pub fn values(&self) -> &[FilterValue] {
+        match self {
+            Self::One(value) => std::slice::from_ref(value),
+            Self::Any(values) => values,
+        }
+    }
 }
 
 /// What a null means.

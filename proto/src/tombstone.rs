@@ -44,9 +44,7 @@ impl Row {
     /// tombstone of a row without cells is removed together with the row.
     pub fn collect_deletion(&mut self, watermark: Hlc, max_late: Option<Duration>) {
         if self.has_cells() {
-            self.deletion = self
-                .deletion
-                .filter(|deletion| !deletion.is_collectable(watermark, max_late));
+            self.retain_deletion(|deletion| !deletion.is_collectable(watermark, max_late));
         }
     }
 

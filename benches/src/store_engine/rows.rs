@@ -89,6 +89,7 @@ impl BenchmarkTable {
             content: CellValue::Value(value.into()),
         };
         let row = Row {
+            deletion_mark: None,
             deletion: None,
             cells: vec![Some(cell)],
         };

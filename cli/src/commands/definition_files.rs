@@ -28,7 +28,9 @@ pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
 fn schema_files(file: &DefinitionFile) -> Vec<String> {
     let definitions = parse_yaml(&file.name, &file.text).unwrap_or_default();
     let sources = definitions.into_iter().flat_map(|file| file.sources);
-    let schemas = sources.filter_map(|source| source.schema);
+    let schemas = sources
+        .flat_map(|source| [source.schema, source.key_schema])
+        .flatten();
     schemas
         .filter(|schema| is_schema_path(schema))
         .map(|path| schema_file_name(&file.name, &path))

@@ -152,7 +152,11 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         "lag",
         "records",
         "records/s",
+        "newest event",
         "written",
+        "deleted",
+        "superseded",
+        "expired",
         "refused",
     ];
     let mut text = format_table(header, sources.iter().map(format_row));
@@ -174,7 +178,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
     text
 }
 
-fn format_row(source: &SourceStatus) -> [String; 9] {
+fn format_row(source: &SourceStatus) -> [String; 13] {
     let (lag, records) = match source.state.as_str() {
         "remote" => ("-".to_owned(), "-".to_owned()),
         _ => (
@@ -192,7 +196,14 @@ fn format_row(source: &SourceStatus) -> [String; 9] {
         lag,
         records,
         format!("{:.0}", source.records_per_second),
-        (source.written + source.deleted).to_string(),
+        source.newest_event_age_seconds.map_or_else(
+            || "-".to_owned(),
+            |age| duration::format(Duration::from_secs(age as u64)),
+        ),
+        source.written.to_string(),
+        source.deleted.to_string(),
+        source.superseded.to_string(),
+        source.expired.to_string(),
         source.refused.to_string(),
     ]
 }
@@ -231,6 +242,9 @@ fn to_json(source: &SourceStatus) -> Json {
         "records_per_second": source.records_per_second,
         "written": source.written,
         "deleted": source.deleted,
+        "superseded": source.superseded,
+        "expired": source.expired,
+        "newest_event_age_seconds": source.newest_event_age_seconds,
         "skipped": source.skipped,
         "refused": source.refused,
         "problems": source.problems.iter().map(problem_to_json).collect::<Vec<_>>(),

@@ -89,6 +89,8 @@ pub enum ObjectKind {
     Project,
     /// An entity.
     Entity,
+    /// A Kafka topic that feeds views.
+    Source,
     /// A feature view.
     View,
     /// A feature service.
@@ -100,6 +102,7 @@ impl ObjectKind {
         match self {
             Self::Project => "project",
             Self::Entity => "entity",
+            Self::Source => "source",
             Self::View => "view",
             Self::Service => "service",
         }

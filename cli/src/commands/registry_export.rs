@@ -16,6 +16,8 @@ struct ProjectDefinitions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     entities: Vec<Json>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    sources: Vec<Json>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     views: Vec<Json>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     services: Vec<Json>,
@@ -85,18 +87,20 @@ fn collect_definitions(
     };
     let kinds = [
         parse_definitions("entity")?,
+        parse_definitions("source")?,
         parse_definitions("view")?,
         parse_definitions("service")?,
     ];
     let most_objects = kinds.iter().map(Vec::len).max().unwrap_or_default();
     let document = |index: usize| {
-        let [entities, views, services] = kinds.each_ref().map(|definitions| {
+        let [entities, sources, views, services] = kinds.each_ref().map(|definitions| {
             let mut parts = definitions.chunks(OBJECTS_PER_FILE);
             parts.nth(index).unwrap_or_default().to_vec()
         });
         ProjectDefinitions {
             project: project.to_owned(),
             entities,
+            sources,
             views,
             services,
         }

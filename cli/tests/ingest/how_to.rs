@@ -12,9 +12,9 @@ const PAGE: &str = concat!(
     "/../docs/how-to/read-kafka-topics.md"
 );
 
-/// The blocks of the page in one language, in their order.
-fn blocks(language: &str) -> Vec<String> {
-    let page = fs::read_to_string(PAGE).unwrap();
+/// The blocks of a page in one language, in their order.
+pub fn blocks(page: &str, language: &str) -> Vec<String> {
+    let page = fs::read_to_string(page).unwrap();
     let begin = format!("```{language}\n");
     let blocks = page.split(&begin).skip(1);
     blocks
@@ -48,9 +48,9 @@ fn page_about_kafka_topics_is_right() {
         command.env("ATOLL_KAFKA__SHOP__BROKERS", brokers);
         command
     });
-    node.write_file("activity.yaml", &blocks("yaml")[0]);
-    let record: Json = serde_json::from_str(&blocks("json")[0]).unwrap();
-    let commands = blocks("sh");
+    node.write_file("activity.yaml", &blocks(PAGE, "yaml")[0]);
+    let record: Json = serde_json::from_str(&blocks(PAGE, "json")[0]).unwrap();
+    let commands = blocks(PAGE, "sh");
     let [apply, check, resume, operate] = commands.as_slice() else {
         panic!("the page has other blocks: {commands:?}");
     };

@@ -87,9 +87,9 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
     let (_, text) = http::get(node.http_port(), "/metrics").unwrap();
     for line in [
         r#"atoll_write_rejections_total{reason="EVENT_TIME_IN_FUTURE"} 2"#,
-        r#"atoll_served_value_age_seconds_count{view="state"} 2"#,
+        r#"atoll_served_value_age_seconds_count{project="lab",view="state"} 2"#,
         // The value is older than a month, which is the limit of the largest bucket.
-        r#"atoll_served_value_age_seconds_bucket{le="2592000.0",view="state"} 0"#,
+        r#"atoll_served_value_age_seconds_bucket{le="2592000.0",project="lab",view="state"} 0"#,
     ] {
         assert!(
             text.lines().any(|metric| metric == line),

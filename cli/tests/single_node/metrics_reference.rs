@@ -37,11 +37,13 @@ const SECTIONS: [(&str, &[&str]); 7] = [
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
 /// other regions, a topic or a certificate.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 12] = [
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 14] = [
     ("atoll_certificate_expiry_timestamp_seconds", &[]),
     ("atoll_clock_offset_seconds", &["peer"]),
     ("atoll_ingest_lag_seconds", &["source"]),
+    ("atoll_ingest_newest_event_age_seconds", &["source"]),
     ("atoll_ingest_records", &["source", "result"]),
+    ("atoll_ingest_unserved_rows", &["source", "reason"]),
     ("atoll_merge_conflicts", &["view"]),
     ("atoll_region_calls", &["region", "kind"]),
     ("atoll_region_round_trip_seconds", &["region"]),

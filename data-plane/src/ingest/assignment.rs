@@ -218,6 +218,7 @@ mod tests {
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
         SourceCheckpoint {
+            key_checks: Default::default(),
             topic: topic(topic_id),
             next_offset: 70,
             replay: 0,

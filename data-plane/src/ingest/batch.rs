@@ -1,6 +1,8 @@
 //! The rows of one batch of records: which of them must be written, what remains after an attempt,
 //! and which records cannot be used. Pure.
 //!
+//! A deletion and the row that follows it become one change, so that no lookup sees the deletion.
+//!
 //! A busy key has many records in one batch, and each row of a key needs a log entry of its own. So a
 //! row that another one hides completely is not written. If a row of such a key is refused, all rows
 //! of the key are written in their order.
@@ -12,6 +14,8 @@ use gateway::write::{
 };
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
+    cell_list::CellList,
+    changelog::ChangelogPosition,
     id::ViewId,
     reason::{ErrorReason, RequestError},
     version::OrderBy,
@@ -38,7 +42,7 @@ pub struct RecordChange {
 
 impl RecordChange {
     /// The hash of the key and the view.
-    fn hash(&self) -> u64 {
+    pub(super) fn hash(&self) -> u64 {
         self.row.row.hash.with_view(self.row.row.view)
     }
 }
@@ -61,6 +65,24 @@ struct RowOrigin {
     view: ViewId,
     /// The hash of the key and the view.
     hash: u64,
+    /// Whether the row stands for a deletion too.
+    is_replacement: bool,
+}
+
+/// Rows that a view has accepted and does not serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct UnservedRows {
+    /// The view has a newer event, or a later deletion.
+    pub superseded: u64,
+    /// They were older than the view's ttl when they arrived.
+    pub expired: u64,
+}
+
+impl std::ops::AddAssign for UnservedRows {
+    fn add_assign(&mut self, other: Self) {
+        self.superseded += other.superseded;
+        self.expired += other.expired;
+    }
 }
 
 /// Rows that are written under one request id.
@@ -79,6 +101,7 @@ pub struct PendingWrite {
     uncovered: HashSet<u64>,
     /// The indexes of the records that are older than the `max_late` of a view.
     late_records: Vec<usize>,
+    pub unserved: UnservedRows,
 }
 
 /// What to do after an attempt to write.
@@ -105,18 +128,30 @@ impl PendingWrite {
     /// Prepares changes, in the order of their records.
     #[must_use]
     pub fn new(mut changes: Vec<RecordChange>) -> Self {
-        let mut with_hidden_rows = HashSet::new();
-        let mut is_visible = hide_rows(&changes, &mut with_hidden_rows).into_iter();
+        let hidden = hide_rows(&changes);
         let mut changes_with_hidden_rows = Vec::new();
-        if !with_hidden_rows.is_empty() {
-            let has_hidden_rows =
-                |change: &&RecordChange| with_hidden_rows.contains(&change.hash());
+        if !hidden.keys.is_empty() {
+            let has_hidden_rows = |change: &&RecordChange| hidden.keys.contains(&change.hash());
             changes_with_hidden_rows.extend(changes.iter().filter(has_hidden_rows).cloned());
-            changes.retain(|_| is_visible.next() == Some(true));
+            let mut fates = hidden.fates.into_iter();
+            changes.retain_mut(|change| match fates.next().expect("each change has one") {
+                ChangeFate::Written => true,
+                ChangeFate::Hidden => false,
+                ChangeFate::JoinedWithDeletion(position) => {
+                    let row = &mut change.row.row;
+                    let cells = row.change.cells().expect("only rows join a deletion");
+                    (row.change, row.position) = (RowChange::Replace(cells.clone()), position);
+                    true
+                }
+            });
         }
         Self {
-            with_hidden_rows,
+            with_hidden_rows: hidden.keys,
             changes_with_hidden_rows,
+            unserved: UnservedRows {
+                superseded: hidden.late_count,
+                expired: 0,
+            },
             ..Self::for_rows(changes)
         }
     }
@@ -129,6 +164,7 @@ impl PendingWrite {
                 record: change.record,
                 view: change.row.row.view,
                 hash: change.hash(),
+                is_replacement: matches!(change.row.row.change, RowChange::Replace(_)),
             });
             change.row
         };
@@ -141,6 +177,7 @@ impl PendingWrite {
             changes_with_hidden_rows: Vec::new(),
             uncovered: HashSet::new(),
             late_records: Vec::new(),
+            unserved: UnservedRows::default(),
         }
     }
 
@@ -189,6 +226,8 @@ impl PendingWrite {
             // A missing outcome is an unknown outcome.
             match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
                 WritePartOutcome::Durable { outcome, .. } => {
+                    self.unserved.superseded += u64::from(outcome.superseded);
+                    self.unserved.expired += u64::from(outcome.expired);
                     for rejection in outcome.rejected {
                         self.refuse_row(rejection.row, rejection.error, refusals);
                     }
@@ -223,6 +262,9 @@ impl PendingWrite {
         // wrong with them.
         if error.reason == ErrorReason::EventTimeTooOld {
             self.late_records.push(origin.record);
+            if origin.is_replacement {
+                self.uncovered.insert(origin.hash);
+            }
             return;
         }
         if self.with_hidden_rows.contains(&origin.hash) {
@@ -264,10 +306,30 @@ impl AttemptOutcome {
     }
 }
 
+/// What becomes of a change.
+#[derive(Clone, Copy)]
+enum ChangeFate {
+    Written,
+    Hidden,
+    /// It is written together with the deletion at this position.
+    JoinedWithDeletion(Option<ChangelogPosition>),
+}
+
+/// The changes of a batch that need not be written.
+struct HiddenRows {
+    /// The fate of each change.
+    fates: Vec<ChangeFate>,
+    /// The hashes of the keys with a hidden change.
+    keys: HashSet<u64>,
+    /// How many changes are hidden by an earlier record with a newer event.
+    late_count: u64,
+}
+
 /// Finds out for each change whether it must be written. Compares each one only with the last one of
 /// its key that must be written. That covers successive updates of a key.
-fn hide_rows(changes: &[RecordChange], with_hidden_rows: &mut HashSet<u64>) -> Vec<bool> {
-    let mut is_visible = vec![true; changes.len()];
+fn hide_rows(changes: &[RecordChange]) -> HiddenRows {
+    let mut fates = vec![ChangeFate::Written; changes.len()];
+    let (mut keys, mut late_count) = (HashSet::new(), 0);
     let mut last_by_hash: HashTable<(u64, usize)> = HashTable::with_capacity(changes.len());
     for (index, change) in changes.iter().enumerate() {
         let hash = change.hash();
@@ -277,19 +339,30 @@ fn hide_rows(changes: &[RecordChange], with_hidden_rows: &mut HashSet<u64>) -> V
             match compare(&changes[last], change) {
                 Coverage::Neither => {}
                 Coverage::LaterHidesEarlier => {
-                    with_hidden_rows.insert(hash);
-                    is_visible[last] = false;
+                    keys.insert(hash);
+                    let earlier = &changes[last].row.row;
+                    fates[index] = match (&earlier.change, &change.row.row.change) {
+                        (_, RowChange::Delete) => ChangeFate::Written,
+                        (RowChange::Delete, _) => ChangeFate::JoinedWithDeletion(earlier.position),
+                        _ => fates[last],
+                    };
+                    fates[last] = ChangeFate::Hidden;
                 }
                 Coverage::EarlierHidesLater => {
-                    with_hidden_rows.insert(hash);
-                    is_visible[index] = false;
+                    keys.insert(hash);
+                    fates[index] = ChangeFate::Hidden;
+                    late_count += 1;
                     continue;
                 }
             }
         }
         entry.insert((hash, index));
     }
-    is_visible
+    HiddenRows {
+        fates,
+        keys,
+        late_count,
+    }
 }
 
 /// Which of two changes of one row has no effect.
@@ -304,6 +377,12 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
         // The hashes of two keys collided.
         return Coverage::Neither;
     }
+    // Offsets order a deletion, whatever its event time.
+    let (Some(earlier_cells), Some(later_cells)) =
+        (earlier.row.row.change.cells(), later.row.row.change.cells())
+    else {
+        return Coverage::LaterHidesEarlier;
+    };
     let is_newer = match (
         earlier.order,
         earlier.row.row.event_time,
@@ -316,8 +395,8 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
         (OrderBy::EventTime, _, _) => return Coverage::Neither,
     };
     let (winner, loser) = match is_newer {
-        true => (&later.row.row.change, &earlier.row.row.change),
-        false => (&earlier.row.row.change, &later.row.row.change),
+        true => (later_cells, earlier_cells),
+        false => (earlier_cells, later_cells),
     };
     match (covers(winner, loser), is_newer) {
         (true, true) => Coverage::LaterHidesEarlier,
@@ -326,21 +405,12 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
     }
 }
 
-/// Whether a newer change leaves nothing of an older one.
-fn covers(newer: &RowChange, older: &RowChange) -> bool {
-    match (newer, older) {
-        (RowChange::Delete, RowChange::Set(_) | RowChange::Delete) => true,
-        (RowChange::Set(newer), RowChange::Set(older)) => {
-            // Both are in the order of the features' ids.
-            let mut newer = newer.iter();
-            older
-                .iter()
-                .all(|(feature, _)| newer.any(|(other, _)| other == feature))
-        }
-        (RowChange::Set(_), RowChange::Delete)
-        | (RowChange::Restore(_) | RowChange::Erase, _)
-        | (_, RowChange::Restore(_) | RowChange::Erase) => false,
-    }
+/// Whether newer cells leave none of the older ones. Both are in the order of the features' ids.
+fn covers(newer: &CellList, older: &CellList) -> bool {
+    let mut newer = newer.iter();
+    older
+        .iter()
+        .all(|(feature, _)| newer.any(|(other, _)| other == feature))
 }
 
 /// Counts successive records that cannot be used.

@@ -4,28 +4,35 @@ use super::{
     assignment::{FedView, SourceReadPlan},
     batch::{RecordChange, RecordRefusal, RecordResult, RefusalMap},
 };
-use crate::write::rpc::shard_of;
+use crate::{shard::check_event_time, write::rpc::shard_of};
 use gateway::write::{
     rows::{RoutedRow, measure_row},
     writer::{RowChange, WriteRow},
 };
 use ingest::{
-    EventTimeField, IngestOutcome, RecordDecoder, RecordExplanation, RecordRow, SchemaReference,
-    SourceRecord, SourceSettings, ViewFields, ViewMapping,
+    EventTimeField, IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, RecordRow,
+    SchemaReference, SkipReason, SourceRecord, SourceSettings, ViewFields, ViewMapping,
     registry::{RegisteredSchema, SchemaRegistryClient, SchemaRegistryError},
 };
 use parking_lot::RwLock;
 use proto::{
     cell_list::CellListBuilder,
+    changelog::ChangelogPosition,
+    hlc::Hlc,
     id::{SchemaVersion, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
+    version::OrderBy,
 };
 use raft::registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use transport::source_topic::TopicRecord;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of cells of each record for which space is reserved.
 const USUAL_CELLS: usize = 8;
@@ -46,6 +53,8 @@ struct ViewDecoder {
     /// The schema whose types the cells have. The view may have a newer one by now.
     schema: SchemaVersion,
     label: String,
+    /// Identifies the view with the settings that decide whether the Kafka key is its join key.
+    key_check_id: String,
     decoder: RecordDecoder,
 }
 
@@ -54,6 +63,8 @@ struct ViewDecoder {
 pub struct DecodedBatch {
     pub changes: Vec<RecordChange>,
     pub refusals: RefusalMap,
+    /// The refused records that another view takes. They do not stop the source.
+    pub partly_refused: BTreeSet<usize>,
     /// What becomes of each record if all its rows are written.
     pub results: Vec<RecordResult>,
 }
@@ -70,6 +81,7 @@ impl SourceDecoder {
                 view: view.id,
                 schema: view.schema,
                 label: view.label.clone(),
+                key_check_id: key_check_id(plan, view),
                 decoder,
             })
         });
@@ -80,73 +92,119 @@ impl SourceDecoder {
         })
     }
 
-    /// Decodes records. Fails with the first schema that a decoder needs and that is not in `missing`.
+    /// What the records so far have shown about their Kafka keys, for a checkpoint.
+    #[must_use]
+    pub fn key_checks(&self) -> BTreeMap<String, bool> {
+        let views = self.views.read();
+        let checks = views.iter().map(|view| (view, view.decoder.key_check()));
+        let known = checks.filter(|(_, check)| *check != KeyCheck::Unknown);
+        known
+            .map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same))
+            .collect()
+    }
+
+    /// The same for one view.
+    #[must_use]
+    pub fn key_check(&self, view: ViewId) -> KeyCheck {
+        let views = self.views.read();
+        let found = views.iter().find(|decoder| decoder.view == view);
+        found.map_or(KeyCheck::Unknown, |found| found.decoder.key_check())
+    }
+
+    /// Adds what the records before a checkpoint have shown.
+    pub fn record_key_checks(&self, checks: &BTreeMap<String, bool>) {
+        for view in self.views.read().iter() {
+            match checks.get(&view.key_check_id) {
+                Some(true) => view.decoder.record_key_check(KeyCheck::Same),
+                Some(false) => view.decoder.record_key_check(KeyCheck::Different),
+                None => {}
+            }
+        }
+    }
+
+    /// What the views miss of the records so far, although none of them was refused.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let views = self.views.read();
+        let warnings = views.iter().flat_map(|view| {
+            let warnings = view.decoder.warnings().into_iter();
+            warnings.map(|warning| format!("view {}: {warning}", view.label))
+        });
+        warnings.collect()
+    }
+
+    /// Decodes records of the partition that `changelog` identifies. Fails with the first schema that a
+    /// decoder needs and that is not in `missing`.
     pub fn decode(
         &self,
         records: &[TopicRecord],
+        changelog: u64,
         catalog: &Catalog,
         now: EventTime,
         missing: &MissingSchemas,
     ) -> Result<DecodedBatch, SchemaReference> {
         let views = Arc::clone(&self.views.read());
-        let mut batch = DecodedBatch {
-            changes: Vec::with_capacity(records.len() * views.len()),
-            refusals: RefusalMap::new(),
-            results: Vec::with_capacity(records.len()),
-        };
-        let mut cells = CellListBuilder::new(records.len(), USUAL_CELLS);
-        for (index, record) in records.iter().enumerate() {
-            let headers = borrow_headers(record);
-            let source_record = to_source_record(record, &headers);
-            let mut result = RecordResult::Skipped;
-            for view in views.iter() {
-                let refuse = |error| RecordRefusal {
-                    view: view.view,
-                    error,
+        let key_checks = || Vec::from_iter(views.iter().map(|view| view.decoder.key_check()));
+        loop {
+            let checks_before = key_checks();
+            let mut batch = DecodedBatch {
+                changes: Vec::with_capacity(records.len() * views.len()),
+                results: Vec::with_capacity(records.len()),
+                ..DecodedBatch::default()
+            };
+            let mut cells = CellListBuilder::new(records.len(), USUAL_CELLS);
+            for record in records {
+                let headers = borrow_headers(record);
+                let source_record = to_source_record(record, &headers);
+                let position = ChangelogPosition {
+                    changelog,
+                    offset: record.offset,
                 };
-                let outcome = match view.decoder.decode(&source_record, now, &mut cells) {
-                    IngestOutcome::SchemaNeeded(schema) => match missing.get(&schema) {
-                        Some(refusal) => IngestOutcome::Refuse(refusal.clone()),
-                        None => return Err(schema),
-                    },
-                    outcome => outcome,
-                };
-                match route_outcome(outcome, view, catalog) {
-                    Ok(Some(row)) => {
-                        result = result.max(match row.row.change {
-                            RowChange::Delete | RowChange::Erase => RecordResult::Deleted,
-                            RowChange::Set(_) | RowChange::Restore(_) => RecordResult::Written,
-                        });
-                        batch.changes.push(RecordChange {
-                            record: index,
-                            order: catalog
-                                .view(view.view)
-                                .map_or_else(Default::default, |view| view.view.order_by),
-                            row,
-                        });
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        batch.refusals.entry(index).or_insert_with(|| refuse(error));
+                let mut unrelated = None;
+                batch.results.push(RecordResult::Skipped);
+                for view in views.iter() {
+                    match view.decoder.decode(&source_record, now, &mut cells) {
+                        IngestOutcome::SchemaNeeded(schema) => {
+                            batch.refuse(view, missing.get(&schema).ok_or(schema)?.clone());
+                        }
+                        IngestOutcome::Unrelated(error) => {
+                            unrelated.get_or_insert((view, error));
+                        }
+                        outcome => {
+                            if let Err(error) = batch.add_outcome(outcome, view, position, catalog)
+                            {
+                                batch.refuse(view, error);
+                            }
+                        }
                     }
                 }
+                batch.finish_record(unrelated);
             }
-            batch.results.push(result);
+            // A tombstone depends on what the records after it show too. A check changes at most twice.
+            if key_checks() == checks_before || records.iter().all(|record| record.value.is_some())
+            {
+                return Ok(batch);
+            }
         }
-        Ok(batch)
     }
 
-    /// Explains what each view makes of a record, and fetches its schemas for that. Fails if the
-    /// schema registry does not answer.
+    /// Explains what each view makes of each record, with the checks of the reader and of the shards,
+    /// and fetches schemas for that. Fails if the schema registry does not answer.
     pub async fn explain(
         &self,
-        record: &TopicRecord,
+        records: &[&TopicRecord],
+        catalog: &Catalog,
         now: EventTime,
-    ) -> Result<Vec<(String, RecordExplanation)>, String> {
+    ) -> Result<Vec<Vec<(String, RecordExplanation)>>, String> {
         let mut missing = MissingSchemas::new();
         loop {
-            let schema = match self.explain_with_known_schemas(record, now, &missing) {
-                Ok(explanations) => return Ok(explanations),
+            let checks_before = self.key_checks();
+            let explain =
+                |record: &&TopicRecord| self.explain_record(record, catalog, now, &missing);
+            let explained: Result<Vec<_>, _> = records.iter().map(explain).collect();
+            let schema = match explained {
+                Ok(explanations) if self.key_checks() == checks_before => return Ok(explanations),
+                Ok(_) => continue,
                 Err(schema) => schema,
             };
             match self.fetch_schema(schema).await {
@@ -160,25 +218,48 @@ impl SourceDecoder {
     }
 
     /// Fails with the first schema that a decoder needs and that is not in `missing`.
-    fn explain_with_known_schemas(
+    fn explain_record(
         &self,
         record: &TopicRecord,
+        catalog: &Catalog,
         now: EventTime,
         missing: &MissingSchemas,
     ) -> Result<Vec<(String, RecordExplanation)>, SchemaReference> {
         let views = Arc::clone(&self.views.read());
         let headers = borrow_headers(record);
         let source_record = to_source_record(record, &headers);
-        let explain = |view: &ViewDecoder| {
-            let mut explanation = view.decoder.explain(&source_record, now);
-            if let IngestOutcome::SchemaNeeded(schema) = explanation.outcome {
-                let refusal = missing.get(&schema).ok_or(schema)?;
-                explanation.result = serde_json::json!({ "refuse": refusal });
-                explanation.outcome = IngestOutcome::Refuse(refusal.clone());
+        let mut explanations = Vec::from_iter(views.iter().map(|view| {
+            (
+                view.label.clone(),
+                view.decoder.explain(&source_record, now),
+            )
+        }));
+        let is_taken = explanations.iter().any(|(_, explanation)| {
+            matches!(
+                explanation.outcome,
+                IngestOutcome::Write(_) | IngestOutcome::Delete { .. }
+            )
+        });
+        for (view, (_, explanation)) in views.iter().zip(&mut explanations) {
+            match explanation.outcome.clone() {
+                IngestOutcome::SchemaNeeded(schema) => {
+                    explanation.refuse(missing.get(&schema).ok_or(schema)?.clone());
+                }
+                IngestOutcome::Unrelated(_) if is_taken => explanation.skip(SkipReason::OtherView),
+                IngestOutcome::Unrelated(error) => explanation.refuse(error),
+                IngestOutcome::Write(row) => match check_row(row, view, catalog, now) {
+                    Ok(()) => {}
+                    Err(error) if error.reason == ErrorReason::EventTimeTooOld => {
+                        explanation.skip(SkipReason::TooLate);
+                    }
+                    Err(error) => explanation.refuse(error),
+                },
+                IngestOutcome::Delete { .. }
+                | IngestOutcome::Skip(_)
+                | IngestOutcome::Refuse(_) => {}
             }
-            Ok((view.label.clone(), explanation))
-        };
-        views.iter().map(explain).collect()
+        }
+        Ok(explanations)
     }
 
     /// Fetches a schema and gives it to the decoders.
@@ -234,6 +315,8 @@ pub fn new_record_decoder(
         topic: options.topic.clone(),
         format: options.format,
         schema: options.schema.clone(),
+        key_format: options.key_format,
+        key_schema: options.key_schema.clone(),
     };
     let fields = ViewFields {
         view: view.label.clone(),
@@ -257,6 +340,8 @@ fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
         }),
         keys: fields(&definition.keys),
         features: fields(&definition.features),
+        filters: definition.filters.clone(),
+        missing: definition.missing,
         nulls: definition.nulls,
         tombstones: definition.tombstones,
     }
@@ -281,29 +366,123 @@ fn to_source_record<'a>(
     }
 }
 
-/// Finds the shard of the row that a record changes. `None` if it changes none.
-fn route_outcome(
-    outcome: IngestOutcome,
+/// What records have shown about their keys is forgotten if one of these settings changes.
+fn key_check_id(plan: &SourceReadPlan, view: &FedView) -> String {
+    let (source, mapping) = (&plan.source.settings, &view.mapping);
+    let settings = (
+        view.id,
+        &mapping.keys,
+        &mapping.filters,
+        source.key_format,
+        &source.key_schema,
+        &source.registry,
+    );
+    let settings = serde_json::to_vec(&settings).expect("settings are plain data");
+    format!("{:016x}", xxh3_64(&settings))
+}
+
+impl DecodedBatch {
+    /// Lets a view refuse the last record.
+    fn refuse(&mut self, view: &ViewDecoder, error: RequestError) {
+        let refusal = RecordRefusal {
+            view: view.view,
+            error,
+        };
+        self.refusals
+            .entry(self.results.len() - 1)
+            .or_insert(refusal);
+    }
+
+    /// Adds what the last record does in a view.
+    fn add_outcome(
+        &mut self,
+        outcome: IngestOutcome,
+        decoder: &ViewDecoder,
+        position: ChangelogPosition,
+        catalog: &Catalog,
+    ) -> Result<(), RequestError> {
+        // A removed view needs no rows.
+        let Some(view) = catalog.view(decoder.view) else {
+            return Ok(());
+        };
+        let schema = view.schema(decoder.schema);
+        let schema = schema.expect("a view keeps all its schemas");
+        let record = self.results.len() - 1;
+        let mut add = |key, event_time, change, result| {
+            let mut row = route_row(view, schema, catalog, key, event_time, change)?;
+            row.row.position = Some(position);
+            let order = view.view.order_by;
+            self.changes.push(RecordChange { record, order, row });
+            self.results[record] = self.results[record].max(result);
+            Ok(())
+        };
+        match outcome {
+            IngestOutcome::Write(row) => {
+                add(
+                    row.key,
+                    row.event_time,
+                    RowChange::Set(row.cells),
+                    RecordResult::Written,
+                )?;
+                row.previous_key.map_or(Ok(()), |key| {
+                    add(
+                        *key,
+                        row.event_time,
+                        RowChange::Delete,
+                        RecordResult::Deleted,
+                    )
+                })
+            }
+            IngestOutcome::Delete { key, event_time } => {
+                add(key, event_time, RowChange::Delete, RecordResult::Deleted)
+            }
+            IngestOutcome::Skip(_) | IngestOutcome::SchemaNeeded(_) => Ok(()),
+            IngestOutcome::Refuse(error) | IngestOutcome::Unrelated(error) => Err(error),
+        }
+    }
+
+    /// Ends the last record. `unrelated` is a view for which it has nothing, with the reason.
+    fn finish_record(&mut self, unrelated: Option<(&ViewDecoder, RequestError)>) {
+        let record = self.results.len() - 1;
+        if self.results[record] == RecordResult::Skipped {
+            if let Some((view, error)) = unrelated {
+                self.refuse(view, error);
+            }
+        } else if self.refusals.contains_key(&record) {
+            self.partly_refused.insert(record);
+        }
+    }
+}
+
+/// Applies the checks that a row passes on its way to its shard, and there.
+fn check_row(
+    row: RecordRow,
     decoder: &ViewDecoder,
     catalog: &Catalog,
-) -> Result<Option<RoutedRow>, RequestError> {
-    let (key, event_time, change) = match outcome {
-        IngestOutcome::Write(RecordRow {
-            key,
-            event_time,
-            cells,
-        }) => (key, event_time, RowChange::Set(cells)),
-        IngestOutcome::Delete { key, event_time } => (key, event_time, RowChange::Delete),
-        IngestOutcome::Skip(_) | IngestOutcome::SchemaNeeded(_) => return Ok(None),
-        IngestOutcome::Refuse(error) => return Err(error),
-    };
-    // A removed view needs no rows.
+    now: EventTime,
+) -> Result<(), RequestError> {
     let Some(view) = catalog.view(decoder.view) else {
-        return Ok(None);
+        return Ok(());
     };
     let schema = view.schema(decoder.schema);
     let schema = schema.expect("a view keeps all its schemas");
-    route_row(view, schema, catalog, key, event_time, change).map(Some)
+    route_row(
+        view,
+        schema,
+        catalog,
+        row.key,
+        row.event_time,
+        RowChange::Set(row.cells),
+    )?;
+    match row
+        .event_time
+        .filter(|_| view.view.order_by == OrderBy::EventTime)
+    {
+        Some(time) => {
+            check_event_time(time, view, catalog, Hlc::from_millis(now.micros() / 1_000)).map(drop)
+        }
+        None => Ok(()),
+    }
 }
 
 fn route_row(
@@ -342,6 +521,7 @@ fn route_row(
             hash: key.hash(project, view.view.entity),
             key,
             event_time,
+            position: None,
             change,
         },
     })

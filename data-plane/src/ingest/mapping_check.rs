@@ -4,18 +4,21 @@
 use super::{
     assignment::{FedView, SourceReadPlan, plan_source},
     connector::SourceConnector,
-    decoder::new_record_decoder,
+    decoder::{SourceDecoder, new_record_decoder},
     sample::read_sample,
 };
+use crate::shard::is_too_old;
 use futures::{StreamExt as _, stream};
 use ingest::{
-    FieldProblem, FieldReport, IngestOutcome, MappingReport, RecordExplanation,
+    FieldProblem, FieldReport, IngestOutcome, MappingReport, RecordExplanation, SkipReason,
     registry::RegisteredSchema,
 };
 use proto::{
+    hlc::Hlc,
     id::SourcePartition,
     reason::{ErrorReason, RequestError},
     time::EventTime,
+    version::OrderBy,
 };
 use raft::registry::{Catalog, Registry};
 use std::{collections::BTreeMap, time::Duration};
@@ -42,6 +45,9 @@ struct DecodedSample {
     places: Vec<(SourcePartition, u64)>,
     /// What each record does to a view, by the label of the view.
     explanations: BTreeMap<String, Vec<RecordExplanation>>,
+    /// The decoder that has read them.
+    decoder: SourceDecoder,
+    now: EventTime,
 }
 
 /// Checks each view that a source feeds and that is new or differs in `next`. It also decodes the
@@ -62,7 +68,13 @@ pub async fn check_mappings(
         let present_plan = present_source.map(|source| plan_source(present, source));
         if present_plan.as_ref() != Some(&plan) && !plan.views.is_empty() {
             let reads_records = reads_records(plan.project.as_str());
-            checks.push(check_source(connector, plan, reads_records, deadline));
+            checks.push(check_source(
+                connector,
+                &next,
+                plan,
+                reads_records,
+                deadline,
+            ));
         }
     }
     let mut results = stream::iter(checks).buffered(CONCURRENT_SOURCES);
@@ -76,6 +88,7 @@ pub async fn check_mappings(
 
 async fn check_source(
     connector: &SourceConnector,
+    catalog: &Catalog,
     plan: SourceReadPlan,
     reads_records: bool,
     deadline: Instant,
@@ -90,7 +103,7 @@ async fn check_source(
         if !reads_records {
             return Err("that needs a token with the roles registrar and reader".to_owned());
         }
-        decode_sample(connector, &plan).await
+        decode_sample(connector, catalog, &plan).await
     };
     let (schema, sample) = tokio::join!(
         timeout_at(deadline, find_newest_schema(connector, &plan)),
@@ -106,13 +119,14 @@ async fn check_source(
     });
     let mut checked = CheckedMappings::default();
     for view in &plan.views {
-        check_mapping(&plan, view, &schema, &sample, &mut checked);
+        check_mapping(catalog, &plan, view, &schema, &sample, &mut checked);
     }
     checked
 }
 
 async fn decode_sample(
     connector: &SourceConnector,
+    catalog: &Catalog,
     plan: &SourceReadPlan,
 ) -> Result<DecodedSample, String> {
     let topic = connector.open_topic(plan)?;
@@ -128,24 +142,53 @@ async fn decode_sample(
         ));
     }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
-    let mut sample = DecodedSample {
-        places: Vec::new(),
-        explanations: BTreeMap::new(),
-    };
-    for (partition, record) in &records {
-        sample.places.push((*partition, record.offset));
-        for (view, explanation) in decoder.explain(record, now).await? {
-            sample
-                .explanations
-                .entry(view)
-                .or_default()
-                .push(explanation);
-        }
+    let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
+    let mut explanations = BTreeMap::<String, Vec<_>>::new();
+    for (view, explanation) in decoder
+        .explain(&contents, catalog, now)
+        .await?
+        .into_iter()
+        .flatten()
+    {
+        explanations.entry(view).or_default().push(explanation);
     }
-    Ok(sample)
+    Ok(DecodedSample {
+        places: records
+            .iter()
+            .map(|(partition, record)| (*partition, record.offset))
+            .collect(),
+        explanations,
+        decoder,
+        now,
+    })
 }
 
 impl DecodedSample {
+    /// Returns a warning if the view would serve none of the rows.
+    fn warn_about_old_rows(&self, view: &FedView, catalog: &Catalog) -> Option<String> {
+        let stored_view = catalog.view(view.id)?;
+        let now = Hlc::from_millis(self.now.micros() / 1_000);
+        let outcomes = self.explanations[&view.label].iter();
+        let are_too_old: Vec<bool> = outcomes
+            .filter_map(|explanation| match &explanation.outcome {
+                IngestOutcome::Write(row) => Some(
+                    row.event_time
+                        .is_some_and(|time| is_too_old(time, stored_view, now)),
+                ),
+                IngestOutcome::Skip(SkipReason::TooLate) => Some(true),
+                _ => None,
+            })
+            .collect();
+        let are_all_too_old = !are_too_old.is_empty() && !are_too_old.contains(&false);
+        (are_all_too_old && stored_view.view.order_by == OrderBy::EventTime).then(|| {
+            format!(
+                "all {} recent rows are already expired by the view's ttl or max_late; check from.event_time, and \
+                 that its producer writes times with their zone or in UTC",
+                are_too_old.len()
+            )
+        })
+    }
+
     /// Returns a warning if the view would refuse some records.
     fn warn_about_refusals(&self, view: &str) -> Option<String> {
         let records = self.places.iter().zip(&self.explanations[view]);
@@ -185,6 +228,7 @@ async fn find_newest_schema(
 }
 
 fn check_mapping(
+    catalog: &Catalog,
     plan: &SourceReadPlan,
     view: &FedView,
     schema: &Result<Option<RegisteredSchema>, String>,
@@ -200,6 +244,9 @@ fn check_mapping(
             return checked.refusals.push(refusal);
         }
     };
+    if let Ok(sample) = sample {
+        decoder.record_key_check(sample.decoder.key_check(view.id));
+    }
     let records = sample.as_ref();
     let records = records.map_or(&[][..], |sample| &sample.explanations[&view.label]);
     let MappingReport {
@@ -212,10 +259,13 @@ fn check_mapping(
             "the fields were not compared with a schema: {error}"
         ));
     }
-    warnings.extend(match sample {
-        Ok(sample) => sample.warn_about_refusals(&view.label),
-        Err(reason) => Some(format!("no records were checked: {reason}")),
-    });
+    match sample {
+        Ok(sample) => {
+            warnings.extend(sample.warn_about_refusals(&view.label));
+            warnings.extend(sample.warn_about_old_rows(view, catalog));
+        }
+        Err(reason) => warnings.push(format!("no records were checked: {reason}")),
+    }
     for field in &fields {
         if let Some(FieldProblem::Refused(problem)) = &field.problem {
             let message = format!(

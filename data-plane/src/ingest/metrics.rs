@@ -30,6 +30,12 @@ impl SourceMetrics {
             };
             let total = reports.entry(source.name.to_string()).or_default();
             total.lag_seconds = total.lag_seconds.max(report.lag_seconds);
+            total.unserved += report.unserved;
+            let ages = total
+                .newest_event_age_seconds
+                .into_iter()
+                .chain(report.newest_event_age_seconds);
+            total.newest_event_age_seconds = ages.reduce(f64::min);
             for (result, count) in report.records {
                 *total.records.entry(result).or_default() += count;
             }
@@ -56,6 +62,27 @@ impl Collector for SourceMetrics {
                 let count = report.records.get(&result).copied().unwrap_or(0);
                 let labels = [("source", source.as_str()), ("result", result.as_str())];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        let help = "Rows of a source's written records that are not served, by reason: superseded (the view has a newer event or a later deletion) or expired (older than its ttl on arrival)";
+        let name = "atoll_ingest_unserved_rows";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (source, SourceReport { unserved, .. }) in &reports {
+            for (reason, count) in [
+                ("superseded", unserved.superseded),
+                ("expired", unserved.expired),
+            ] {
+                let labels = [("source", source.as_str()), ("reason", reason)];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        let help = "Age of the newest event of a source that this node has read. It grows while the producer stalls, although the lag is 0";
+        let name = "atoll_ingest_newest_event_age_seconds";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (source, report) in &reports {
+            if let Some(age) = report.newest_event_age_seconds {
+                ConstGauge::new(age)
+                    .encode(family.encode_family(&[("source", source.as_str())])?)?;
             }
         }
         Ok(())

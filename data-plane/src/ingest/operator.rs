@@ -5,7 +5,6 @@ use super::{
     assignment::plan_source,
     batch::RecordResult,
     connector::SourceConnector,
-    decoder::SourceDecoder,
     progress::{PartitionProblem, SourceProgressTable, SourceReport},
     sample::read_sample,
 };
@@ -24,6 +23,7 @@ use gateway::{
     access::{Caller, Permission},
     error::ApiError,
 };
+use ingest::RecordExplanation;
 use proto::{
     id::{NodeId, SourceId, SourcePartition},
     reason::ErrorReason,
@@ -187,39 +187,20 @@ impl SourceOperator {
         let topic = self.connector.open_topic(&plan).map_err(unavailable)?;
         let decoder = self.connector.open_decoder(&plan)?;
         let state = self.regional.latest().sources.get(&source.id).cloned();
-        let records = read_sample(&*topic, Some(&state.unwrap_or_default()), limit).await;
-        let records = records.map_err(|error| unavailable(error.0))?;
-        let mut peeked = Vec::with_capacity(records.len());
-        for (partition, record) in records {
-            peeked.push(self.explain(&decoder, partition, &record).await?);
+        let state = state.unwrap_or_default();
+        for checkpoint in state.checkpoints.values() {
+            decoder.record_key_checks(&checkpoint.key_checks);
         }
-        Ok(v1::PeekSourceResponse { records: peeked })
-    }
-
-    async fn explain(
-        &self,
-        decoder: &SourceDecoder,
-        partition: SourcePartition,
-        record: &TopicRecord,
-    ) -> Result<v1::PeekedRecord, ApiError> {
+        let records = read_sample(&*topic, Some(&state), limit).await;
+        let records = records.map_err(|error| unavailable(error.0))?;
         let now = EventTime::saturating(self.connector.clock.now().wall_micros);
-        let explanations = decoder.explain(record, now).await;
-        let explanations =
-            explanations.map_err(|message| ApiError::new(ErrorReason::NotReady, message))?;
-        let first = explanations.first();
-        Ok(v1::PeekedRecord {
-            partition: partition.0,
-            offset: record.offset,
-            timestamp_us: record.timestamp_millis.map(|millis| millis * 1_000),
-            format: first.map_or_else(String::new, |(_, first)| first.format.clone()),
-            value: first.map_or_else(String::new, |(_, first)| first.value.to_string()),
-            rows: explanations
-                .into_iter()
-                .map(|(view, explanation)| v1::PeekedRow {
-                    view,
-                    result: explanation.result.to_string(),
-                })
-                .collect(),
+        let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
+        let explanations = decoder.explain(&contents, &catalog, now).await;
+        let records = records.iter().zip(explanations.map_err(unavailable)?);
+        let records =
+            records.map(|((partition, record), views)| describe_record(*partition, record, views));
+        Ok(v1::PeekSourceResponse {
+            records: records.collect(),
         })
     }
 
@@ -361,6 +342,28 @@ impl PeerCallHandler for SourceOperator {
     }
 }
 
+fn describe_record(
+    partition: SourcePartition,
+    record: &TopicRecord,
+    explanations: Vec<(String, RecordExplanation)>,
+) -> v1::PeekedRecord {
+    let first = explanations.first();
+    v1::PeekedRecord {
+        partition: partition.0,
+        offset: record.offset,
+        timestamp_us: record.timestamp_millis.map(|millis| millis * 1_000),
+        format: first.map_or_else(String::new, |(_, first)| first.format.clone()),
+        value: first.map_or_else(String::new, |(_, first)| first.value.to_string()),
+        rows: explanations
+            .into_iter()
+            .map(|(view, explanation)| v1::PeekedRow {
+                view,
+                result: explanation.result.to_string(),
+            })
+            .collect(),
+    }
+}
+
 /// Refuses a replay that would bring old values back for a while.
 fn check_replay(
     catalog: &Catalog,
@@ -417,11 +420,22 @@ fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) 
         };
         *total += count;
     }
-    let of_topic = report.error.iter().map(|message| v1::SourceProblem {
-        node: node.to_owned(),
-        message: message.clone(),
-        ..Default::default()
-    });
+    status.superseded += report.unserved.superseded;
+    status.expired += report.unserved.expired;
+    let ages = status
+        .newest_event_age_seconds
+        .into_iter()
+        .chain(report.newest_event_age_seconds);
+    status.newest_event_age_seconds = ages.reduce(f64::min);
+    let of_topic = report
+        .error
+        .iter()
+        .chain(&report.warnings)
+        .map(|message| v1::SourceProblem {
+            node: node.to_owned(),
+            message: message.clone(),
+            ..Default::default()
+        });
     status.problems.extend(of_topic);
     let of_partitions = report.problems.iter();
     let of_partitions = of_partitions.map(|problem| describe_problem(node, problem));

@@ -1,8 +1,14 @@
 //! How far this node has read its sources, for checkpoints, metrics and `atoll ingest status`.
 
-use super::{assignment::PartitionAssignment, batch::RecordResult};
+use super::{
+    assignment::PartitionAssignment,
+    batch::{RecordResult, UnservedRows},
+};
 use parking_lot::Mutex;
-use proto::id::{SourceId, SourcePartition};
+use proto::{
+    id::{SourceId, SourcePartition},
+    time::EventTime,
+};
 use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -66,6 +72,18 @@ pub struct SourceProgress {
     /// The last records that Kafka lost before they were read. Shown until the node restarts.
     gap: Mutex<Option<PartitionProblem>>,
     last_refusal: Mutex<Option<LastRefusal>>,
+    observations: Mutex<SourceObservations>,
+}
+
+/// What the records have shown, besides their results.
+#[derive(Debug, Default)]
+pub struct SourceObservations {
+    pub unserved: UnservedRows,
+    pub newest_event: Option<EventTime>,
+    /// What the views miss of records that are not refused.
+    pub warnings: Vec<String>,
+    /// See [`SourceCheckpoint::key_checks`].
+    pub key_checks: BTreeMap<String, bool>,
 }
 
 /// The last record that a node sent to the dead-letter topic.
@@ -133,7 +151,10 @@ pub struct SourceReport {
     pub records_per_second: f64,
     /// The records since the node started, by result.
     pub records: BTreeMap<RecordResult, u64>,
+    pub unserved: UnservedRows,
+    pub newest_event_age_seconds: Option<f64>,
     pub error: Option<String>,
+    pub warnings: Vec<String>,
     pub problems: Vec<PartitionProblem>,
     pub last_refusal: Option<LastRefusal>,
 }
@@ -243,6 +264,14 @@ impl SourceProgress {
         }
     }
 
+    /// Adds the rows and events of a batch, and replaces what the decoder knows.
+    pub fn observe(&self, mut batch: SourceObservations) {
+        let mut observations = self.observations.lock();
+        batch.unserved += observations.unserved;
+        batch.newest_event = batch.newest_event.max(observations.newest_event);
+        *observations = batch;
+    }
+
     /// Records why a partition makes no progress. Returns whether that is news.
     pub fn report_problem(
         &self,
@@ -326,7 +355,20 @@ impl SourceProgress {
             .collect()
     }
 
+    /// The offsets for tools that show the lag of consumers. A reader at the end of its partition is
+    /// behind the markers and aborted records of transactions too.
+    #[must_use]
+    pub fn consumer_offsets(&self) -> BTreeMap<SourcePartition, u64> {
+        let partitions = self.partitions.lock();
+        let offsets = partitions.iter().filter_map(|(number, progress)| {
+            let reached_end = progress.reached_end.filter(|_| progress.is_at_end);
+            Some((*number, progress.next_offset?.max(reached_end.unwrap_or(0))))
+        });
+        offsets.collect()
+    }
+
     fn unsaved_checkpoints(&self, source: SourceId) -> Vec<CheckpointUpdate> {
+        let key_checks = self.observations.lock().key_checks.clone();
         let partitions = self.partitions.lock();
         let unsaved = partitions.iter().filter(|(_, progress)| !progress.is_saved);
         let updates = unsaved.filter_map(|(number, progress)| {
@@ -344,6 +386,7 @@ impl SourceProgress {
                     next_offset: progress.next_offset?,
                     replay: *replay,
                     known_partitions: progress.known_partitions,
+                    key_checks: key_checks.clone(),
                 },
             })
         });
@@ -362,7 +405,12 @@ impl SourceProgress {
         let unreachable_seconds = seconds_since(unreachable_since, now_millis);
         let counts = self.counts.lock();
         let count = |result| (result, counts.get(&result).copied().unwrap_or(0));
+        let observations = self.observations.lock();
+        let age = |time: EventTime| seconds_since(Some(time.micros() / 1_000), now_millis);
         SourceReport {
+            unserved: observations.unserved,
+            newest_event_age_seconds: observations.newest_event.map(age),
+            warnings: observations.warnings.clone(),
             partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
             lag_records: lag_records.sum(),
             lag_seconds: lag_seconds.fold(unreachable_seconds, f64::max),

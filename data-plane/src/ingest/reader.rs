@@ -8,10 +8,11 @@ use super::{
     assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
     batch::{
         AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
-        RecordResult, RefusalMap,
+        RecordRefusal, RecordResult, UnservedRows,
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
-    progress::{LastRefusal, PartitionProblem, SourceProgress},
+    held_deletions::{DeletionExchange, HeldDeletions},
+    progress::{LastRefusal, PartitionProblem, SourceObservations, SourceProgress},
 };
 use bytes::Bytes;
 use gateway::{
@@ -35,6 +36,7 @@ use transport::components::{Clock, Entropy};
 use transport::source_topic::{
     DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicPass, TopicRecord,
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The maximum size, in KiB, of the records that a node writes at the same time.
 pub const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
@@ -95,12 +97,30 @@ struct ReadPosition {
     offset: StartPosition,
     /// `None` after a failure.
     stream: Option<Box<dyn PartitionStream>>,
+    /// Whether the stream has reported the end of the partition, and no record since.
+    is_at_end: bool,
+    held: HeldDeletions,
 }
 
 /// Records that are decoded and not written yet.
 struct PendingBatch {
+    /// Empty if only held deletions are written.
     records: Arc<Vec<TopicRecord>>,
     decoded: DecodedBatch,
+    deletions: DeletionExchange,
+    /// The offset of the first record, for messages.
+    offset: u64,
+    unserved: UnservedRows,
+    newest_event: Option<EventTime>,
+}
+
+impl ReadPosition {
+    fn next_offset(&self) -> u64 {
+        match self.offset {
+            StartPosition::Offset(offset) => offset,
+            StartPosition::Beginning | StartPosition::Time { .. } => 0,
+        }
+    }
 }
 
 impl PartitionReader {
@@ -117,6 +137,8 @@ impl PartitionReader {
         let mut position = ReadPosition {
             offset: self.start,
             stream: None,
+            is_at_end: false,
+            held: HeldDeletions::default(),
         };
         let mut rejections = ConsecutiveRejections::default();
         let mut checked_revision = None;
@@ -137,11 +159,10 @@ impl PartitionReader {
             let completed = tokio::select! {
                 biased;
                 () = &mut stopped => return ReaderExit::Stopped,
-                completed = self.complete(batch, &mut rejections) => completed,
+                completed = self.complete(batch, &mut position, &mut rejections) => completed,
             };
-            match completed {
-                Ok(next_offset) => position.offset = StartPosition::Offset(next_offset),
-                Err(end) => return end,
+            if let Err(end) = completed {
+                return end;
             }
         }
     }
@@ -158,29 +179,52 @@ impl PartitionReader {
         source.is_some_and(|source| plan_source(&catalog, source) == *self.plan)
     }
 
-    /// Reads and decodes the next records. Repeats what fails.
+    /// Reads and decodes the next records, or waits until a held deletion is due. Repeats what fails.
     async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
+        let now = || self.environment.clock.now().monotonic_micros();
         let records = loop {
-            match self.read(position).await {
-                Ok(records) if records.is_empty() => {
-                    self.progress.reach_end(self.partition, &self.assignment);
+            let deadline = position.held.deadline_micros();
+            if position.is_at_end && deadline.is_none() {
+                self.progress.reach_end(self.partition, &self.assignment);
+            }
+            // Opening a stream must not be interrupted.
+            let read = match deadline.filter(|_| position.stream.is_some()) {
+                Some(deadline) => {
+                    let rest = Duration::from_micros(deadline.saturating_sub(now()));
+                    timeout(rest, self.read(position)).await
                 }
-                Ok(records) => break records,
-                Err(error) => {
-                    position.stream = None;
-                    let offset = match position.offset {
-                        StartPosition::Offset(offset) => offset,
-                        StartPosition::Beginning | StartPosition::Time { .. } => 0,
-                    };
-                    self.report_and_back_off(offset, &error.0).await;
+                None => Ok(self.read(position).await),
+            };
+            match read {
+                Ok(Ok(records)) => {
+                    position.is_at_end = records.is_empty();
+                    if !position.is_at_end {
+                        break records;
+                    }
                 }
+                Ok(Err(error)) => {
+                    (position.stream, position.is_at_end) = (None, false);
+                    self.report_and_back_off(position.next_offset(), &error.0)
+                        .await;
+                }
+                Err(_) => break Vec::new(),
             }
         };
         let records = Arc::new(records);
         self.progress
             .begin_batch(self.partition, &self.assignment, first_timestamp(&records));
+        let offset = records
+            .first()
+            .map_or(position.next_offset(), |first| first.offset);
+        let mut decoded = self.decode(&records, offset).await;
+        let rows = decoded.changes.iter().map(|change| &change.row.row);
+        let rows = rows.filter(|row| row.change.cells().is_some());
         PendingBatch {
-            decoded: self.decode(&records).await,
+            newest_event: rows.filter_map(|row| row.event_time).max(),
+            deletions: position.held.exchange(&records, &mut decoded, now()),
+            unserved: UnservedRows::default(),
+            offset,
+            decoded,
             records,
         }
     }
@@ -192,7 +236,7 @@ impl PartitionReader {
         if position.stream.is_none() {
             let offset = self.find_offset(position.offset).await?;
             position.offset = StartPosition::Offset(offset);
-            self.advance(offset, &[]);
+            self.advance(position, &[]);
             position.stream = Some(self.topic.read(self.partition, offset).await?);
         }
         let stream = position.stream.as_mut();
@@ -238,30 +282,61 @@ impl PartitionReader {
     }
 
     /// Sends the dead letters of a batch whose rows are written, and advances the checkpoint.
-    /// Returns the next offset.
     async fn complete(
         &self,
         batch: PendingBatch,
+        position: &mut ReadPosition,
         rejections: &mut ConsecutiveRejections,
-    ) -> Result<u64, ReaderExit> {
+    ) -> Result<(), ReaderExit> {
         let PendingBatch {
-            records, decoded, ..
-        } = &batch;
-        let mut results = decoded.results.clone();
-        for index in decoded.refusals.keys() {
+            records,
+            mut decoded,
+            deletions,
+            ..
+        } = batch;
+        let mut results = std::mem::take(&mut decoded.results);
+        results.resize(
+            records.len() + deletions.released.len(),
+            RecordResult::Deleted,
+        );
+        let refused = || decoded.refusals.keys();
+        for index in refused().filter(|index| !decoded.partly_refused.contains(index)) {
             results[*index] = RecordResult::Refused;
         }
         let exempt_count =
             records.partition_point(|record| record.offset < self.error_limit_start_offset);
-        let stop_before = rejections.continue_with(&results, exempt_count);
+        let stop_before = rejections.continue_with(&results[..records.len()], exempt_count);
+        refused().for_each(|index| results[*index] = RecordResult::Refused);
         let processed_count = stop_before.unwrap_or(records.len());
-        self.send_dead_letters(&records[..processed_count], &decoded.refusals)
-            .await;
-        let last = records[..processed_count].last();
-        let next_offset = last.map_or(records[0].offset, |last| last.offset + 1);
-        self.advance(next_offset, &results[..processed_count]);
+        let is_processed = |index: usize| {
+            !(processed_count..records.len()).contains(&index) && !deletions.held.contains(&index)
+        };
+        let letters = decoded
+            .refusals
+            .iter()
+            .filter(|(index, _)| is_processed(**index));
+        let letters = letters.map(|(index, refusal)| {
+            let released = || &deletions.released[index - records.len()];
+            (records.get(*index).unwrap_or_else(released), refusal)
+        });
+        self.send_dead_letters(letters.collect()).await;
+        let next_offset = records[..processed_count]
+            .last()
+            .map_or(batch.offset, |last| last.offset + 1);
+        position.offset = StartPosition::Offset(next_offset);
+        self.progress.observe(SourceObservations {
+            unserved: batch.unserved,
+            newest_event: batch.newest_event,
+            warnings: self.decoder.warnings(),
+            key_checks: self.decoder.key_checks(),
+        });
+        let results = results
+            .into_iter()
+            .enumerate()
+            .filter(|(index, _)| is_processed(*index));
+        self.advance(position, &Vec::from_iter(results.map(|(_, result)| result)));
         if stop_before.is_none() {
-            return Ok(next_offset);
+            return Ok(());
         }
         let last_refusal = decoded.refusals.values().next_back();
         let cause = last_refusal.map_or("", |refusal| &refusal.error.message);
@@ -275,7 +350,10 @@ impl PartitionReader {
     }
 
     /// Decodes records, and fetches the schemas that they need.
-    async fn decode(&self, records: &Arc<Vec<TopicRecord>>) -> DecodedBatch {
+    async fn decode(&self, records: &Arc<Vec<TopicRecord>>, first_offset: u64) -> DecodedBatch {
+        let topic = &self.assignment.topic;
+        let topic = format!("{} {}", topic.name, topic.id);
+        let changelog = xxh3_64_with_seed(topic.as_bytes(), self.partition.0.into());
         let mut missing = MissingSchemas::new();
         let mut attempts = 0;
         loop {
@@ -283,8 +361,7 @@ impl PartitionReader {
             let catalog = Arc::clone(&self.environment.catalogs.borrow());
             let now = EventTime::saturating(self.environment.clock.now().wall_micros);
             let known_missing = missing.clone();
-            let first_offset = records[0].offset;
-            let work = move || decoder.decode(&records, &catalog, now, &known_missing);
+            let work = move || decoder.decode(&records, changelog, &catalog, now, &known_missing);
             let schema = match self.environment.executor.run(work).await {
                 Ok(batch) => return batch,
                 Err(schema) => schema,
@@ -317,7 +394,7 @@ impl PartitionReader {
         stop: &watch::Receiver<bool>,
     ) -> Result<(), ReaderExit> {
         let now = self.environment.clock.now().wall_millis();
-        let (offset, class) = (batch.records[0].offset, request_class(&batch.records, now));
+        let (offset, class) = (batch.offset, request_class(&batch.records, now));
         // A reader that waits for a registry or for its dead letters holds no permits.
         let kib = batch.records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
         let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");
@@ -349,8 +426,12 @@ impl PartitionReader {
                 }
             }
             for record in pending.late_records() {
-                batch.decoded.results[*record] = RecordResult::Skipped;
+                // A released deletion has no result in this batch.
+                if let Some(result) = batch.decoded.results.get_mut(*record) {
+                    *result = RecordResult::Skipped;
+                }
             }
+            batch.unserved += pending.unserved;
             next = pending.superseded_rows_to_resend();
         }
         Ok(())
@@ -406,18 +487,18 @@ impl PartitionReader {
         }
     }
 
-    /// Sends the rejected ones of `records` to the dead-letter topic.
-    async fn send_dead_letters(&self, records: &[TopicRecord], refusals: &RefusalMap) {
-        let views = &self.plan.views;
-        let letters = refusals.iter().filter_map(|(index, refusal)| {
-            let view = views.iter().find(|view| view.id == refusal.view);
+    /// Sends refused records to the dead-letter topic.
+    async fn send_dead_letters(&self, mut refused: Vec<(&TopicRecord, &RecordRefusal)>) {
+        refused.sort_by_key(|(record, _)| record.offset);
+        let letters = refused.into_iter().map(|(record, refusal)| {
+            let view = self.plan.views.iter().find(|view| view.id == refusal.view);
             let label = view.map_or("", |view| &view.label);
-            Some(DeadLetter {
+            DeadLetter {
                 partition: self.partition,
-                record: records.get(*index)?.clone(),
+                record: record.clone(),
                 view: format!("{}/{label}", self.plan.project),
                 error: refusal.error.clone(),
-            })
+            }
         });
         let letters: Vec<DeadLetter> = letters.collect();
         while let Some(first) = letters.first() {
@@ -445,7 +526,11 @@ impl PartitionReader {
         }
     }
 
-    fn advance(&self, next_offset: u64, results: &[RecordResult]) {
+    /// Moves the checkpoint to the first record that is not written.
+    fn advance(&self, position: &ReadPosition, results: &[RecordResult]) {
+        let next_offset = position
+            .next_offset()
+            .min(position.held.first_offset().unwrap_or(u64::MAX));
         self.progress
             .advance(self.partition, &self.assignment, next_offset, results);
     }

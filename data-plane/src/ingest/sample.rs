@@ -2,7 +2,7 @@
 
 use proto::id::SourcePartition;
 use raft::placement::source::SourceState;
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, ops::Range, time::Duration};
 use tokio::time::timeout;
 use transport::source_topic::{SourceTopic, SourceTopicError, TopicRecord};
 
@@ -39,10 +39,7 @@ pub async fn read_sample(
     if records.is_empty() {
         for partition in partitions {
             let offsets = topic.offsets(partition).await?;
-            if !offsets.is_empty() {
-                let first = offsets.end.saturating_sub(limit as u64).max(offsets.start);
-                records.extend(read_batch(topic, partition, first).await?);
-            }
+            records.extend(read_newest(topic, partition, offsets, limit).await?);
             if records.len() >= limit {
                 break;
             }
@@ -50,6 +47,26 @@ pub async fn read_sample(
     }
     records.truncate(limit);
     Ok(records)
+}
+
+/// Reads up to `limit` records near the end of a partition. The last offsets may be the markers and
+/// aborted records of transactions, so it goes back further until it finds some.
+async fn read_newest(
+    topic: &dyn SourceTopic,
+    partition: SourcePartition,
+    offsets: Range<u64>,
+    limit: usize,
+) -> Result<Vec<(SourcePartition, TopicRecord)>, SourceTopicError> {
+    let (mut first, mut distance) = (offsets.end, limit as u64);
+    while first > offsets.start {
+        first = offsets.end.saturating_sub(distance).max(offsets.start);
+        let mut records = read_batch(topic, partition, first).await?;
+        if !records.is_empty() {
+            return Ok(records.split_off(records.len().saturating_sub(limit)));
+        }
+        distance = distance.saturating_mul(8).max(1);
+    }
+    Ok(Vec::new())
 }
 
 /// Reads one batch from `offset`. It is empty if the partition does not answer in time.
@@ -88,6 +105,7 @@ mod tests {
         let topic = topics.open(config).unwrap();
         let identity = topic.describe().await.unwrap().identity;
         let checkpoint = |next_offset| SourceCheckpoint {
+            key_checks: Default::default(),
             topic: identity.clone(),
             next_offset,
             replay: 0,

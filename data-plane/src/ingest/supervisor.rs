@@ -182,9 +182,9 @@ impl SourceSupervisor {
             let end_offset = offsets.map(|offsets| offsets.end);
             self.progress.set_end_offset(partition, end_offset, now);
         }
-        let next_offsets = self.progress.next_offsets();
-        if !next_offsets.is_empty() {
-            self.topic.commit(&next_offsets);
+        let offsets = self.progress.consumer_offsets();
+        if !offsets.is_empty() {
+            self.topic.commit(&offsets);
         }
         TopicCheck::Unchanged
     }
@@ -239,6 +239,10 @@ impl SourceSupervisor {
             Some(offset) => StartPosition::Offset(offset),
             None => start_position(state, partition, &assignment, start_millis),
         };
+        let checkpoints = state.checkpoints.values();
+        for checkpoint in checkpoints.filter(|it| it.topic == assignment.topic) {
+            self.decoder.record_key_checks(&checkpoint.key_checks);
+        }
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
             plan: Arc::clone(&self.plan),

@@ -160,7 +160,7 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     let cells = match &row.change {
         RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
         RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
-        RowChange::Set(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Restore(record) => {
             hasher.update(&RESTORED.to_le_bytes());
             return hasher.update(record);
@@ -283,6 +283,7 @@ mod tests {
 
     fn row(key: u64, change: RowChange) -> WriteRow {
         WriteRow {
+            position: None,
             write: 0,
             row: key as u32,
             view: ViewId(3),

@@ -7,6 +7,7 @@
 
 use gateway::write::writer::{RowChange, WriteRow};
 use proto::{
+    changelog::date_change,
     hlc::Hlc,
     id::{RegionId, ViewId},
     limits::ENTRY_BYTES,
@@ -227,18 +228,42 @@ fn admit_row(
         (OrderBy::EventTime, RowChange::Erase) => {
             WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
         }
-        (OrderBy::EventTime, RowChange::Set(_) | RowChange::Delete | RowChange::Restore(_)) => {
-            WriteOrder::EventTime
-        }
+        (
+            OrderBy::EventTime,
+            RowChange::Set(_) | RowChange::Replace(_) | RowChange::Delete | RowChange::Restore(_),
+        ) => WriteOrder::EventTime,
         (OrderBy::WriteTime, _) => WriteOrder::WriteTime,
     };
-    let max_write_time = check_event_time(row, view, order, context)?;
-    let version = new_version(row, order, context);
+    let mut version = new_version(row, order, context);
+    // The offset says what a changelog's deletion removes, so its time cannot be too far ahead.
+    let is_dated_by_offset =
+        order == WriteOrder::EventTime && row.position.is_some() && row.change == RowChange::Delete;
+    let mut max_write_time = None;
+    if is_dated_by_offset {
+        version.event_time = version.event_time.min(context.default_event_time);
+    } else if order == WriteOrder::EventTime
+        // The cluster that was backed up has already admitted its rows.
+        && !matches!(row.change, RowChange::Restore(_))
+        && let Some(event_time) = row.event_time
+    {
+        max_write_time =
+            check_event_time(event_time, view, context.catalog, context.min_write_time)?;
+    }
     let (records, effect) = match encode_new_row(row, view, version, current_rows)? {
         Some(record) => (smallvec![record], RowEffect::Served),
         None => {
-            let sent_row = to_row(row, view, version, context.value_region)?;
-            encode_records(row, view, sent_row, current_rows)?
+            let sent = to_row(row, view, version, context.value_region)?;
+            let current = read_merged_row(row, view, &sent, current_rows)?;
+            match order_by_offset(row, order, version, sent, current.as_ref()) {
+                None => (SmallVec::new(), RowEffect::Superseded(None)),
+                Some(sent) => {
+                    if let Some(deletion) = sent.deletion.filter(|_| is_dated_by_offset) {
+                        max_write_time =
+                            check_lateness(deletion.event_time, view, context.min_write_time)?;
+                    }
+                    encode_records(row, view, sent, current, current_rows)?
+                }
+            }
         }
     };
     let effect = if is_expired(row, view, order, context) {
@@ -253,6 +278,42 @@ fn admit_row(
     })
 }
 
+/// Reads the row that `sent` is merged with, if there is one and it matters.
+fn read_merged_row(
+    row: &WriteRow,
+    view: &CatalogView,
+    sent: &Row,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<Row>, RequestError> {
+    if sent.is_empty() {
+        return Ok(None);
+    }
+    current_row(IndexedRowKey::from_write(row), view, sent, current_rows)
+}
+
+/// Lets a row of a changelog win or lose against deletions as its offset says. Returns `None` if it has
+/// no effect.
+fn order_by_offset(
+    row: &WriteRow,
+    order: WriteOrder,
+    version: CellVersion,
+    mut sent: Row,
+    current: Option<&Row>,
+) -> Option<Row> {
+    match row.position {
+        Some(position) if order == WriteOrder::EventTime => {
+            date_change(current.unwrap_or(&Row::default()), sent, version, position)
+        }
+        // Write times follow the offsets. But a deletion with the version of its cells would hide them.
+        Some(_) | None => {
+            if matches!(row.change, RowChange::Replace(_)) {
+                sent.deletion = current.and_then(Row::version);
+            }
+            Some(sent)
+        }
+    }
+}
+
 /// Whether the values of a row are too old to be served.
 fn is_expired(
     row: &WriteRow,
@@ -260,13 +321,15 @@ fn is_expired(
     order: WriteOrder,
     context: &ValidationContext<'_>,
 ) -> bool {
-    let (RowChange::Set(_), WriteOrder::EventTime, Some(event_time)) =
-        (&row.change, order, row.event_time)
-    else {
-        return false;
-    };
+    let event_time = row.event_time.filter(|_| row.change.cells().is_some());
+    order == WriteOrder::EventTime
+        && event_time.is_some_and(|time| is_too_old(time, view, context.min_write_time))
+}
+
+/// Whether values with this event time are too old to be served at `now`.
+pub fn is_too_old(event_time: EventTime, view: &CatalogView, now: Hlc) -> bool {
     let ttl = view.view.settings.ttl.span().map(HumanDuration::duration);
-    let cutoff = ttl.map(|ttl| context.min_write_time.event_time().minus(ttl));
+    let cutoff = ttl.map(|ttl| now.event_time().minus(ttl));
     event_time < view.view.expiry_watermark || cutoff.is_some_and(|cutoff| event_time < cutoff)
 }
 
@@ -283,26 +346,16 @@ fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchem
     })
 }
 
-/// Checks the event time. Returns the largest write time for which the row is admitted.
-fn check_event_time(
-    row: &WriteRow,
+/// Checks an event time at `now`. Returns the largest write time for which the row is admitted.
+pub fn check_event_time(
+    event_time: EventTime,
     view: &CatalogView,
-    order: WriteOrder,
-    context: &ValidationContext<'_>,
+    catalog: &Catalog,
+    now: Hlc,
 ) -> Result<Option<Hlc>, RequestError> {
-    // The cluster that was backed up has already admitted its rows.
-    if order != WriteOrder::EventTime || matches!(row.change, RowChange::Restore(_)) {
-        return Ok(None);
-    }
-    let Some(event_time) = row.event_time else {
-        return Ok(None);
-    };
-    let max_future = context.catalog.max_future();
-    let max_event_time = context.min_write_time.event_time().plus(max_future);
-    if event_time > max_event_time {
-        let ahead = Duration::from_micros(
-            event_time.micros() - context.min_write_time.event_time().micros(),
-        );
+    let max_future = catalog.max_future();
+    if event_time > now.event_time().plus(max_future) {
+        let ahead = Duration::from_micros(event_time.micros() - now.event_time().micros());
         let message = format!(
             "the event is dated {} s ahead, and at most {} s are allowed; correct the writer's clock or unit",
             ahead.as_secs(),
@@ -314,11 +367,19 @@ fn check_event_time(
             message,
         ));
     }
+    check_lateness(event_time, view, now)
+}
+
+fn check_lateness(
+    event_time: EventTime,
+    view: &CatalogView,
+    now: Hlc,
+) -> Result<Option<Hlc>, RequestError> {
     let Some(max_late) = view.view.max_late.span().map(HumanDuration::duration) else {
         return Ok(None);
     };
     let max_write_time = Hlc::from_millis(event_time.plus(max_late).micros() / 1_000);
-    if max_write_time < context.min_write_time {
+    if max_write_time < now {
         let message = format!(
             "the event is older than the view's max_late of {} s; raise max_late to accept it",
             max_late.as_secs()
@@ -388,13 +449,16 @@ fn to_row(
 ) -> Result<Row, RequestError> {
     let cells = match &row.change {
         RowChange::Delete | RowChange::Erase => return Ok(Row::deleted(version)),
-        RowChange::Set(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Restore(record) => {
             return decode_restored_row(record, find_schema(row, view)?, view);
         }
     };
     let schema = find_schema(row, view)?;
-    let mut sent_row = Row::default();
+    let mut sent_row = Row {
+        deletion: matches!(row.change, RowChange::Replace(_)).then_some(version),
+        ..Row::default()
+    };
     for (feature, content) in cells.to_values() {
         let combine = schema
             .column(feature)
@@ -437,6 +501,7 @@ fn encode_records(
     row: &WriteRow,
     view: &CatalogView,
     sent: Row,
+    current: Option<Row>,
     current_rows: &impl CurrentRows,
 ) -> Result<(SmallVec<[UnsealedRecord; 2]>, RowEffect), RequestError> {
     // A row of a backup is empty if all its cells are below the expiry watermark.
@@ -445,8 +510,7 @@ fn encode_records(
     }
     let schema = view.newest_schema();
     let to_record = |content: &Row, kind| encode_row(content, kind, row.key.as_bytes(), schema);
-    let Some(current) = current_row(IndexedRowKey::from_write(row), view, &sent, current_rows)?
-    else {
+    let Some(current) = current else {
         return Ok((
             smallvec![to_record(&sent, RecordKind::ImageAndDelta)?],
             RowEffect::Served,

@@ -119,7 +119,9 @@ pub(super) fn merge_row(
     let conflict = find_conflict(&current, &received);
     if let Some(copy) = options.complete_copy {
         let deletion = current.infer_deletion(&received, |version| copy.covers(version));
-        received.deletion = received.deletion.max(deletion);
+        if deletion > received.deletion {
+            (received.deletion, received.deletion_mark) = (deletion, None);
+        }
     }
     let mut merged = merge(current.clone(), received, newest_schema);
     merged.drop_expired(view.view.expiry_watermark);

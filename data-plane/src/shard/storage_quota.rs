@@ -91,7 +91,7 @@ impl StorageQuotaCheck {
         };
         let is_exempt =
             |row: &WriteRow| matches!(row.change, RowChange::Erase | RowChange::Restore(_));
-        let sets_values = |row: &WriteRow| matches!(row.change, RowChange::Set(_));
+        let sets_values = |row: &WriteRow| row.change.cells().is_some();
         let may_grow = match limit {
             StorageLimit::Rows(_) => has_new_key(),
             StorageLimit::Bytes(_) => part.rows.iter().any(sets_values) || has_new_key(),

@@ -24,7 +24,7 @@ mod response;
 pub use part::{PartWriteMessage, decode_part, encode_part};
 pub use response::{decode_response, encode_response};
 
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
 
 use crate::{
     peer::message_header::{begin_message, finish_message, read_message},

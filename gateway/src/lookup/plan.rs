@@ -240,6 +240,11 @@ pub fn plan(
         }
         groups.push(entity_read);
     }
+    if let Some(column) = request.rows.first()
+        && !is_shared.contains(&false)
+    {
+        return Err(unused_rows_error(&column.name));
+    }
     Ok(LookupPlan {
         shards: shards.shards,
         groups,
@@ -300,6 +305,15 @@ impl<'a> EntityKeys<'a> {
             error.into()
         })
     }
+}
+
+/// Each row would get the values of the shared keys, as if they were its own.
+fn unused_rows_error(name: &str) -> ApiError {
+    let message = format!(
+        "no requested feature has the join key {name}, or another one of rows; use the names of the entity's join keys, \
+         or leave out rows"
+    );
+    ApiError::for_field(ErrorReason::InvalidRequest, format!("rows.{name}"), message)
 }
 
 fn missing_key_error(entity: &GatewayEntity, name: &str, keys: &RequestKeys<'_>) -> ApiError {

@@ -191,6 +191,7 @@ fn parse_data(
             format!("feature {name}: {error}"),
         )
     };
+    check_lengths(&column.ends, feature_type).map_err(|error| malformed(&error))?;
     match feature_type {
         FeatureType::Scalar(scalar) => match scalar.width() {
             Some(width) => new_fixed_width_data(expected.bytes(column), width)
@@ -219,6 +220,31 @@ fn parse_data(
                 ))
             }
         }
+    }
+}
+
+/// Checks the ends of lists that a client sends for a feature that is no list. Without this check,
+/// elements would move to the next row.
+fn check_lengths(ends: &[u32], feature_type: FeatureType) -> Result<(), String> {
+    match feature_type {
+        FeatureType::Scalar(_) if !ends.is_empty() => {
+            Err(format!("it is {feature_type}, and lists are given"))
+        }
+        FeatureType::Vector(_, dimension) => {
+            let starts = [0].into_iter().chain(ends.iter().copied());
+            let mut lengths = ends
+                .iter()
+                .zip(starts)
+                .map(|(end, start)| end.wrapping_sub(start));
+            lengths
+                .position(|length| length != dimension)
+                .map_or(Ok(()), |row| {
+                    Err(format!(
+                        "the vector of row {row} does not have {dimension} elements"
+                    ))
+                })
+        }
+        FeatureType::Scalar(_) | FeatureType::List(_) => Ok(()),
     }
 }
 
@@ -455,5 +481,20 @@ impl FeatureValues {
             self.name.clone(),
             format!("feature {}: {error}", self.name),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_vector_has_the_dimension_and_a_scalar_is_no_list() {
+        let check = |ends: &[u32], ty: &str| check_lengths(ends, ty.parse().unwrap());
+        assert_eq!(check(&[2, 4], "vector<float32, 2>"), Ok(()));
+        assert_eq!(check(&[], "vector<float32, 2>"), Ok(()));
+        let error = check(&[2, 5, 6], "vector<float32, 2>").unwrap_err();
+        assert_eq!(error, "the vector of row 1 does not have 2 elements");
+        assert!(check(&[2, 2], "int64").is_err());
     }
 }

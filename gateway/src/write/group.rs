@@ -108,6 +108,7 @@ mod tests {
 
     fn routed_row(row: u32, shard: u16, residency: u16, entry_bytes: usize) -> RoutedRow {
         let row = WriteRow {
+            position: None,
             write: 0,
             row,
             view: ViewId(1),

@@ -100,7 +100,7 @@ impl RowParser<'_> {
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let view = self.project.view(&rows.view)?;
+        let view = self.project.view_to_write(&rows.view)?;
         let count = count_rows(&rows.keys)?;
         let columns = rows
             .features
@@ -208,6 +208,7 @@ impl RowParser<'_> {
                 let hash = key.hash(self.project.id, view.entity.id);
                 let (view, schema) = (view, view.schema.version());
                 let row = WriteRow {
+                    position: None,
                     write,
                     row: number,
                     view: view.id,
@@ -400,7 +401,7 @@ pub fn measure_row(
     schema: &RowSchema,
 ) -> Result<usize, RequestError> {
     const OVERHEAD: usize = 96;
-    let RowChange::Set(cells) = change else {
+    let Some(cells) = change.cells() else {
         return Ok(OVERHEAD + key_bytes);
     };
     let columns = schema.columns();

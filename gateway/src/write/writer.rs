@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
     cell_list::CellList,
+    changelog::ChangelogPosition,
     id::{
         Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
         ShardId, ViewId,
@@ -102,6 +103,8 @@ pub struct WriteRow {
     /// The event time. If the request has none, the shard's primary uses the write time. It also
     /// does so in views that are ordered by write time.
     pub event_time: Option<EventTime>,
+    /// Set if the row comes from a partition of a Kafka topic, which orders it against deletions.
+    pub position: Option<ChangelogPosition>,
     /// What the write does to the row.
     pub change: RowChange,
 }
@@ -111,6 +114,9 @@ pub struct WriteRow {
 pub enum RowChange {
     /// Sets these features and leaves the others unchanged.
     Set(CellList),
+    /// Deletes the row and then sets these features, as one change. The row's position is that of the
+    /// deletion, and its event time that of the features.
+    Replace(CellList),
     /// Deletes the row.
     Delete,
     /// Restores the row from a backup: a record that keeps its versions.
@@ -121,11 +127,20 @@ pub enum RowChange {
 }
 
 impl RowChange {
+    /// The features that the change sets.
+    #[must_use]
+    pub const fn cells(&self) -> Option<&CellList> {
+        match self {
+            Self::Set(cells) | Self::Replace(cells) => Some(cells),
+            Self::Delete | Self::Restore(_) | Self::Erase => None,
+        }
+    }
+
     /// The size of the encoded values.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match self {
-            Self::Set(cells) => cells.as_bytes().len(),
+            Self::Set(cells) | Self::Replace(cells) => cells.as_bytes().len(),
             Self::Restore(record) => record.len(),
             Self::Delete | Self::Erase => 0,
         }

@@ -224,7 +224,14 @@ fn rows() -> impl Strategy<Value = (bool, Row)> {
                 while cells.last().is_some_and(Option::is_none) {
                     cells.pop();
                 }
-                (is_old, Row { deletion, cells })
+                (
+                    is_old,
+                    Row {
+                        deletion_mark: None,
+                        deletion,
+                        cells,
+                    },
+                )
             })
     };
     prop_oneof![

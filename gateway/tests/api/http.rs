@@ -514,7 +514,7 @@ async fn readiness_and_metrics_are_served() {
         "atoll_requests_total{method=\"lookup\",code=\"OK\"} 1",
         "atoll_lookup_values_total{status=\"PRESENT\"} 1",
         "atoll_lookup_values_total{status=\"NOT_FOUND\"} 3",
-        "atoll_lookup_defaults_total{view=\"activity\"} 2",
+        "atoll_lookup_defaults_total{project=\"shop\",view=\"activity\"} 2",
         "atoll_write_rows_total{result=\"accepted\"} 1",
         "atoll_lookup_duration_seconds_count{project=\"shop\",service=\"\"} 1",
     ] {

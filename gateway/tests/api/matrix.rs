@@ -151,16 +151,17 @@ async fn matrix_has_all_numbers_row_by_row() {
 async fn shared_entity_without_rows_is_one_row() {
     let harness = shop_with_rows().await;
     let mut client = harness.client().await;
-    let rows_of = async |client: &mut support::clients::Client, rows| {
-        let request = lookup(&["activity:small"], vec![ints("customer_id", &[1])], rows);
+    let mut rows_of = async |features: &[&str], rows| {
+        let request = lookup(features, vec![ints("customer_id", &[1])], rows);
         let request = with_matrix(request, v1::MatrixType::Float32);
         let response = client.lookup(request).await.unwrap().into_inner();
-        decode(&response.matrix, v1::MatrixType::Float32, 1).len()
+        decode(&response.matrix, v1::MatrixType::Float32, features.len()).len()
     };
-    assert_eq!(rows_of(&mut client, vec![]).await, 1);
-    assert_eq!(rows_of(&mut client, vec![texts("item", &[])]).await, 0);
+    assert_eq!(rows_of(&["activity:small"], vec![]).await, 1);
+    let features = ["activity:small", "popularity:price"];
+    assert_eq!(rows_of(&features, vec![texts("item", &[])]).await, 0);
     assert_eq!(
-        rows_of(&mut client, vec![texts("item", &["a"; 20])]).await,
+        rows_of(&features, vec![texts("item", &["a"; 20])]).await,
         20
     );
 }
@@ -199,20 +200,26 @@ async fn matrix_has_a_maximum_size() {
         1,
         vec![feature("vector", "vector<float32, 16384>")],
     );
-    let harness = GatewayHarness::with_catalog(catalog(1, vec![tastes], &[]));
+    let item = entity(2, "item", &[("item", "string")], &[0]);
+    let prices = view(2, "price", &item, 1, vec![feature("net", "float32")]);
+    let harness = GatewayHarness::with_catalog(catalog(1, vec![tastes, prices], &[]));
     let mut client = harness.client().await;
     let request = |items| {
         let shared = vec![ints("customer_id", &[1])];
-        let request = lookup(&["taste:vector"], shared, vec![texts("item", items)]);
+        let request = lookup(
+            &["taste:vector", "price:net"],
+            shared,
+            vec![texts("item", items)],
+        );
         with_matrix(request, v1::MatrixType::Float32)
     };
     let response = client.lookup(request(&["a"; 244])).await.unwrap();
-    assert_eq!(response.into_inner().matrix.len(), 244 * 16_384 * 4);
+    assert_eq!(response.into_inner().matrix.len(), 244 * 16_385 * 4);
     check_refused(
         client.lookup(request(&["a"; 245])).await,
         Code::InvalidArgument,
         ErrorReason::TooManyRows,
-        "245 rows × 16384 numbers",
+        "245 rows × 16385 numbers",
     );
 }
 

@@ -114,7 +114,14 @@ impl<'a> DatumReader<'a> {
             }
             AvroType::Record(fields) => {
                 let mut values = Vec::with_capacity(fields.len());
-                for (name, ty) in fields {
+                let aliases = schema.aliases.get(&ty).map_or(&[][..], Vec::as_slice);
+                for (index, (name, ty)) in fields.iter().enumerate() {
+                    // Reading the field again counts its values towards the limit, unlike a clone.
+                    for (alias, _) in aliases.iter().filter(|(_, field)| *field == index) {
+                        let start = self.rest;
+                        values.push((Cow::Borrowed(alias.as_str()), self.read(*ty, depth)?));
+                        self.rest = start;
+                    }
                     values.push((Cow::Borrowed(name.as_str()), self.read(*ty, depth)?));
                 }
                 FieldValue::Record(values)

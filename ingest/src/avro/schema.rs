@@ -4,6 +4,7 @@ use crate::{
     connect::{SemanticType, find_semantic_type},
     field_shape::FieldShape,
     field_value::FieldValue,
+    lenient_json::remove_comments,
 };
 use proto::time::TimeUnit;
 use serde_json::Value as Json;
@@ -16,6 +17,8 @@ pub(super) type TypeIndex = usize;
 #[derive(Debug)]
 pub struct AvroSchema {
     pub(super) types: Vec<AvroType>,
+    /// For records with renamed fields: each former name, and the index of its field.
+    pub(super) aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
     pub(super) root: TypeIndex,
     /// The root as Hopsworks' client writes it: lists, maps and records are serialized one by one and
     /// stored as nullable bytes, although the registered schema does not say so.
@@ -67,6 +70,7 @@ impl AvroSchema {
         let hopsworks_root = parser.add_hopsworks_root(root);
         Ok(Self {
             types: parser.types,
+            aliases: parser.aliases,
             root,
             hopsworks_root,
         })
@@ -75,18 +79,38 @@ impl AvroSchema {
     /// The type of the field at `path`, if the schema has it.
     #[must_use]
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
-        let mut ty = self.root;
+        let mut candidates = vec![self.root];
         for name in path {
-            let AvroType::Record(fields) = &self.types[self.without_null(ty)] else {
-                return None;
-            };
-            ty = fields.iter().find(|(field, _)| field == name)?.1;
+            let alternatives = candidates.iter().flat_map(|ty| match &self.types[*ty] {
+                AvroType::Union(alternatives) => alternatives.as_slice(),
+                _ => std::slice::from_ref(ty),
+            });
+            let mut fields: Vec<_> = alternatives
+                .filter_map(|ty| self.find_field(*ty, name))
+                .collect();
+            fields.sort_unstable();
+            fields.dedup();
+            candidates = fields;
         }
-        let ty = self.without_null(ty);
+        let ty = self.without_null(*candidates.first()?);
         Some(FieldShape {
             ty: self.type_name(ty),
             samples: self.samples(ty),
         })
+    }
+
+    /// The type of a record's field, also by a former name, or of any entry of a map.
+    fn find_field(&self, ty: TypeIndex, name: &str) -> Option<TypeIndex> {
+        match &self.types[ty] {
+            AvroType::Map(value) => Some(*value),
+            AvroType::Record(fields) => {
+                let mut aliases = self.aliases.get(&ty).into_iter().flatten();
+                let index = fields.iter().position(|(field, _)| field == name);
+                let index = index.or_else(|| Some(aliases.find(|(alias, _)| alias == name)?.1));
+                Some(fields[index?].1)
+            }
+            _ => None,
+        }
     }
 
     /// The only alternative of a union besides null; else the type itself.
@@ -169,13 +193,15 @@ impl AvroSchema {
 #[derive(Default)]
 struct SchemaParser {
     types: Vec<AvroType>,
+    aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
     /// Records, enums and fixed types by their full names.
     names: BTreeMap<String, TypeIndex>,
 }
 
 impl SchemaParser {
     fn parse_text(&mut self, text: &str) -> Result<TypeIndex, String> {
-        let json: Json = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let json: Json =
+            serde_json::from_str(&remove_comments(text)).map_err(|error| error.to_string())?;
         self.parse(&json, "")
     }
 
@@ -255,6 +281,10 @@ impl SchemaParser {
                 with_meaning(AvroType::Fixed(size), json)
             }
             _ => {
+                let aliases = find_aliases(list("fields")?);
+                if !aliases.is_empty() {
+                    self.aliases.insert(index, aliases);
+                }
                 let fields = list("fields")?.iter().map(|field| {
                     let name = text(&field["name"]).ok_or("a field has no name")?;
                     Ok::<_, String>((name, self.parse(&field["type"], namespace)?))
@@ -287,6 +317,17 @@ impl SchemaParser {
         }
         self.add(AvroType::Record(fields))
     }
+}
+
+/// The former names of a record's fields that no field has now, each with the index of its field.
+fn find_aliases(fields: &[Json]) -> Vec<(String, usize)> {
+    let aliases = fields.iter().enumerate().flat_map(|(index, field)| {
+        let names = field["aliases"].as_array().into_iter().flatten();
+        names.filter_map(move |name| Some((name.as_str()?.to_owned(), index)))
+    });
+    aliases
+        .filter(|(alias, _)| fields.iter().all(|field| field["name"] != *alias))
+        .collect()
 }
 
 fn full_name(name: &str, namespace: &str) -> String {

@@ -100,6 +100,8 @@ fn join_key_can_be_the_key_of_the_record() {
 #[test]
 fn tombstone_deletes_the_row_of_its_key() {
     let deletion = json!({ "customer_id": 17850, "event_time": "2026-11-20T10:00:00Z" });
+    let value = br#"{"user": {"id": 17850}, "ts": 1795168800000, "country": "France"}"#;
+    let (recording, settings) = (Recording::parse(""), SourceSettings::default());
     for key in [
         "17850",
         "\"17850\"",
@@ -108,7 +110,10 @@ fn tombstone_deletes_the_row_of_its_key() {
         r#"{"id": 17850}"#,
         r#"{"schema": {"type": "int64"}, "payload": 17850}"#,
     ] {
-        let result = read(&activity_mapping(), &record(Some(key.as_bytes()), None));
+        let activity = view("customer_id", ACTIVITY);
+        let mut topic = RecordedTopic::new(&recording, &settings, activity, &activity_mapping());
+        topic.explain(&record(Some(key.as_bytes()), Some(value)));
+        let result = topic.explain(&record(Some(key.as_bytes()), None)).result;
         assert_eq!(result, json!({ "delete": deletion }), "{key}");
     }
     let ignored = ViewMapping {
@@ -208,7 +213,8 @@ fn record_in_another_format_is_refused_with_what_to_change() {
     }
     let truncated = read(RecordFormat::Auto, None, b"\0\0\0\0\x01\x02");
     assert_refused(&truncated, "", "the value does not match schema 1: ");
-    let part = "not a change event with op, source and ts_ms; if the connector flattens its events";
+    let part =
+        "not a change event with op and before or after; if the connector flattens its events";
     assert_refused(&read(RecordFormat::Debezium, None, json), "", part);
 }
 

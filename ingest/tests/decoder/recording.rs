@@ -140,6 +140,11 @@ impl<'a> RecordedTopic<'a> {
         }
     }
 
+    /// What the view has missed of the records so far.
+    pub fn warnings(&self) -> Vec<String> {
+        self.decoder.warnings()
+    }
+
     /// What the recorded record `name` does to the view.
     pub fn result(&mut self, name: &str) -> Json {
         self.explain(self.recording.record(name)).result

@@ -191,10 +191,12 @@ impl RegistryBackend for RegistryHandler {
         }
         let project = project_id(registry, &request.project)?;
         let objects = objects::objects(registry, project, &request.object);
-        // The newest version of a view is the last one.
-        let object = objects
-            .iter()
-            .rfind(|object| has_name(object, &request.name));
+        let view_label = registry
+            .view(project, &request.name, None)
+            .map(|view| view.label());
+        let object = objects.iter().rfind(|object| {
+            object.name == request.name || Some(&object.name) == view_label.as_ref()
+        });
         object
             .cloned()
             .ok_or_else(|| unknown_object(&request, &objects))
@@ -367,11 +369,6 @@ fn unknown_object(request: &v1::GetRequest, objects: &[v1::RegistryObject]) -> A
         suggestion::suggest_names(&request.name, names, kind_plural)
     );
     ApiError::for_field(reason, "name", message)
-}
-
-/// Whether an object has this name. A view matches its name and `name@version`.
-fn has_name(object: &v1::RegistryObject, name: &str) -> bool {
-    object.name == name || object.object == "view" && object.name.split('@').next() == Some(name)
 }
 
 /// Sets the quota of a project.

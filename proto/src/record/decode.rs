@@ -172,7 +172,10 @@ impl RecordView<'_> {
     /// Decodes the row. `schema` is the record's own schema.
     pub fn to_row(&self, schema: &RowSchema) -> Result<Row, DecodeError> {
         if self.kind().is_tombstone() {
-            return Ok(Row::deleted(self.version()));
+            return Ok(Row {
+                deletion_mark: self.deletion_mark(),
+                ..Row::deleted(self.version())
+            });
         }
         let record_bytes = Bytes::copy_from_slice(self.bytes());
         let record = RecordView::parse(&record_bytes)?;
@@ -180,6 +183,7 @@ impl RecordView<'_> {
         let features = (0..self.columns()).map(|index| FeatureId(index as u16));
         let mut row = Row {
             deletion: self.deletion(),
+            deletion_mark: self.deletion_mark(),
             cells: features
                 .map(|feature| cells.cell(feature, &record_bytes))
                 .collect::<Result<_, _>>()?,

@@ -5,11 +5,12 @@
 //! So rows are encoded outside the log thread, which only sets the write time and seals the record.
 
 use super::{
-    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, HEADER_BYTES, REGIONAL_VALUE_BYTES, RecordKind,
-    VERSION_BYTES,
+    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
+    REGIONAL_VALUE_BYTES, RecordKind, VERSION_BYTES,
 };
 use crate::{
     cell_list::CellList,
+    changelog::DeletionMark,
     codec::{align16, array_at},
     hlc::Hlc,
     id::{FeatureId, Position},
@@ -63,7 +64,8 @@ pub fn encode(
                 RecordKind::Tombstone
             }
         };
-        return write_record(RecordLayout::new(version, kind, 0), key, schema, &[]);
+        let layout = RecordLayout::new(version, kind, 0);
+        return write_record(layout, row.deletion_mark, key, schema, &[]);
     }
     let versions = VersionTable::collect(row, version);
     let mut layout = RecordLayout::new(version, kind, schema.columns().len());
@@ -82,7 +84,7 @@ pub fn encode(
     if states.all_set && versions.0.len() == 1 && row.deletion.is_none() && !has_regional_values {
         layout.flags |= FLAG_FULL;
     }
-    write_record(layout, key, schema, &cells)
+    write_record(layout, row.deletion_mark, key, schema, &cells)
 }
 
 /// Encodes a row of which all cells have the same version, without building a [`Row`]. The result is
@@ -391,7 +393,8 @@ fn encode_regional_value(
 }
 
 fn write_record(
-    layout: RecordLayout,
+    mut layout: RecordLayout,
+    mark: Option<DeletionMark>,
     key: &[u8],
     schema: &RowSchema,
     cells: &[u8],
@@ -401,8 +404,12 @@ fn write_record(
     } else {
         0
     };
-    let start =
+    let mut start =
         HEADER_BYTES + key.len() + layout.extra_versions.len() * VERSION_BYTES + deletion_bytes;
+    if mark.is_some() {
+        layout.flags |= FLAG_MARK;
+        start += MARK_BYTES;
+    }
     let length = align16(start + cells.len());
     if length > ROW_BYTES {
         return Err(EncodeError::TooLarge(length));
@@ -415,6 +422,16 @@ fn write_record(
     out.bytes.extend_from_slice(key);
     for version in layout.extra_versions.iter().chain(&layout.deletion) {
         write_version(&mut out, *version);
+    }
+    if let Some(mark) = mark {
+        let position = mark.position;
+        let words = [
+            position.changelog,
+            position.offset,
+            mark.newest_raised.micros(),
+        ];
+        out.bytes
+            .extend(words.into_iter().flat_map(u64::to_le_bytes));
     }
     out.unknown_time_offsets.extend(
         layout

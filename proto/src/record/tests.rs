@@ -75,6 +75,7 @@ fn check_round_trip(row: &Row) {
 fn row_with_all_cell_kinds() -> Row {
     let (new, old) = (version(200, 20, 1), version(150, 30, 2));
     let mut row = Row {
+        deletion_mark: None,
         deletion: Some(version(100, 10, 1)),
         cells: Vec::new(),
     };
@@ -100,6 +101,24 @@ fn row_with_all_cell_kinds() -> Row {
 fn row_with_all_cell_kinds_round_trips() {
     check_round_trip(&row_with_all_cell_kinds());
     check_round_trip(&Row::deleted(version(5, 6, 7)));
+}
+
+#[test]
+fn mark_of_a_deletion_round_trips_with_and_without_cells() {
+    let position = crate::changelog::ChangelogPosition {
+        changelog: u64::MAX,
+        offset: 7,
+    };
+    let mark = crate::changelog::DeletionMark {
+        position,
+        newest_raised: EventTime::saturating(90),
+    };
+    for row in [row_with_all_cell_kinds(), Row::deleted(version(100, 10, 1))] {
+        check_round_trip(&Row {
+            deletion_mark: Some(mark),
+            ..row
+        });
+    }
 }
 
 #[test]
@@ -234,7 +253,11 @@ fn rows() -> impl Strategy<Value = Row> {
         .collect();
     let deletion = prop::option::of((0..9_u64).prop_map(|event| version(event, 1, 1)));
     (deletion, cells).prop_map(|(deletion, cells)| {
-        let mut row = Row { deletion, cells };
+        let mut row = Row {
+            deletion_mark: None,
+            deletion,
+            cells,
+        };
         row.trim_empty_cells();
         row
     })

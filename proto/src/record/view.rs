@@ -1,7 +1,11 @@
 //! Reads a record directly from its bytes.
 
-use super::{FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, HEADER_BYTES, RecordKind, VERSION_BYTES};
+use super::{
+    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES, RecordKind,
+    VERSION_BYTES,
+};
 use crate::{
+    changelog::{ChangelogPosition, DeletionMark},
     codec::{DecodeError, array_at},
     hlc::Hlc,
     id::{Position, RegionId, SchemaVersion, ViewId},
@@ -45,7 +49,8 @@ impl<'a> RecordView<'a> {
         } else {
             0
         };
-        let header_end = view.deletion_offset() + deletion;
+        let mark = usize::from(view.has_flag(FLAG_MARK)) * MARK_BYTES;
+        let header_end = view.deletion_offset() + deletion + mark;
         let cells_start = view.start_of_cells();
         let fits = header_end == cells_start
             && cells_start <= length
@@ -186,6 +191,22 @@ impl<'a> RecordView<'a> {
         }
         self.has_flag(FLAG_DELETION)
             .then(|| read_version(self.bytes, self.deletion_offset()))
+    }
+
+    /// Where the last deletion stands in a changelog, if it came from one.
+    #[must_use]
+    pub fn deletion_mark(&self) -> Option<DeletionMark> {
+        let word = |index: usize| {
+            let offset = self.start_of_cells() - MARK_BYTES + 8 * index;
+            u64::from_le_bytes(array_at(self.bytes, offset))
+        };
+        (self.has_flag(FLAG_MARK) && self.deletion().is_some()).then(|| DeletionMark {
+            position: ChangelogPosition {
+                changelog: word(0),
+                offset: word(1),
+            },
+            newest_raised: EventTime::saturating(word(2)),
+        })
     }
 
     /// The row's version number `index`: 0 is the header's, the extra versions start at 1.

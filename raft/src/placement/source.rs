@@ -62,6 +62,10 @@ pub struct SourceCheckpoint {
     /// How many partitions the topic had when this one was first read. Those that were added later
     /// are read from their beginning.
     pub known_partitions: u32,
+    /// Whether the Kafka key is a view's join key, as far as the records have shown it. The map's keys
+    /// are hashes of the view and of the settings that decide this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_checks: BTreeMap<String, bool>,
 }
 
 /// Identifies a topic. If a topic is deleted and created again, it has another id, and its offsets

@@ -75,6 +75,8 @@ impl Registry {
             format,
             registry,
             schema,
+            key_format,
+            key_schema,
             start,
         } = &source.settings;
         SourceDefinition {
@@ -85,6 +87,8 @@ impl Registry {
             format: unless_default(format, &defaults.format),
             registry: registry.clone(),
             schema: schema.clone(),
+            key_format: unless_default(key_format, &defaults.key_format),
+            key_schema: key_schema.clone(),
             start: unless_default(start, &defaults.start),
         }
     }

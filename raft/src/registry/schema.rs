@@ -89,7 +89,23 @@ pub(super) fn topic(_: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn record_format(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "enum": ["auto", "json", "avro", "protobuf", "debezium", "hopsworks", null] })
+    json_schema!({ "enum": ["auto", "json", "avro", "protobuf", "debezium", "hopsworks", "long", "double", "string", null] })
+}
+
+pub(super) fn key_format(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": [
+        "auto", "json", "string", "long", "integer", "avro", "protobuf", "kafka_streams_window", null,
+    ] })
+}
+
+pub(super) fn filters(_: &mut SchemaGenerator) -> Schema {
+    let value = json!({ "type": ["string", "integer", "boolean"] });
+    let values = json!({ "type": "array", "items": value });
+    json_schema!({ "type": "object", "additionalProperties": { "anyOf": [value, values] } })
+}
+
+pub(super) fn missing_handling(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["keep", "null", null] })
 }
 
 pub(super) fn source_start(_: &mut SchemaGenerator) -> Schema {

@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use proto::{
     id::{ProjectId, RegionId, SourceId},
     name::Name,
-    source::{NullHandling, RecordFormat, TombstoneHandling},
+    source::{
+        FieldFilter, KeyFormat, MissingHandling, NullHandling, RecordFormat, TombstoneHandling,
+    },
     time::TimeUnit,
 };
 use schemars::JsonSchema;
@@ -47,10 +49,32 @@ pub struct SourceDefinition {
     /// one, or the text itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<String>,
+    /// The format of the records' keys; `auto` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::key_format")]
+    pub key_format: Option<KeyFormat>,
+    /// Like `schema`, for keys that name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_schema: Option<String>,
     /// Where to start in a topic that was never read: `earliest` (default), `latest` or a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::source_start")]
     pub start: Option<SourceStart>,
+}
+
+impl SourceDefinition {
+    /// The schemas of values and of keys that the source has: paths of files, or texts.
+    pub fn schemas_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.schema.iter_mut().chain(&mut self.key_schema)
+    }
+
+    /// Like [`Self::schemas_mut`], to read them.
+    pub fn schemas(&self) -> impl Iterator<Item = &str> {
+        self.schema
+            .iter()
+            .chain(&self.key_schema)
+            .map(String::as_str)
+    }
 }
 
 /// How a view takes its rows from the records of a source.
@@ -71,6 +95,16 @@ pub struct ViewSourceDefinition {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::fields")]
     pub features: BTreeMap<Name, String>,
+    /// The view takes only records in which each of these fields has the value, or one of the listed
+    /// values. It skips the others.
+    #[serde(default, rename = "where", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "schema::filters")]
+    pub filters: BTreeMap<String, FieldFilter>,
+    /// Whether a feature whose field a record lacks keeps its value (default: `keep`) or becomes null
+    /// (`null`).
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(schema_with = "schema::missing_handling")]
+    pub missing: MissingHandling,
     /// Whether a null is a value (default: `value`), or the feature keeps its value (`absent`).
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(schema_with = "schema::null_handling")]
@@ -194,6 +228,11 @@ pub struct SourceOptions {
     pub registry: Option<String>,
     /// The text of the schema for records that name none.
     pub schema: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub key_format: KeyFormat,
+    /// The text of the schema for keys that name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_schema: Option<String>,
     pub start: SourceStart,
 }
 

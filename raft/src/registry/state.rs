@@ -412,7 +412,8 @@ impl Registry {
             .find(|entity| entity.project == project && entity.name.as_str() == name)
     }
 
-    /// Finds a view by name and version; without a version, the newest.
+    /// Finds a view by name and version; without a version, the newest that is not deprecated as a whole,
+    /// if there is one.
     #[must_use]
     pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
         let named = self
@@ -421,7 +422,10 @@ impl Registry {
             .filter(|view| view.project == project && view.name.as_str() == name);
         match version {
             Some(version) => { named }.find(|view| view.version == version),
-            None => named.max_by_key(|view| view.version),
+            None => named.max_by_key(|view| {
+                let is_in_use = view.features.iter().any(|feature| !feature.deprecated);
+                (is_in_use, view.version)
+            }),
         }
     }
 

@@ -244,12 +244,21 @@ impl DefinitionValidator {
                 ),
             );
         }
-        let schema = source.schema.as_deref().unwrap_or_default();
-        if schema.len() > SCHEMA_BYTES {
-            self.add_error_at(
-                "schema",
-                format!("a schema has at most {SCHEMA_BYTES} bytes; store it in a schema registry"),
-            );
+        for (field, schema) in [
+            ("schema", &source.schema),
+            ("key_schema", &source.key_schema),
+        ] {
+            if schema
+                .as_ref()
+                .is_some_and(|schema| schema.len() > SCHEMA_BYTES)
+            {
+                self.add_error_at(
+                    field,
+                    format!(
+                        "a schema has at most {SCHEMA_BYTES} bytes; store it in a schema registry"
+                    ),
+                );
+            }
         }
     }
 

@@ -10,7 +10,8 @@ use crate::{
 /// - 3: the store's id is stored in a file and in the headers of segments.
 /// - 4: a manifest lists the segments. An earlier release would delete segments that stay listed.
 /// - 5: the manifest has a checksum, which an earlier release would not update.
-const FORMAT: u32 = 5;
+/// - 6: records may have the mark of a deletion, which an earlier release would take for damage.
+const FORMAT: u32 = 6;
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "atoll store ";
 

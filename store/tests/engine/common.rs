@@ -112,6 +112,7 @@ pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
     let version = version(test_row.event_time, position);
     let row = match test_row.value {
         None => Row {
+            deletion_mark: None,
             deletion: Some(version),
             cells: Vec::new(),
         },
@@ -124,6 +125,7 @@ pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
             };
             let padding = vec![value as u8; test_row.padding];
             Row {
+                deletion_mark: None,
                 deletion: None,
                 cells: vec![cell(value.to_le_bytes().to_vec()), cell(padding)],
             }

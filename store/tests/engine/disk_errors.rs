@@ -201,15 +201,15 @@ fn directory_of_a_newer_version_is_refused_with_a_clear_error() {
     drop(open(&disk));
     disk.kill_process();
     let digit = "atoll store ".len() as u64;
-    disk.flip_bit("store/FORMAT", digit, 1);
+    disk.flip_bit("store/FORMAT", digit, 0);
     let error = Store::open(Arc::new(disk.clone()), settings())
         .err()
         .unwrap();
     assert_eq!(
         error.to_string(),
-        "the store in store has format 7, this program reads up to 5; start the newer version"
+        "the store in store has format 7, this program reads up to 6; start the newer version"
     );
-    disk.flip_bit("store/FORMAT", digit, 1);
+    disk.flip_bit("store/FORMAT", digit, 0);
     disk.flip_bit("store/FORMAT", 0, 1);
     assert!(matches!(
         Store::open(Arc::new(disk), settings()),

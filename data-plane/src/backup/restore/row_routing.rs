@@ -81,6 +81,7 @@ fn route_row(
         residency: view.view.residency,
         entry_bytes: local_record.len(),
         row: WriteRow {
+            position: None,
             write: 0,
             row: 0,
             view: record.view(),
@@ -233,6 +234,7 @@ views:
             },
         };
         let row = Row {
+            deletion_mark: None,
             deletion: None,
             cells: vec![Some(cell)],
         };

@@ -4,6 +4,7 @@ use super::*;
 use gateway::write::writer::WriteRow;
 use proptest::prelude::*;
 use proto::{
+    changelog::date_change,
     hlc::Hlc,
     id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, SchemaVersion, ShardId},
     key::EntityKey,
@@ -49,6 +50,10 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
                 hash: key.hash(ProjectId(1), EntityId(1)),
                 key,
                 event_time: Some(EventTime::saturating(*event_time)),
+                position: Some(ChangelogPosition {
+                    changelog: 1,
+                    offset: record as u64,
+                }),
                 change,
             },
         },
@@ -82,27 +87,30 @@ fn apply(
             write_time: Hlc(*write_time),
             origin: RegionId(1),
         };
-        let mut sent = Row::default();
-        match &written.change {
-            RowChange::Set(cells) => {
-                for (feature, content) in cells.to_values() {
-                    sent.set(feature, Cell::Latest { version, content });
-                }
-            }
-            _ => sent = Row::deleted(version),
+        let mut sent = Row {
+            deletion: Some(version).filter(|_| !matches!(written.change, RowChange::Set(_))),
+            ..Row::default()
+        };
+        for (feature, content) in written
+            .change
+            .cells()
+            .into_iter()
+            .flat_map(CellList::to_values)
+        {
+            sent.set(feature, Cell::Latest { version, content });
         }
-        *row = merge(std::mem::take(row), sent, &schema);
+        if let Some(sent) = date_change(row, sent, version, written.position.unwrap()) {
+            *row = merge(std::mem::take(row), sent, &schema);
+        }
     }
 }
 
-/// The values of a row and the event time of its deletion, without write times.
-fn values(row: &Row) -> (Vec<Option<CellValue>>, Option<EventTime>) {
+fn values(row: &Row) -> Vec<Option<CellValue>> {
     let value = |feature| match row.cell(FeatureId(feature)) {
         Some(Cell::Latest { content, .. }) => Some(content.clone()),
         _ => None,
     };
-    let deletion = row.deletion.map(|deletion| deletion.event_time);
-    ((0..FEATURES).map(value).collect(), deletion)
+    (0..FEATURES).map(value).collect()
 }
 
 fn durable(rejected: Vec<RowRejection>) -> WritePartOutcome {
@@ -160,10 +168,24 @@ fn only_the_last_of_many_complete_updates_is_written() {
 }
 
 #[test]
+fn deletion_and_its_row_are_one_change_unless_the_row_is_refused() {
+    let updates = changes(&[(5, vec![0, 1]), (9, vec![]), (4, vec![0]), (4, vec![0])]);
+    let parts = PendingWrite::new(updates.clone()).take_parts();
+    let [row] = &parts.iter().flat_map(|part| &part.rows).collect::<Vec<_>>()[..] else {
+        panic!("{parts:?}");
+    };
+    assert!(matches!(row.change, RowChange::Replace(_)));
+    assert_eq!(row.position.unwrap().offset, 1);
+    let last = Some(CellValue::Value(vec![3].into()));
+    assert_eq!(values(&write_changes(&updates, &[]).0), [last, None, None]);
+    assert!(!write_changes(&updates, &[2, 3]).0.has_cells());
+}
+
+#[test]
 fn a_refused_row_uncovers_the_last_one_that_can_be_written() {
     let updates = changes(&[(5, vec![0]), (5, vec![0]), (5, vec![0])]);
     let (row, refusals) = write_changes(&updates, &[2]);
-    assert_eq!(values(&row).0[0], Some(CellValue::Value(vec![1].into())));
+    assert_eq!(values(&row)[0], Some(CellValue::Value(vec![1].into())));
     assert_eq!(refusals.into_keys().collect::<Vec<_>>(), [2]);
 }
 
@@ -216,6 +238,22 @@ fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
     );
 }
 
+/// Keeps rows after a deletion from being both partial and out of order. A deletion stores one time
+/// for all features, so it cannot order such rows (decision 0152).
+fn make_orderable(updates: &mut [Update], are_rows_complete: bool) {
+    let rows = updates
+        .iter_mut()
+        .skip_while(|(_, features)| !features.is_empty());
+    let mut newest = 0;
+    for (time, features) in rows.filter(|(_, features)| !features.is_empty()) {
+        newest = newest.max(*time);
+        match are_rows_complete {
+            true => *features = (0..FEATURES).collect(),
+            false => *time = newest,
+        }
+    }
+}
+
 proptest! {
     /// Hidden rows make no difference, whichever records are refused.
     #[test]
@@ -225,9 +263,12 @@ proptest! {
             1..12,
         ),
         refused in prop::collection::vec(0_usize..12, 0..4),
+        are_rows_complete: bool,
     ) {
         let updates = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect()));
-        let all = changes(&updates.collect::<Vec<Update>>());
+        let mut updates: Vec<Update> = updates.collect();
+        make_orderable(&mut updates, are_rows_complete);
+        let all = changes(&updates);
         let (mut expected, mut write_time) = (Row::default(), 0);
         let every_row = PendingWrite::for_rows(all.clone());
         apply(&mut expected, &mut write_time, &every_row.parts, &refused, &every_row);

@@ -233,7 +233,7 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, 
     row.drop_expired(view.view.expiry_watermark);
     // Each replica collects tombstones in its own time, so collectable ones are left out.
     if view.view.longest_lateness().is_some() {
-        row.deletion = None;
+        row.retain_deletion(|_| false);
     }
     let digest = match row.is_empty() {
         true => 0,

@@ -153,6 +153,7 @@ pub fn row(
     let mut key = EntityKey::new();
     key.push_number(customer_id).unwrap();
     WriteRow {
+        position: None,
         write: 0,
         row: 0,
         view: view(catalog, name),

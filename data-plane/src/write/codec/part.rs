@@ -11,6 +11,7 @@ use gateway::{
 };
 use proto::{
     cell_list::CellList,
+    changelog::ChangelogPosition,
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{
@@ -34,11 +35,13 @@ const MAX_PART_BYTES: usize = 2 * ENTRY_BYTES;
 const DELETE_ROW: u16 = u16::MAX;
 const RESTORE_RECORD: u16 = u16::MAX - 1;
 const ERASE_ROW: u16 = u16::MAX - 2;
+/// Precedes the number of cells if the row is deleted before they are set.
+const REPLACE_ROW: u16 = u16::MAX - 3;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < ERASE_ROW as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < REPLACE_ROW as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -140,10 +143,19 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
     let key = row.key.as_bytes();
     out.extend((key.len() as u16).to_le_bytes());
     out.extend(key);
+    out.push(u8::from(row.position.is_some()));
+    if let Some(position) = row.position {
+        out.extend(position.changelog.to_le_bytes());
+        out.extend(position.offset.to_le_bytes());
+    }
     let cells = match &row.change {
         RowChange::Delete => return out.extend(DELETE_ROW.to_le_bytes()),
         RowChange::Erase => return out.extend(ERASE_ROW.to_le_bytes()),
         RowChange::Set(cells) => cells,
+        RowChange::Replace(cells) => {
+            out.extend(REPLACE_ROW.to_le_bytes());
+            cells
+        }
         RowChange::Restore(record) => {
             out.extend(RESTORE_RECORD.to_le_bytes());
             out.extend((record.len() as u32).to_le_bytes());
@@ -235,8 +247,20 @@ fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, De
         key: EntityKey::from_canonical(reader.take(length)?),
         hash,
         event_time,
+        position: decode_position(reader)?,
         change: decode_change(reader, bytes)?,
     })
+}
+
+fn decode_position(reader: &mut ByteReader<'_>) -> Result<Option<ChangelogPosition>, DecodeError> {
+    match reader.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(ChangelogPosition {
+            changelog: reader.u64()?,
+            offset: reader.u64()?,
+        })),
+        _ => Err(reader.malformed("a row neither has nor lacks a position")),
+    }
 }
 
 fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange, DecodeError> {
@@ -252,6 +276,18 @@ fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange
     if count == ERASE_ROW {
         return Ok(RowChange::Erase);
     }
+    if count == REPLACE_ROW {
+        let count = reader.u16()?;
+        return decode_cells(count, reader, bytes).map(RowChange::Replace);
+    }
+    decode_cells(count, reader, bytes).map(RowChange::Set)
+}
+
+fn decode_cells(
+    count: u16,
+    reader: &mut ByteReader<'_>,
+    bytes: &Bytes,
+) -> Result<CellList, DecodeError> {
     if usize::from(count) > FEATURES_PER_VIEW {
         return Err(reader.malformed("a row has more cells than a view has features"));
     }
@@ -266,8 +302,7 @@ fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange
         skip_value(reader)?;
     }
     let cells = &cells[..cells.len() - reader.rest().len()];
-    let cells = CellList::from_checked_bytes(count, bytes.slice_ref(cells));
-    Ok(RowChange::Set(cells))
+    Ok(CellList::from_checked_bytes(count, bytes.slice_ref(cells)))
 }
 
 fn skip_value(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {

@@ -62,6 +62,7 @@ fn row(number: u32, key: &str, change: RowChange) -> WriteRow {
     let mut canonical = EntityKey::new();
     canonical.push_string(key).unwrap();
     WriteRow {
+        position: None,
         write: 1,
         row: number,
         view: ViewId(5),

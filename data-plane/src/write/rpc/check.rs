@@ -56,7 +56,7 @@ pub(crate) fn shard_of(
 
 fn matches_schema(row: &WriteRow, schema: &RowSchema) -> bool {
     let cells = match &row.change {
-        RowChange::Set(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Delete | RowChange::Erase => return true,
         RowChange::Restore(record) => return is_valid_record(record, row),
     };

@@ -258,6 +258,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
         residency: view.residency,
         number: RequestPartNumber(number),
         rows: vec![WriteRow {
+            position: None,
             write: 0,
             row: u32::from(number),
             view: view.id,

@@ -46,7 +46,7 @@ pub async fn push(
     validator.check()?;
     let frame = guard(|| DataFrame::from_columns(frame))?;
     check_target(&target_store)?;
-    let view = find_view(gateway, call, &source).map_err(|_| {
+    let view = find_view(gateway, call, &source, || {
         let message = format!("Unable to find push source '{source}'.");
         let status = StatusCode::UNPROCESSABLE_ENTITY;
         FeastError::feast(status, "PushSourceNotFoundException", message)
@@ -67,7 +67,7 @@ pub async fn write(
     validator.flag("transform_on_write", Flag::Yes);
     validator.check()?;
     let frame = guard(|| DataFrame::from_columns(frame))?;
-    let view = find_view(gateway, call, &name).map_err(|_| {
+    let view = find_view(gateway, call, &name, || {
         let message = format!("Can't recognize feast object with a name {name}");
         FeastError::feast(
             StatusCode::NOT_FOUND,
@@ -98,10 +98,15 @@ fn find_view(
     gateway: &Gateway,
     call: &FeastCall,
     name: &str,
-) -> Result<Arc<GatewayView>, ApiError> {
-    let catalog = gateway.catalog()?;
-    let project = catalog.project(&call.project)?;
-    Ok(Arc::clone(find_foreign_view(project, name)?))
+    not_found: impl Fn() -> FeastError,
+) -> Result<Arc<GatewayView>, FeastError> {
+    let catalog = gateway.catalog().map_err(|_| not_found())?;
+    let project = catalog.project(&call.project).map_err(|_| not_found())?;
+    let view = find_foreign_view(project, name).map_err(|_| not_found())?;
+    if !name.contains('@') {
+        project.view_to_write(view.name.as_str())?;
+    }
+    Ok(Arc::clone(view))
 }
 
 async fn write_frame(

@@ -8,6 +8,7 @@ use raft::registry::{
     Registry,
     definition::{EntityDefinition, ServiceDefinition, ViewDefinition},
     object::ObjectRevisions,
+    source::SourceDefinition,
 };
 use serde::Serialize;
 use serde_json::Value as Json;
@@ -40,7 +41,7 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
     registry.projects.iter().map(to_object).collect()
 }
 
-/// Lists a project's entities, views and services; of every kind if `kind` is empty. Older view
+/// Lists a project's entities, sources, views and services; of every kind if `kind` is empty. Older view
 /// versions come first.
 pub fn objects(registry: &Registry, project: ProjectId, kind: &str) -> Vec<v1::RegistryObject> {
     let Some(file) = registry.export(project) else {
@@ -55,6 +56,10 @@ pub fn objects(registry: &Registry, project: ProjectId, kind: &str) -> Vec<v1::R
     if ["", "entity"].contains(&kind) {
         let entities = file.entities.iter();
         objects.extend(entities.filter_map(|entity| context.entity(entity)));
+    }
+    if ["", "source"].contains(&kind) {
+        let sources = file.sources.iter();
+        objects.extend(sources.filter_map(|source| context.source(source)));
     }
     if ["", "view"].contains(&kind) {
         let views = file.views.iter();
@@ -89,6 +94,18 @@ impl ProjectContext<'_> {
         };
         let summary = with_owner(format!("keys {}", keys.join(", ")), &entity.info.owner);
         Some(description.into_object(definition, summary))
+    }
+
+    fn source(&self, definition: &SourceDefinition) -> Option<v1::RegistryObject> {
+        let source = self.registry.source(self.id, definition.name.as_str())?;
+        let description = ObjectDescription {
+            object: "source",
+            project: self.name.as_str(),
+            name: definition.name.to_string(),
+            since: source.revisions,
+            read_by: Vec::new(),
+        };
+        Some(description.into_object(definition, format!("topic {}", definition.topic)))
     }
 
     fn view(&self, definition: &ViewDefinition) -> Option<v1::RegistryObject> {

@@ -18,23 +18,19 @@ pub fn parse_files(files: &[v1::DefinitionFile]) -> Result<Vec<DefinitionFile>, 
     for file in definitions {
         let mut parsed = parse_yaml(&file.name, &file.text).map_err(RequestError::from)?;
         for source in parsed.iter_mut().flat_map(|parsed| &mut parsed.sources) {
-            let Some(path) = source
-                .schema
-                .as_ref()
-                .filter(|schema| is_schema_path(schema))
-            else {
-                continue;
-            };
-            let name = schema_file_name(&file.name, path);
-            let schema = schemas.iter().find(|schema| schema.name == name);
-            let schema = schema.ok_or_else(|| {
-                let message = format!(
-                    "{}: source {} names the schema file {path}, and the request does not have it; send it as {name}",
-                    file.name, source.name
-                );
-                ApiError::for_field(ErrorReason::InvalidDefinition, "sources.schema", message)
-            })?;
-            source.schema = Some(schema.text.clone());
+            let source_name = source.name.clone();
+            for path in source.schemas_mut().filter(|schema| is_schema_path(schema)) {
+                let name = schema_file_name(&file.name, path);
+                let schema = schemas.iter().find(|schema| schema.name == name);
+                let schema = schema.ok_or_else(|| {
+                    let message = format!(
+                        "{}: source {source_name} names the schema file {path}, and the request does not have it; send it as {name}",
+                        file.name
+                    );
+                    ApiError::for_field(ErrorReason::InvalidDefinition, "sources.schema", message)
+                })?;
+                path.clone_from(&schema.text);
+            }
         }
         all.extend(parsed);
     }

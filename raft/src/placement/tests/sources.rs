@@ -57,6 +57,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
         partition: PARTITION,
         fence: (INCARNATION, epoch),
         checkpoint: SourceCheckpoint {
+            key_checks: Default::default(),
             topic: TopicIdentity::default(),
             next_offset,
             replay: 0,

@@ -174,13 +174,18 @@ impl PlanDraft {
         }
     }
 
+    /// The services that read a feature before the plan.
+    fn readers_of(&self, view: &View, feature: &Feature) -> Vec<String> {
+        let found = view.feature(feature.name.as_str());
+        found.map_or_else(Vec::new, |(id, _)| {
+            self.original_registry.readers_of_feature(view.id, id)
+        })
+    }
+
     fn deprecate(&mut self, view: &View, feature: &mut Feature, deprecated: bool, label: String) {
         match (feature.deprecated, deprecated) {
             (false, true) => {
-                let found = view.feature(feature.name.as_str());
-                let read_by = found.map_or_else(Vec::new, |(id, _)| {
-                    self.original_registry.readers_of_feature(view.id, id)
-                });
+                let read_by = self.readers_of(view, feature);
                 self.add_change(view.project, DefinitionAction::Deprecate, label)
                     .read_by = read_by;
             }
@@ -203,9 +208,6 @@ impl PlanDraft {
         definition: &ViewDefinition,
         object: &str,
     ) {
-        if self.omitted_objects == OmittedObjects::Keep {
-            return;
-        }
         for index in 0..view.features.len() {
             let mut feature = view.features[index].clone();
             let mut defined_features = definition.features.iter();
@@ -213,8 +215,16 @@ impl PlanDraft {
                 continue;
             }
             let label = feature_label(object, &feature.name);
-            self.deprecate(view, &mut feature, true, label);
-            view.features[index] = feature;
+            if self.omitted_objects != OmittedObjects::Keep {
+                self.deprecate(view, &mut feature, true, label);
+                view.features[index] = feature;
+            } else if !feature.deprecated {
+                let readers = self.readers_of(view, &feature).join(", ");
+                self.plan.unlisted.push(match readers.is_empty() {
+                    true => label,
+                    false => format!("{label} (read by {readers})"),
+                });
+            }
         }
     }
 }

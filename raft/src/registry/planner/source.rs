@@ -23,7 +23,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            if definition.schema.as_deref().is_some_and(is_schema_path) {
+            if definition.schemas().any(is_schema_path) {
                 let message = format!(
                     "{object} names a schema file that was not sent with the definitions; `atoll apply` sends it, or write the schema itself"
                 );
@@ -166,6 +166,12 @@ impl PlanDraft {
             ),
             registry: resolve_text(&definition.registry, &present.registry),
             schema: resolve_text(&definition.schema, &present.schema),
+            key_format: self.resolve_setting(
+                definition.key_format.as_ref(),
+                &present.key_format,
+                defaults.key_format,
+            ),
+            key_schema: resolve_text(&definition.key_schema, &present.key_schema),
             start: self.resolve_setting(definition.start.as_ref(), &present.start, defaults.start),
         }
     }
@@ -263,7 +269,8 @@ impl PlanDraft {
 }
 
 /// The settings of a source as text, in a fixed order.
-fn describe_options(options: &SourceOptions) -> [(&'static str, String); 6] {
+fn describe_options(options: &SourceOptions) -> [(&'static str, String); 8] {
+    let key_format = serde_json::json!(options.key_format);
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     [
         ("topic", options.topic.clone()),
@@ -271,6 +278,11 @@ fn describe_options(options: &SourceOptions) -> [(&'static str, String); 6] {
         ("format", format!("{:?}", options.format).to_lowercase()),
         ("registry", text(&options.registry)),
         ("schema", text(&options.schema)),
+        (
+            "key_format",
+            key_format.as_str().unwrap_or_default().to_owned(),
+        ),
+        ("key_schema", text(&options.key_schema)),
         ("start", options.start.to_string()),
     ]
 }

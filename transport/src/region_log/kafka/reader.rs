@@ -46,7 +46,9 @@ impl ClientContext for LastError {
         let mut message = self.0.lock();
         // "All brokers are down" follows the error that says why.
         let is_summary = error == KafkaError::Global(RDKafkaErrorCode::AllBrokersDown);
-        if !is_summary || message.is_empty() {
+        let is_end = error.rdkafka_error_code() == Some(RDKafkaErrorCode::PartitionEOF)
+            || matches!(error, KafkaError::PartitionEOF(_));
+        if !is_end && (!is_summary || message.is_empty()) {
             without_repetitions(reason).clone_into(&mut message);
         }
         KafkaLogContext.error(error, reason);

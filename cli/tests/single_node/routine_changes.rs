@@ -1,0 +1,73 @@
+//! New versions, rollbacks and renamed features while a model reads the view.
+
+use serde_json::{Value as Json, json};
+use test_harness::single_node::SingleNode;
+
+const FIRST: &str = "
+project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+views: [{ name: stock, entity: thing, features: [{ name: units, type: int64 }] }]
+services: [{ name: live, features: ['stock@1:units'] }]
+";
+
+fn write_body(view: &str, units: i64) -> Json {
+    json!({ "project": "lab", "view": view, "rows": [{ "id": 1, "units": units }] })
+}
+
+fn read_live(node: &SingleNode) -> Json {
+    let body = json!({ "project": "lab", "service": "live", "rows": { "id": [1] } });
+    node.post_ok("/v1/lookup", &body)["features"][0]["values"][0].clone()
+}
+
+#[test]
+fn new_version_takes_no_writes_from_a_service_and_a_rollback_gives_the_name_back() {
+    let node = SingleNode::start();
+    node.apply(FIRST);
+    let body = json!({ "project": "lab", "service": "live", "rows": { "id": [1] } });
+    let revision = node.post_ok("/v1/lookup", &body)["revision"].to_string();
+    node.apply(&FIRST.replace("name: stock,", "name: stock, version: 2,"));
+
+    let words = ["stock@2", "service live reads stock@1"];
+    node.expect_refusal(
+        "/v1/write",
+        &write_body("stock", 5),
+        400,
+        "INVALID_REQUEST",
+        &words,
+    );
+    node.post_ok("/v1/write", &write_body("stock@1", 6));
+    node.post_ok("/v1/write", &write_body("stock@2", 7));
+    assert_eq!(read_live(&node), 6);
+
+    node.atoll(&["registry", "rollback", &revision, "--yes"])
+        .expect_success();
+    node.post_ok("/v1/write", &write_body("stock", 8));
+    assert_eq!(read_live(&node), 8);
+    assert_eq!(node.row("stock", 1)["units"][0], 8);
+}
+
+#[test]
+fn plan_lists_an_omitted_feature_with_its_readers() {
+    let node = SingleNode::start();
+    node.apply(FIRST);
+    let renamed = node.write_file(
+        "renamed.yaml",
+        &FIRST.replace("name: units", "name: pieces"),
+    );
+    let plan = node.atoll(&["plan", renamed.to_str().unwrap()]);
+    assert!(
+        plan.stdout.contains("feature stock@1:units (read by live)"),
+        "{}",
+        plan.stdout
+    );
+}
+
+#[test]
+fn lookup_that_uses_no_key_of_its_rows_is_refused() {
+    let node = SingleNode::start();
+    node.apply(FIRST);
+    let body = json!({
+        "project": "lab", "service": "live", "shared": { "id": 1 }, "rows": { "similar_id": [2, 3] },
+    });
+    node.expect_refusal("/v1/lookup", &body, 400, "INVALID_REQUEST", &["similar_id"]);
+}

@@ -1,0 +1,112 @@
+//! Holds deletions back for a moment, in case their row follows in the next batch. Pure.
+//!
+//! Flink sends a deletion before each update of some queries. Both become one change if they are in one
+//! batch, so that no lookup finds the row missing. Other rows do not wait for a held deletion, but the
+//! checkpoint does.
+
+use super::{batch::RecordChange, decoder::DecodedBatch};
+use gateway::write::writer::RowChange;
+use std::collections::{BTreeSet, HashSet};
+use transport::source_topic::TopicRecord;
+
+/// How long a deletion waits for its row. A producer may send the two in different requests.
+const HOLD_MICROS: u64 = 1_000_000;
+/// A deletion also stops waiting after this many further offsets. That limits how many are held.
+const HOLD_OFFSETS: u64 = 1_000;
+
+/// The deletions of one partition that are read and not written, in the order of their offsets.
+#[derive(Default)]
+pub struct HeldDeletions(Vec<HeldRecord>);
+
+struct HeldRecord {
+    record: TopicRecord,
+    /// Its deletion in each view.
+    changes: Vec<RecordChange>,
+    until_micros: u64,
+}
+
+/// The records that a batch has exchanged with [`HeldDeletions`].
+#[derive(Default)]
+pub struct DeletionExchange {
+    /// The indexes of the batch's records that are held now.
+    pub held: BTreeSet<usize>,
+    /// Earlier records that are written with the batch. Their indexes follow those of its own records.
+    pub released: Vec<TopicRecord>,
+}
+
+impl HeldDeletions {
+    /// The offset of the oldest deletion. The checkpoint must not pass it.
+    #[must_use]
+    pub fn first_offset(&self) -> Option<u64> {
+        self.0.first().map(|held| held.record.offset)
+    }
+
+    /// The monotonic time at which the oldest deletion has waited long enough.
+    #[must_use]
+    pub fn deadline_micros(&self) -> Option<u64> {
+        self.0.first().map(|held| held.until_micros)
+    }
+
+    /// Takes the deletions that no row follows out of a batch. Puts those in front of it that have waited
+    /// long enough, or whose key it changes.
+    pub fn exchange(
+        &mut self,
+        records: &[TopicRecord],
+        batch: &mut DecodedBatch,
+        now_micros: u64,
+    ) -> DeletionExchange {
+        let is_deletion = |change: &RecordChange| change.row.row.change == RowChange::Delete;
+        if self.0.is_empty() && !batch.changes.iter().any(is_deletion) {
+            return DeletionExchange::default();
+        }
+        let first_held_offset = records
+            .last()
+            .map_or(0, |last| last.offset.saturating_sub(HOLD_OFFSETS));
+        let (mut changed_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
+        let mut new_records = Vec::new();
+        for changes in batch
+            .changes
+            .chunk_by(|one, next| one.record == next.record)
+            .rev()
+        {
+            let (index, key_count) = (changes[0].record, changed_keys.len());
+            changed_keys.extend(changes.iter().map(RecordChange::hash));
+            if changed_keys.len() == key_count + changes.len()
+                && changes.iter().all(is_deletion)
+                && records[index].offset >= first_held_offset
+                && !batch.refusals.contains_key(&index)
+            {
+                exchange.held.insert(index);
+                new_records.push(HeldRecord {
+                    record: records[index].clone(),
+                    changes: changes.to_vec(),
+                    until_micros: now_micros + HOLD_MICROS,
+                });
+            }
+        }
+        batch
+            .changes
+            .retain(|change| !exchange.held.contains(&change.record));
+        let is_due = |held: &mut HeldRecord| {
+            held.until_micros <= now_micros
+                || held.record.offset < first_held_offset
+                || held
+                    .changes
+                    .iter()
+                    .any(|change| changed_keys.contains(&change.hash()))
+        };
+        let mut released_changes = Vec::new();
+        for held in self.0.extract_if(.., is_due) {
+            let record = records.len() + exchange.released.len();
+            released_changes.extend(
+                held.changes
+                    .into_iter()
+                    .map(|change| RecordChange { record, ..change }),
+            );
+            exchange.released.push(held.record);
+        }
+        batch.changes.splice(..0, released_changes);
+        self.0.extend(new_records.into_iter().rev());
+        exchange
+    }
+}

@@ -1,0 +1,217 @@
+//! Records whose meaning a reader could guess wrong: keys of tombstones, fields that are left out or
+//! renamed, and several types of events in one topic.
+
+use crate::recording::{Base64, RecordedRecord, RecordedTopic, Recording, mapping, view};
+use ingest::{IngestOutcome, RecordDecoder, SkipReason, SourceSettings, ViewMapping};
+use proto::source::{KeyFormat, MissingHandling, RecordFormat};
+use serde_json::{Value as Json, json};
+use std::sync::LazyLock;
+
+const TIME: &str = "2026-11-20T10:00:00Z";
+const STOCK: &[(&str, &str)] = &[("units", "int64"), ("price", "float64")];
+
+static NO_SCHEMAS: LazyLock<Recording> = LazyLock::new(|| Recording::parse(""));
+
+fn stock(settings: &SourceSettings, mapping: &ViewMapping) -> RecordedTopic<'static> {
+    RecordedTopic::new(&NO_SCHEMAS, settings, view("sku", STOCK), mapping)
+}
+
+fn keyed(key: &[u8], value: Option<&[u8]>) -> RecordedRecord {
+    RecordedRecord {
+        timestamp_ms: 1_795_168_800_000,
+        key: Some(Base64(key.to_vec())),
+        value: value.map(|value| Base64(value.to_vec())),
+        ..RecordedRecord::default()
+    }
+}
+
+/// What a record without a key does.
+fn send(topic: &mut RecordedTopic<'_>, value: impl AsRef<[u8]>) -> Json {
+    let record = RecordedRecord {
+        key: None,
+        ..keyed(b"", Some(value.as_ref()))
+    };
+    topic.explain(&record).result
+}
+
+fn deletion(sku: i64) -> Json {
+    json!({ "delete": { "sku": sku, "event_time": TIME } })
+}
+
+fn skipped(reason: SkipReason) -> Json {
+    json!({ "skip": reason.to_string() })
+}
+
+#[track_caller]
+fn assert_advice(result: &Json, part: &str) {
+    let message = result["refuse"]["message"].as_str().unwrap_or_default();
+    assert!(message.contains(part), "{result}");
+}
+
+fn with_schema(schema: &str) -> SourceSettings {
+    SourceSettings {
+        schema: Some(schema.to_owned()),
+        ..SourceSettings::default()
+    }
+}
+
+#[test]
+fn tombstones_delete_nothing_unless_the_kafka_key_is_the_join_key() {
+    let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
+    let tombstone = keyed(b"4", None);
+    assert_advice(&topic.explain(&tombstone).result, "$key");
+
+    // The key is that of a shelf, and the first one happens to have the number of its article.
+    topic.explain(&keyed(b"4", Some(br#"{"sku": 4, "units": 1}"#)));
+    assert_eq!(topic.explain(&tombstone).result, deletion(4));
+    topic.explain(&keyed(b"5", Some(br#"{"sku": 4, "units": 2}"#)));
+    topic.explain(&keyed(b"6", Some(br#"{"sku": 6, "units": 2}"#)));
+    assert!(topic.warnings().is_empty());
+    let result = topic.explain(&tombstone).result;
+    assert_eq!(result, skipped(SkipReason::OtherKey));
+    assert!(topic.warnings()[0].contains("not the join key"));
+}
+
+#[test]
+fn keys_are_read_in_their_own_format() {
+    let schema = r#"{"type": "record", "name": "k", "fields": [{"name": "sku", "type": "long"}]}"#;
+    let window = [b"26".as_slice(), &1_795_168_000_000_i64.to_be_bytes()].concat();
+    let cases = [
+        (KeyFormat::Long, None, 26_i64.to_be_bytes().to_vec()),
+        (KeyFormat::Integer, None, 26_i32.to_be_bytes().to_vec()),
+        (KeyFormat::String, None, b"26".to_vec()),
+        (KeyFormat::KafkaStreamsWindow, None, window),
+        // In Avro, 26 is the text "4".
+        (KeyFormat::Auto, Some(schema.to_owned()), b"4".to_vec()),
+    ];
+    for (key_format, key_schema, key) in cases {
+        let field = key_schema.as_ref().map_or("$key", |_| "$key.sku");
+        let settings = SourceSettings {
+            key_format,
+            key_schema,
+            ..SourceSettings::default()
+        };
+        let mut topic = stock(&settings, &mapping(&[("sku", field)], &[]));
+        let result = topic.explain(&keyed(&key, None)).result;
+        assert_eq!(result, deletion(26), "{key_format:?}");
+    }
+    let from_key = mapping(&[("sku", "$key")], &[]);
+    let mut topic = stock(&SourceSettings::default(), &from_key);
+    let result = topic.explain(&keyed(&26_i64.to_be_bytes(), None)).result;
+    assert!(result["refuse"].is_object(), "{result}");
+    let error = RecordDecoder::new(&with_schema(schema), view("sku", STOCK), &from_key);
+    assert!(error.unwrap_err().message.contains("key_schema"));
+}
+
+#[test]
+fn update_of_the_join_key_deletes_the_old_row() {
+    let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
+    let mut previous_key = |sku| {
+        let event = json!({
+            "op": "u", "before": { "sku": 1, "units": 3 }, "after": { "sku": sku, "units": 3 },
+        });
+        let record = keyed(b"70", Some(event.to_string().as_bytes()));
+        match topic.explain(&record).outcome {
+            IngestOutcome::Write(row) => (row.key, row.previous_key),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (first_key, none) = previous_key(1);
+    assert_eq!(none, None);
+    assert_eq!(previous_key(2).1, Some(Box::new(first_key)));
+}
+
+#[test]
+fn field_that_is_left_out_is_null_only_if_the_view_says_so() {
+    let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
+    assert_advice(&send(&mut topic, r#"{"sku": 1}"#), "from.missing: null");
+    let with_nulls = ViewMapping {
+        missing: MissingHandling::Null,
+        ..ViewMapping::default()
+    };
+    let mut topic = stock(&SourceSettings::default(), &with_nulls);
+    let row = json!({ "sku": 1, "event_time": TIME, "units": 2, "price": null });
+    let result = send(&mut topic, r#"{"sku": 1, "units": 2}"#);
+    assert_eq!(result, json!({ "write": row }));
+}
+
+#[test]
+fn view_takes_the_records_that_match_its_filters() {
+    let filters = json!({ "type": ["restock", "sale"], "live": true });
+    let filtered = ViewMapping {
+        filters: serde_json::from_value(filters).unwrap(),
+        ..ViewMapping::default()
+    };
+    let mut topic = stock(&SourceSettings::default(), &filtered);
+    let row = |kind, is_live| json!({ "sku": 1, "units": 2, "type": kind, "live": is_live });
+    assert_eq!(
+        send(&mut topic, row("sale", true).to_string())["write"]["units"],
+        2
+    );
+    for other in [row("click", true), row("sale", false), json!({ "page": 3 })] {
+        let result = send(&mut topic, other.to_string());
+        assert_eq!(result, skipped(SkipReason::Filtered));
+    }
+    let event = json!({ "op": "u", "before": row("sale", true), "after": row("sale", false) });
+    assert_eq!(send(&mut topic, event.to_string()), deletion(1));
+}
+
+#[test]
+fn value_of_one_number_needs_its_format() {
+    let record = keyed(b"9", Some(&12_i64.to_be_bytes()));
+    let fields = mapping(&[("sku", "$key")], &[("units", "$value")]);
+    let result = stock(&SourceSettings::default(), &fields).explain(&record);
+    assert_advice(&result.result, "format: long");
+    let settings = SourceSettings {
+        format: RecordFormat::Long,
+        ..SourceSettings::default()
+    };
+    let row = json!({ "sku": 9, "event_time": TIME, "units": 12 });
+    let result = stock(&settings, &fields).explain(&record).result;
+    assert_eq!(result, json!({ "write": row }));
+}
+
+#[test]
+fn json_of_python_may_have_numbers_that_are_not_finite() {
+    let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
+    let result = send(
+        &mut topic,
+        r#"{"sku": 1, "note": "NaN", "price": -Infinity}"#,
+    );
+    assert_eq!(result["write"]["price"], "-Infinity", "{result}");
+    assert_advice(&send(&mut topic, r#"{"sku": 1, "units": NaN}"#), "NaN");
+}
+
+#[test]
+fn renamed_field_is_followed_by_its_alias_or_reported() {
+    let schema = |aliases: &str| {
+        with_schema(&format!(
+            r#"{{"type": "record", "name": "stock", "fields": [ // Avro's parser accepts comments.
+                {{"name": "sku", "type": "long"}}, {{"name": "pieces", "type": "long", "aliases": [{aliases}]}},
+                {{"name": "prices", "type": {{"type": "map", "values": "long"}}}}]}}"#
+        ))
+    };
+    let fields = mapping(&[], &[("units", "units"), ("price", "prices.de")]);
+    // Article 1, 3 pieces, and a map with the one entry de = 7.
+    let value = [2, 6, 2, 4, b'd', b'e', 14, 0];
+
+    let mut topic = stock(&schema(r#""units""#), &fields);
+    let row = json!({ "sku": 1, "event_time": TIME, "units": 3, "price": 7.0 });
+    assert_eq!(send(&mut topic, value), json!({ "write": row }));
+    assert!(topic.warnings().is_empty());
+
+    let mut topic = stock(&schema(""), &fields);
+    send(&mut topic, value);
+    assert!(topic.warnings()[0].contains("feature units is not updated"));
+}
+
+#[test]
+fn protobuf_may_import_the_common_types_of_google() {
+    let settings = with_schema(
+        r#"syntax = "proto3"; import "google/type/money.proto";
+           message Stock { int64 sku = 1; google.type.Money value = 2; }"#,
+    );
+    let mut topic = stock(&settings, &mapping(&[], &[("units", "value.units")]));
+    let result = send(&mut topic, [0x08, 1, 0x12, 2, 0x10, 40]);
+    assert_eq!(result["write"]["units"], 40, "{result}");
+}
