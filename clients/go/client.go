@@ -20,6 +20,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"sync"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -37,7 +38,7 @@ const maxMessageBytes = 64 << 20
 
 // A repeated write has the same request id, so Atoll applies it once.
 const serviceConfig = `{"methodConfig": [{
-	"name": [{"service": "atoll.v1.FeatureService"}],
+	"name": [{"service": "atoll.v1.FeatureService"}, {"service": "atoll.v1.RegistryService"}],
 	"retryPolicy": {
 		"maxAttempts": 5,
 		"initialBackoff": "0.05s",
@@ -52,6 +53,8 @@ type Client struct {
 	project    string
 	token      string
 	connection *grpc.ClientConn
+	// viewTypes has the featureTypes of each view to which the client has written vectors.
+	viewTypes sync.Map
 }
 
 // Option configures a Client.
@@ -102,7 +105,7 @@ func (c *Client) call(ctx context.Context, method string, request, response prot
 	if c.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
 	}
-	err := c.connection.Invoke(ctx, "/atoll.v1.FeatureService/"+method, request, response)
+	err := c.connection.Invoke(ctx, "/atoll.v1."+method, request, response)
 	if err != nil {
 		return newError(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ const definitions = "../python/tests/definitions/lab.yaml"
 // A debug build on a busy machine needs a while.
 const startTimeout = time.Minute
 
-var address string
+var address, binary string
 
 func TestMain(m *testing.M) {
 	os.Exit(runWithServer(m))
@@ -34,7 +35,7 @@ func TestMain(m *testing.M) {
 
 // runWithServer starts the server in ATOLL_BINARY, or atoll on the PATH, and runs the tests.
 func runWithServer(m *testing.M) int {
-	binary := os.Getenv("ATOLL_BINARY")
+	binary = os.Getenv("ATOLL_BINARY")
 	if binary == "" {
 		binary, _ = exec.LookPath("atoll")
 	}
@@ -59,12 +60,27 @@ func runWithServer(m *testing.M) int {
 	defer server.Wait()
 	defer server.Process.Signal(os.Interrupt)
 	waitUntilReady(port)
-	apply := exec.Command(binary, "apply", "--yes", filepath.FromSlash(definitions))
-	apply.Env = append(os.Environ(), "ATOLL_GATEWAY="+address)
-	if output, err := apply.CombinedOutput(); err != nil {
+	apply(filepath.FromSlash(definitions))
+	return m.Run()
+}
+
+func apply(path string) {
+	command := exec.Command(binary, "apply", "--yes", path)
+	command.Env = append(os.Environ(), "ATOLL_GATEWAY="+address)
+	if output, err := command.CombinedOutput(); err != nil {
 		panic(string(output))
 	}
-	return m.Run()
+}
+
+// addView applies a view of the entity user.
+func addView(t *testing.T, name, features string) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "view.yaml")
+	text := fmt.Sprintf("project: lab\nviews: [{ name: %s, entity: user, features: [%s] }]", name, features)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	apply(path)
 }
 
 // findPort returns a port that is free together with the following one, which HTTP uses.
@@ -261,4 +277,93 @@ func TestErrorsNameTheReason(t *testing.T) {
 	if _, err = client.Lookup(ctx, atoll.LookupRequest{Rows: atoll.Columns{"user_id": []float64{1}}}); err == nil {
 		t.Error("a join key of floats was accepted")
 	}
+}
+
+// writeAndRead writes features of the users with these ids, and reads the view back.
+func writeAndRead(t *testing.T, client *atoll.Client, view string, ids []int, features atoll.Columns) *atoll.LookupResult {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	keys := atoll.Columns{"user_id": ids}
+	written := write(t, client, ctx, atoll.WriteRequest{View: view, Keys: keys, Features: features})
+	result, err := client.Lookup(ctx, atoll.LookupRequest{Features: []string{view + ":*"}, Rows: keys, Token: written.Token})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return result
+}
+
+func TestVectorsOfAllTypesCanBeNull(t *testing.T) {
+	client, _ := newClient(t)
+	result := writeAndRead(t, client, "profile", []int{10, 11}, atoll.Columns{
+		"embedding":    atoll.Nullable{Values: [][]float32{{9}, {1, 2, 3, 4}}, Null: []bool{true, false}},
+		"profile:half": [][]float32{nil, {-0.5, 65504}},
+		"small":        atoll.Nullable{Values: [][]int8{nil, {-128, 127}}, Null: []bool{true, false}},
+	})
+	expectValues(t, result, "profile:embedding", []float32{0, 0, 0, 0}, []float32{1, 2, 3, 4})
+	expectValues(t, result, "profile:half", []float32{0, 0}, []float32{-0.5, 65504})
+	expectValues(t, result, "profile:small", []int8{0, 0}, []int8{-128, 127})
+	for _, feature := range []string{"profile:embedding", "profile:half", "profile:small"} {
+		statuses, err := result.Statuses(feature)
+		if err != nil || !reflect.DeepEqual(statuses, []atoll.Status{atoll.NullValue, atoll.Present}) {
+			t.Errorf("the statuses of %s are %v, %v", feature, statuses, err)
+		}
+	}
+}
+
+func TestFloat16IsTheNearestOne(t *testing.T) {
+	client, _ := newClient(t)
+	infinity := float32(math.Inf(1))
+	result := writeAndRead(t, client, "profile", []int{20, 21, 22, 23}, atoll.Columns{
+		"half": [][]float32{{2049, 2051}, {0.1, 2047.9}, {0x1.8p-24, 0x1.ffffp-15}, {65519, -infinity}},
+	})
+	expectValues(t, result, "profile:half",
+		[]float32{2048, 2052}, []float32{0.0999755859375, 2048}, []float32{0x1p-23, 0x1p-14}, []float32{65504, -infinity})
+}
+
+func TestValuesOfAnotherShapeOrTypeAreRefused(t *testing.T) {
+	addView(t, "visits", `{ name: times, type: "list<timestamp>" }`)
+	client, ctx := newClient(t)
+	for _, test := range []struct {
+		view, feature string
+		values        any
+		message       string
+	}{
+		{"profile", "embedding", [][]float32{{1, 2, 3}, {4, 5, 6, 7, 8}}, "3 elements in row 0; give 4"},
+		{"profile", "small", [][]int8{{1, 2}, {}}, "0 elements in row 1; give 2"},
+		{"profile", "half", atoll.Nullable{Values: [][]float32{nil, nil}, Null: []bool{true, false}}, "in row 1"},
+		{"profile", "half", atoll.Nullable{Values: [][]float32{nil, nil}, Null: []bool{true}}, "1 entries in Null"},
+		{"profile", "half", [][]float32{{1, 2}, {3, -65520}}, "row 1, which is outside the range of float16"},
+		{"profile", "small", [][]float32{{1, 2}, {3, 4}}, "is a vector of int8"},
+		{"profile", "counts", [][]int8{{1}, {2}}, "no vector of int8"},
+		{"profile", "ratio", [][]float32{{}, {1, 2}}, "list<float32> is given"},
+		{"profile", "country", [][]string{{"a", "b"}, {}}, "list<string> is given"},
+		{"profile", "counts", [][]time.Time{{time.Now()}, {}}, "list<timestamp> is given"},
+		{"visits", "times", [][]int64{{1795168800}, {}}, "list<int64> is given"},
+	} {
+		_, err := client.Write(ctx, atoll.WriteRequest{
+			View:     test.view,
+			Keys:     atoll.Columns{"user_id": []int{30, 31}},
+			Features: atoll.Columns{test.feature: test.values},
+		})
+		if err == nil || !strings.Contains(err.Error(), test.message) {
+			t.Errorf("the error for %v in %s is %v, expected %q", test.values, test.feature, err, test.message)
+		}
+	}
+}
+
+func TestRunningClientFollowsNewVectors(t *testing.T) {
+	scores := `{ name: scores, type: "list<float32>" }`
+	addView(t, "model", scores)
+	client, _ := newClient(t)
+	result := writeAndRead(t, client, "model", []int{1, 2}, atoll.Columns{"scores": [][]float32{{1, 2, 3}, nil}})
+	expectValues(t, result, "model:scores", []float32{1, 2, 3}, []float32{})
+
+	addView(t, "model", scores+`, { name: half, type: "vector<float16, 1>" }`)
+	result = writeAndRead(t, client, "model", []int{1}, atoll.Columns{"half": [][]float32{{1.5}}})
+	expectValues(t, result, "model:half", []float32{1.5})
+
+	addView(t, "model", scores+`, { name: small, type: "vector<int8, 1>" }`)
+	result = writeAndRead(t, client, "model", []int{1}, atoll.Columns{"small": [][]int8{{7}}})
+	expectValues(t, result, "model:small", []int8{7})
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"math"
 	"reflect"
 	"time"
 
@@ -17,10 +16,11 @@ type Row map[string]any
 // Columns has a slice for each join key or feature, with one value for each row.
 //
 // The element is a bool, int32, int64, float32, float64, string, []byte or time.Time. Features of lists and vectors
-// have slices of them, such as [][]float32. Use Nullable for a feature with nulls.
+// have slices of them: [][]float32 for vectors of float32 and float16, and [][]int8 for those of int8. A nil vector is
+// null, and a nil list is empty. Use Nullable for other nulls.
 type Columns map[string]any
 
-// Nullable is a column with nulls. Null says which of the Values are null.
+// Nullable is a column with nulls. Null says which of the Values are null; these are ignored.
 type Nullable struct {
 	Values any
 	Null   []bool
@@ -91,22 +91,24 @@ func encodeShared(name string, value any) (*wire.KeyColumn, error) {
 	return encodeKeys(name, reflect.Append(values, reflect.ValueOf(value)).Interface())
 }
 
-// encodeFeature encodes the values of one feature. For lists and vectors, the gateway knows the type.
-func encodeFeature(name string, values any) (*wire.Column, error) {
-	column := &wire.Column{Feature: name}
+// encodeFeature encodes the values of one feature. The column names its type, so the gateway refuses it if the
+// feature has another one. The types of the view are needed only for values that can be vectors.
+func encodeFeature(name string, values any, types featureTypes) (*wire.Column, error) {
+	var null []bool
+	if nullable, ok := values.(Nullable); ok {
+		values, null = nullable.Values, nullable.Null
+		if rows := reflect.ValueOf(values); rows.Kind() == reflect.Slice && len(null) > 0 && rows.Len() != len(null) {
+			return nil, fmt.Errorf(
+				"atoll: feature %s has %d Values and %d entries in Null; give one of each for each row",
+				name, rows.Len(), len(null),
+			)
+		}
+	}
+	if vector, ok := types.vector(name); ok && canBeVectors(values) {
+		return encodeVectors(name, values, null, vector)
+	}
+	column := &wire.Column{Feature: name, Cells: encodeCells(null)}
 	switch values := values.(type) {
-	case Nullable:
-		column, err := encodeFeature(name, values.Values)
-		if err != nil {
-			return nil, err
-		}
-		column.Cells = bytes.Repeat([]byte{1}, len(values.Null))
-		for i, isNull := range values.Null {
-			if isNull {
-				column.Cells[i] = 2
-			}
-		}
-		return column, nil
 	case []bool:
 		column.Type, column.Bools = wire.Type_TYPE_BOOL, pack(values)
 	case []int32:
@@ -124,33 +126,46 @@ func encodeFeature(name string, values any) (*wire.Column, error) {
 	case [][]byte:
 		column.Type, column.Blobs = wire.Type_TYPE_BYTES, values
 	case [][]bool:
-		column.Bools = pack(flatten(values, &column.Ends))
+		column.Type, column.Bools = wire.Type_TYPE_BOOL, pack(flatten(values, column))
 	case [][]int32:
-		column.I32 = pack(flatten(values, &column.Ends))
+		column.Type, column.I32 = wire.Type_TYPE_INT32, pack(flatten(values, column))
 	case [][]int64:
-		column.I64 = pack(flatten(values, &column.Ends))
+		column.Type, column.I64 = wire.Type_TYPE_INT64, pack(flatten(values, column))
 	case [][]float32:
-		column.F32 = pack(flatten(values, &column.Ends))
+		column.Type, column.F32 = wire.Type_TYPE_FLOAT32, pack(flatten(values, column))
 	case [][]float64:
-		column.F64 = pack(flatten(values, &column.Ends))
+		column.Type, column.F64 = wire.Type_TYPE_FLOAT64, pack(flatten(values, column))
 	case [][]time.Time:
-		column.I64 = pack(convert(flatten(values, &column.Ends), time.Time.UnixMicro))
+		column.Type, column.I64 = wire.Type_TYPE_TIMESTAMP, pack(convert(flatten(values, column), time.Time.UnixMicro))
 	case [][]string:
-		column.Strings = flatten(values, &column.Ends)
+		column.Type, column.Strings = wire.Type_TYPE_STRING, flatten(values, column)
 	case [][][]byte:
-		column.Blobs = flatten(values, &column.Ends)
+		column.Type, column.Blobs = wire.Type_TYPE_BYTES, flatten(values, column)
+	case [][]int8:
+		return nil, fmt.Errorf("atoll: the view has no vector of int8 with the name %s; check its name and type", name)
 	default:
 		return nil, fmt.Errorf("atoll: feature %s has type %T; see Columns for the types", name, values)
 	}
 	return column, nil
 }
 
-// flatten returns the elements of all lists, and appends the end of each list to ends.
-func flatten[T any](lists [][]T, ends *[]uint32) []T {
+// encodeCells says for each row whether it sets a value (1) or null (2).
+func encodeCells(null []bool) []byte {
+	return convert(null, func(isNull bool) byte {
+		if isNull {
+			return 2
+		}
+		return 1
+	})
+}
+
+// flatten returns the elements of all lists, and makes column a column of lists with their ends.
+func flatten[T any](lists [][]T, column *wire.Column) []T {
+	column.List = true
 	var elements []T
 	for _, list := range lists {
 		elements = append(elements, list...)
-		*ends = append(*ends, uint32(len(elements)))
+		column.Ends = append(column.Ends, uint32(len(elements)))
 	}
 	return elements
 }
@@ -202,18 +217,4 @@ func group[T any](column *wire.Column, elements []T) any {
 		start = end
 	}
 	return rows
-}
-
-// fromHalf converts a number of 16 bits (IEEE 754).
-func fromHalf(half uint16) float32 {
-	sign := uint32(half&0x8000) << 16
-	exponent, fraction := uint32(half>>10&0x1f), uint32(half&0x3ff)
-	switch exponent {
-	case 0:
-		value := float32(fraction) / (1 << 24)
-		return math.Float32frombits(math.Float32bits(value) | sign)
-	case 0x1f:
-		return math.Float32frombits(sign | 0xff<<23 | fraction<<13)
-	}
-	return math.Float32frombits(sign | (exponent+112)<<23 | fraction<<13)
 }

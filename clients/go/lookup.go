@@ -95,7 +95,7 @@ func (c *Client) Lookup(ctx context.Context, request LookupRequest) (*LookupResu
 		message.Rows = append(message.Rows, column)
 	}
 	response := &wire.LookupResponse{}
-	if err := c.call(ctx, "Lookup", message, response); err != nil {
+	if err := c.call(ctx, "FeatureService/Lookup", message, response); err != nil {
 		return nil, err
 	}
 	result := &LookupResult{

@@ -4,7 +4,10 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"atoll/internal/wire"
@@ -68,7 +71,29 @@ type RejectedRow struct {
 }
 
 // Write writes rows to a feature view. A rejected row is not an error; see WriteResult.
+//
+// The first write of [][]float32 or [][]int8 to a view also reads its definition, which the client then remembers.
 func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult, error) {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(request.Features)), canBeVectors) {
+		return c.write(ctx, request, nil)
+	}
+	if types, ok := c.viewTypes.Load(request.View); ok {
+		result, err := c.write(ctx, request, types.(featureTypes))
+		// The view may have changed if the client or the gateway refuses the types. Neither writes a row then.
+		var failure *Error
+		if err == nil || errors.As(err, &failure) && failure.Reason != "WRONG_TYPE" {
+			return result, err
+		}
+	}
+	types, err := c.readTypes(ctx, request.View)
+	if err != nil {
+		return nil, err
+	}
+	c.viewTypes.Store(request.View, types)
+	return c.write(ctx, request, types)
+}
+
+func (c *Client) write(ctx context.Context, request WriteRequest, types featureTypes) (*WriteResult, error) {
 	rows := &wire.ViewRows{View: request.View}
 	for name, values := range request.Keys {
 		column, err := encodeKeys(name, values)
@@ -78,7 +103,7 @@ func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult,
 		rows.Keys = append(rows.Keys, column)
 	}
 	for name, values := range request.Features {
-		column, err := encodeFeature(name, values)
+		column, err := encodeFeature(name, values, types)
 		if err != nil {
 			return nil, err
 		}
@@ -99,7 +124,7 @@ func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult,
 		Token:     request.Token,
 	}
 	response := &wire.WriteResponse{}
-	if err := c.call(ctx, "Write", message, response); err != nil {
+	if err := c.call(ctx, "FeatureService/Write", message, response); err != nil {
 		return nil, err
 	}
 	return &WriteResult{
