@@ -75,7 +75,7 @@ def test_nan_and_none_differ_in_floats(client: atoll.Client) -> None:
     frames = [
         pl.DataFrame({"user_id": ids, "spend": [1.5, float("nan"), None]}),
         pa.table({"user_id": ids, "spend": [1.5, float("nan"), None]}),
-        pd.DataFrame({"user_id": ids, "spend": pd.Series([1.5, float("nan"), None], dtype=object)}),
+        {"user_id": ids, "spend": [1.5, float("nan"), None]},
     ]
     for frame in frames:
         [spend] = read_back(client, client.write("profile", frame), ids, "spend")

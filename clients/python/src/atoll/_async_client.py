@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import date, timedelta
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -82,7 +82,7 @@ class AsyncClient:
         view: str,
         data: Any,
         *,
-        event_time: str | datetime | None = None,
+        event_time: str | date | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
         token: bytes | None = None,
@@ -128,7 +128,7 @@ class AsyncClient:
         view: str,
         keys: Any,
         *,
-        event_time: datetime | None = None,
+        event_time: date | None = None,
         ack: Ack = "region",
         timeout: float = 10.0,
     ) -> WriteResult:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import date, timedelta
 from typing import Any
 
 import grpc
@@ -116,7 +116,7 @@ class Client:
         view: str,
         data: Any,
         *,
-        event_time: str | datetime | None = None,
+        event_time: str | date | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
         token: bytes | None = None,
@@ -126,8 +126,10 @@ class Client:
         """Writes rows to a feature view.
 
         The columns of the data are the join keys and any features of the view. Features without a
-        column keep their values. Missing integers, strings and lists are written as null, also if the
-        data has NaN for them. For floats, NaN is a value and None is null.
+        column keep their values. None, NaT, masked elements and the nulls of pandas, polars and Arrow
+        are written as null, and so is NaN in a pandas column of plain floats or objects. Any other NaN
+        is a value for a feature of floats, and null for other features. Elements of lists and vectors
+        cannot be null. A date is its first moment in UTC.
 
         Args:
             view: "view" or "view@version".
@@ -201,7 +203,7 @@ class Client:
         view: str,
         keys: Any,
         *,
-        event_time: datetime | None = None,
+        event_time: date | None = None,
         ack: Ack = "region",
         timeout: float = 10.0,
     ) -> WriteResult:

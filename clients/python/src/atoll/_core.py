@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import date
 from functools import partial
 from typing import Any, Literal
 
@@ -18,6 +18,7 @@ import numpy as np
 from . import _messages as messages
 from ._calls import Caller, Method, Operation
 from ._features import (
+    TIME_TYPES,
     FeatureType,
     ViewSchema,
     datetime_to_micros,
@@ -72,7 +73,7 @@ UNITS = {"s": 1_000_000, "ms": 1_000, "us": 1}
 class WriteOptions:
     """How rows are written; see `Client.write`."""
 
-    event_time: str | datetime | None = None
+    event_time: str | date | None = None
     ack: Ack = "region"
     nulls: Nulls = "value"
     token: bytes | None = None
@@ -138,10 +139,10 @@ class Core:
         return (yield from call).response
 
     def delete(
-        self, view: str, keys: object, event_time: datetime | None, ack: Ack, timeout: float
+        self, view: str, keys: object, event_time: date | None, ack: Ack, timeout: float
     ) -> Operation[WriteResult]:
         if event_time is not None:
-            require_type("event_time", event_time, datetime, "give one datetime for all rows")
+            require_type("event_time", event_time, TIME_TYPES, "give one datetime for all rows")
         schema = yield from self._get_schema(view, timeout)
         keys = _to_table_data(keys, schema)
         table = read_table(keys, "keys")
@@ -267,7 +268,7 @@ def _to_table_data(data: object, schema: ViewSchema) -> object:
 
 def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:
     """Returns the column of the event times, and the unit of its integers."""
-    if options.event_time is None or isinstance(options.event_time, datetime):
+    if options.event_time is None or isinstance(options.event_time, TIME_TYPES):
         return "event_time", None
     advice = "give the name of a column, or a datetime for all rows"
     require_type("event_time", options.event_time, str, advice)
@@ -363,7 +364,7 @@ def _new_write_requests(
 
 
 def _encode_event_times(table: Table, options: WriteOptions) -> list[bytes]:
-    if isinstance(options.event_time, datetime):
+    if isinstance(options.event_time, TIME_TYPES):
         return [datetime_to_micros(options.event_time).to_bytes(8, "little", signed=True)]
     name, unit = _split_event_time(options)
     column = table.columns.get(name)

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import re
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from fractions import Fraction
 from typing import Any
+from uuid import UUID
 
 import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
-from ._tables import Mask, TableColumn
+from ._tables import Mask, TableColumn, from_objects, is_scalar, library_of, read_column, with_nan_as_null
 from .errors import InvalidArgument, describe
 
 # The number of each element type in the schema.
@@ -45,6 +48,9 @@ PACKED_FIELDS = {
 }
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+TIME_TYPES = (date, np.datetime64)
+NUMBER_TYPES = (int, float, Decimal, Fraction, np.integer, np.floating, np.bool_)
 
 
 @dataclass(frozen=True)
@@ -143,21 +149,10 @@ def find_nulls(column: TableColumn, feature: FeatureType) -> Mask | None:
     """Returns where a column has no value of the feature's type.
 
     Libraries without nullable types write NaN for a missing integer, string or list. For floats, NaN
-    is a value.
+    is a value, unless the column has marked it as null.
     """
-    nulls = column.nulls
-    values = column.values
     is_number = feature.element.startswith("float") and not feature.is_list and not feature.dimension
-    if not is_number and values.ndim == 1 and values.dtype.kind in "fO":
-        if values.dtype.kind == "f":
-            missing = np.isnan(values)
-        elif float in set(map(type, values)):
-            missing = np.fromiter((type(v) is float and v != v for v in values), np.bool_, len(values))
-        else:
-            return nulls
-        if missing.any():
-            nulls = missing if nulls is None else nulls | missing
-    return nulls
+    return column.nulls if is_number else with_nan_as_null(column).nulls
 
 
 def _fill(
@@ -199,7 +194,11 @@ def to_text(name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: Fe
     if set(map(type, items)) <= {kind}:
         return items
     for row, item in enumerate(items):
-        if not isinstance(item, kind):
+        if isinstance(item, UUID):
+            items[row] = str(item) if kind is str else item.bytes
+        elif kind is bytes and isinstance(item, (bytearray, memoryview)):
+            items[row] = bytes(item)
+        elif not isinstance(item, kind):
             advice = "convert the column with astype(str)" if kind is str else "encode it to bytes"
             raise wrong_type(name, feature, f"row {row} is {describe(item)}", advice)
     return items
@@ -212,12 +211,11 @@ def to_fixed_width(
     if feature.element == "timestamp":
         return _to_micros(name, values, nulls, feature)
     if values.dtype.kind == "O":
-        values = _infer_numbers(values, nulls)
-    elif nulls is not None:
+        values = _to_numbers(name, values, nulls, feature)
+    elif nulls is not None and values.dtype.kind in "biuf":
         values = np.where(nulls, values.dtype.type(0), values)
     if values.dtype.kind not in "biuf":
-        row = next((i for i, value in enumerate(values.tolist()) if not isinstance(value, (int, float))), 0)
-        raise wrong_type(name, feature, f"row {row} is {describe(values.tolist()[row])}", "give numbers")
+        raise wrong_type(name, feature, f"the column has type {values.dtype}", "give numbers")
     if feature.element.startswith("float"):
         _check_floats(name, values, feature)
         return values
@@ -225,15 +223,55 @@ def to_fixed_width(
     return values.astype(np.bool_ if feature.element == "bool" else np.int64)
 
 
-def _infer_numbers(values: npt.NDArray[Any], nulls: Mask | None) -> npt.NDArray[Any]:
-    items = values.tolist()
-    if nulls is not None:
-        # Not 0, which would turn a column of booleans into one of integers.
-        items = [False if is_null else item for item, is_null in zip(items, nulls.tolist())]
-    items = [float(item) if isinstance(item, Decimal) else item for item in items]
-    if not all(isinstance(item, (int, float, np.number, np.bool_)) for item in items):
-        return values
-    return np.array(items)
+def _to_numbers(
+    name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
+) -> npt.NDArray[Any]:
+    """Converts objects one by one, since numpy would convert a mix of types to floats."""
+    items = (values if nulls is None else np.where(nulls, 0, values)).tolist()
+    kinds = set(map(type, items))
+    # For numpy, a duration is an integer.
+    wrong = {kind for kind in kinds if not issubclass(kind, NUMBER_TYPES) or kind is np.timedelta64}
+    if wrong:
+        row = next(row for row, item in enumerate(items) if type(item) in wrong)
+        raise wrong_type(name, feature, f"row {row} is {describe(items[row])}", "give numbers")
+    if feature.element.startswith("float"):
+        floats = [item if type(item) is float else _to_float(name, item, feature) for item in items]
+        return np.array(floats, np.float64)
+    integers = [_to_integer(item) for item in items]
+    if None in integers:
+        raise _wrong_integer(name, values, integers.index(None), feature)
+    return np.array(integers, np.int64)
+
+
+def _to_float(name: str, number: Any, feature: FeatureType) -> float:
+    try:
+        result = float(number)
+    except OverflowError:
+        result = math.inf
+    if math.isinf(result) and number != result:
+        raise _too_large(name, describe(number), feature)
+    return result
+
+
+def _to_integer(number: Any) -> int | None:
+    """Returns the int64 that a number is, or None if it is no such integer for certain."""
+    if isinstance(number, (float, np.floating)):
+        if not abs(number) < _exact_limit(np.asarray(number).dtype):
+            return None
+    elif isinstance(number, Decimal) and not number.is_finite():
+        return None
+    integer = int(number)
+    return integer if integer == number and -(2**63) <= integer < 2**63 else None
+
+
+def _exact_limit(dtype: np.dtype[Any]) -> int:
+    """Returns the size from which a float may have been another integer before."""
+    return 2 ** (np.finfo(dtype).nmant + 1)
+
+
+def _too_large(name: str, number: str, feature: FeatureType) -> InvalidArgument:
+    advice = "scale the values, or use a feature with larger floats"
+    return wrong_type(name, feature, f"{number} is too large for it", advice)
 
 
 def _check_floats(name: str, values: npt.NDArray[Any], feature: FeatureType) -> None:
@@ -243,29 +281,36 @@ def _check_floats(name: str, values: npt.NDArray[Any], feature: FeatureType) -> 
     with np.errstate(over="ignore"):
         is_wrong = np.isinf(values.astype(feature.element)) & np.isfinite(values)
     if is_wrong.any():
-        found = f"{values[is_wrong][0]} is too large for it"
-        raise wrong_type(name, feature, found, "scale the values, or use a feature with larger floats")
+        raise _too_large(name, str(values[is_wrong][0]), feature)
+
+
+def _integer_range(feature: FeatureType) -> tuple[int, int]:
+    if feature.element == "bool":
+        return 0, 1
+    limits = np.iinfo(feature.element)
+    return int(limits.min), int(limits.max)
 
 
 def _check_integers(name: str, values: npt.NDArray[Any], feature: FeatureType) -> None:
     """Refuses numbers that the integer type of the feature would change."""
-    if feature.element == "bool":
-        is_wrong = (values != 0) & (values != 1)
-        low, high = 0, 1
+    low, high = _integer_range(feature)
+    if values.dtype.kind == "f":
+        # The limits of the integers may not fit into narrower floats.
+        floats = values.astype(np.promote_types(values.dtype, np.float64), copy=False)
+        is_wrong = (floats < low) | (floats > high) | (floats != np.trunc(floats))
+        is_wrong |= np.abs(floats) >= _exact_limit(values.dtype)
     else:
-        limits = np.iinfo(feature.element)
-        low, high = int(limits.min), int(limits.max)
         is_wrong = (values < low) | (values > high)
-        if values.dtype.kind == "f":
-            # A larger float may have been another integer before.
-            exact = 2 ** (np.finfo(values.dtype).nmant + 1)
-            is_wrong = is_wrong | (values != np.trunc(values)) | (np.abs(values) >= exact)
     if is_wrong.any():
-        row = int(np.argmax(is_wrong))
-        advice = f"give integers from {low} to {high}"
-        if values.dtype.kind == "f":
-            advice += ', for example with the pandas type "Int64", which keeps missing values exact'
-        raise wrong_type(name, feature, f"row {row} is {values[row]}", advice)
+        raise _wrong_integer(name, values, int(np.argmax(is_wrong)), feature)
+
+
+def _wrong_integer(name: str, values: npt.NDArray[Any], row: int, feature: FeatureType) -> InvalidArgument:
+    low, high = _integer_range(feature)
+    advice = f"give integers from {low} to {high}"
+    if isinstance(values[row], (float, np.floating)):
+        advice += ', for example with the pandas type "Int64", which keeps missing values exact'
+    return wrong_type(name, feature, f"row {row} is {values[row]}", advice)
 
 
 def _to_micros(
@@ -278,21 +323,22 @@ def _to_micros(
     for row, value in enumerate(values.tolist()):
         if nulls is not None and nulls[row]:
             continue
-        if isinstance(value, np.datetime64):
-            result[row] = value.astype("datetime64[us]").astype(np.int64)
-        elif isinstance(value, datetime):
-            result[row] = datetime_to_micros(value)
-        else:
+        if not isinstance(value, TIME_TYPES):
             advice = "give datetimes, for example with pandas.to_datetime(column, unit=...)"
             raise wrong_type(name, feature, f"row {row} is {describe(value)}", advice)
+        result[row] = datetime_to_micros(value)
     return result
 
 
-def datetime_to_micros(value: datetime) -> int:
-    """Returns microseconds since 1970. A datetime without a time zone is in UTC."""
+def datetime_to_micros(value: date | np.datetime64) -> int:
+    """Returns microseconds since 1970. A time without a zone is in UTC, and a date is its first moment."""
     # pandas.NaT is a datetime.
     if value != value:
         raise InvalidArgument("the time is NaT; give a datetime that is not missing", argument="event_time")
+    if isinstance(value, np.datetime64):
+        return int(value.astype("datetime64[us]").astype(np.int64))
+    if not isinstance(value, datetime):
+        value = datetime(value.year, value.month, value.day)
     if value.tzinfo is None:
         value = value.replace(tzinfo=timezone.utc)
     return (value - EPOCH) // timedelta(microseconds=1)
@@ -301,35 +347,53 @@ def datetime_to_micros(value: datetime) -> int:
 def _flatten(
     name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
 ) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-    """Returns the elements of all lists, and the end of each list."""
+    """Returns the elements of all lists, and the end of each list. A null vector has zeros."""
+    is_present = np.ones(len(values), np.bool_) if nulls is None else ~nulls
     if values.ndim == 2:
         lengths = np.full(len(values), values.shape[1])
-        flat = values.reshape(-1)
+        elements = read_column(values.reshape(-1), name)
     else:
-        filler = np.zeros(feature.dimension)
         rows = [
-            filler if nulls is not None and nulls[row] else item for row, item in enumerate(values.tolist())
+            _read_list(name, row, item, feature) if is_list else ()
+            for row, (item, is_list) in enumerate(zip(values.tolist(), is_present.tolist()))
         ]
-        for row, item in enumerate(rows):
-            if not isinstance(item, (list, tuple, np.ndarray)):
-                raise wrong_type(name, feature, f"row {row} is {describe(item)}", "give lists or arrays")
-        lengths = np.fromiter((len(item) for item in rows), np.int64, len(rows))
-        flat = _concatenate(rows)
-    if feature.dimension and (lengths != feature.dimension).any():
-        row = int(np.argmax(lengths != feature.dimension))
+        lengths = np.fromiter(map(len, rows), np.int64, len(rows))
+        elements = _concatenate(name, rows)
+    ends = np.cumsum(lengths)
+    if elements.nulls is not None:
+        row = int(np.searchsorted(ends, np.argmax(elements.nulls), side="right"))
+        advice = "elements cannot be null, so remove or fill it, or give None for the whole row"
+        raise wrong_type(name, feature, f"row {row} has a missing element", advice)
+    if not feature.dimension:
+        return elements.values, ends
+    is_wrong = is_present & (lengths != feature.dimension)
+    if is_wrong.any():
+        row = int(np.argmax(is_wrong))
         raise wrong_type(name, feature, f"row {row} has {lengths[row]} elements", f"give {feature.dimension}")
-    return flat, np.cumsum(lengths)
+    if nulls is None:
+        return elements.values, ends
+    flat = np.zeros(len(values) * feature.dimension, elements.values.dtype)
+    flat[np.repeat(is_present, feature.dimension)] = elements.values
+    return flat, ends
 
 
-def _concatenate(rows: list[Any]) -> npt.NDArray[Any]:
-    # An empty array can have another type, to which numpy would convert all elements.
+def _read_list(name: str, row: int, item: Any, feature: FeatureType) -> Any:
+    """Returns the list of one row as a list, a tuple or a flat array."""
+    if isinstance(item, (list, tuple)) or (isinstance(item, np.ndarray) and item.ndim == 1):
+        return item
+    if library_of(item) is None or is_scalar(item):
+        raise wrong_type(name, feature, f"row {row} is {describe(item)}", "give lists or flat arrays")
+    column = read_column(item, name)
+    return column.values if column.nulls is None else np.ma.array(column.values, mask=column.nulls)
+
+
+def _concatenate(name: str, rows: list[Any]) -> TableColumn:
     rows = [item for item in rows if len(item)]
-    if rows and all(isinstance(item, np.ndarray) and item.dtype.kind in "biufM" for item in rows):
-        return np.concatenate(rows)
-    items = list(itertools.chain.from_iterable(rows))
-    flat = np.empty(len(items), dtype=object)
-    flat[:] = items
-    return flat
+    # numpy would drop masks, and convert arrays of different types to one that may not be exact.
+    if all(type(item) is np.ndarray and item.ndim == 1 for item in rows):
+        if len({item.dtype for item in rows}) == 1:
+            return read_column(np.concatenate(rows), name)
+    return from_objects(list(itertools.chain.from_iterable(rows)))
 
 
 def encode_key(
@@ -354,7 +418,7 @@ def encode_key(
                 reason="MISSING_KEY",
                 argument=name,
             )
-    key_type = key_type or FeatureType(_infer_key_type(values))
+    key_type = key_type or FeatureType(infer_key_type(values))
     encoded = messages.KeyColumn(name=name)
     if key_type.element == "string":
         _extend(encoded.strings, to_text(argument, values, None, key_type), argument)
@@ -366,10 +430,11 @@ def encode_key(
     return encoded
 
 
-def _infer_key_type(values: npt.NDArray[Any]) -> str:
+def infer_key_type(values: npt.NDArray[Any]) -> str:
+    """Returns the type of a join key whose definition is not known."""
     if values.dtype.kind == "M":
         return "timestamp"
     if values.dtype.kind == "O" and len(values):
-        kinds: list[tuple[type, str]] = [(str, "string"), (bytes, "bytes"), (datetime, "timestamp")]
+        kinds = [(str, "string"), ((bytes, bytearray, memoryview), "bytes"), (TIME_TYPES, "timestamp")]
         return next((name for kind, name in kinds if isinstance(values[0], kind)), "int64")
     return "int64"

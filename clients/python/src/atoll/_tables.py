@@ -1,13 +1,15 @@
 """Reads tables of any library as numpy columns with separate masks for nulls.
 
-A null is a missing value: None, NaT, or a null of pandas, polars or Arrow. NaN is a number. No value
-passes through a type that could change it, so nullable integers stay exact.
+A null is a missing value: None, NaT, a masked element of numpy, or a null of pandas, polars or Arrow.
+NaN is a number, except in the columns in which pandas uses it for a missing value. No value passes
+through a type that could change it, so nullable integers stay exact.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
@@ -16,6 +18,13 @@ import numpy.typing as npt
 from .errors import InvalidArgument, require_type
 
 Mask = npt.NDArray[np.bool_]
+
+LIBRARIES = ("pandas", "polars", "pyarrow")
+
+# Values of these types are never null, and need no conversion.
+PLAIN_TYPES = {bool, int, float, str, bytes, list, tuple}
+
+NAN_TYPES = (float, np.floating, Decimal)
 
 
 @dataclass
@@ -53,9 +62,10 @@ class Table:
         return Table(columns, end - start)
 
 
-def library_of(data: object) -> str:
-    """Returns the name of the package that defines the type of `data`, without importing it."""
-    return type(data).__module__.partition(".")[0]
+def library_of(data: object) -> str | None:
+    """Returns the library that defines the type of `data` or a base class, without importing it."""
+    packages = (kind.__module__.partition(".")[0] for kind in type(data).__mro__)
+    return next((package for package in packages if package in LIBRARIES), None)
 
 
 def is_scalar(value: object) -> bool:
@@ -134,7 +144,7 @@ def _read_rows(rows: Sequence[Mapping[str, object]], argument: str) -> Table:
 def read_column(data: object, argument: str) -> TableColumn:
     """Reads a series, an Arrow array, a numpy array or any sequence."""
     library = library_of(data)
-    if library in ("pandas", "polars", "pyarrow") and hasattr(type(data), "columns"):
+    if library is not None and hasattr(type(data), "columns"):
         raise InvalidArgument(
             f'{argument} is a {type(data).__name__}; give one column, such as frame["name"]',
             argument=argument,
@@ -161,26 +171,60 @@ def from_objects(objects: list[Any]) -> TableColumn:
     kinds = set(map(type, objects))
     if kinds in ({int}, {float}, {bool}):
         return TableColumn(np.array(objects))
-    values = np.empty(len(objects), dtype=object)
-    values[:] = objects
-    if kinds in ({str}, {bytes}):
+    if not kinds <= PLAIN_TYPES | {type(None)}:
+        objects = [item if type(item) in PLAIN_TYPES else _unwrap(item) for item in objects]
+    values = np.fromiter(objects, object, len(objects))
+    if kinds <= PLAIN_TYPES:
         return TableColumn(values)
-    nulls = np.fromiter(map(_is_null, objects), np.bool_, len(objects))
-    return TableColumn(values, nulls if nulls.any() else None)
+    return _new_column(values, np.fromiter((item is None for item in objects), np.bool_, len(objects)))
 
 
-def _is_null(value: object) -> bool:
-    return value is None or type(value).__name__ in ("NAType", "NaTType")
+def _unwrap(value: Any) -> object:
+    """Returns None for each kind of null, and the content of an Arrow scalar or an array without axes."""
+    if isinstance(value, np.ndarray):
+        if value.ndim > 0:
+            return value
+        return None if np.ma.is_masked(value) else _unwrap(value[()])
+    if isinstance(value, (np.datetime64, np.timedelta64)):
+        return None if np.isnat(value) else value
+    if hasattr(value, "as_py"):
+        return value.as_py()
+    return None if type(value).__name__ in ("NAType", "NaTType") else value
+
+
+def _new_column(values: npt.NDArray[Any], *masks: Mask | None) -> TableColumn:
+    """Returns a column that is null wherever one of the masks is set."""
+    used = [mask for mask in masks if mask is not None and mask.any()]
+    return TableColumn(values, np.logical_or.reduce(used) if used else None)
+
+
+def with_nan_as_null(column: TableColumn) -> TableColumn:
+    """Returns a column in which each NaN is null. NaN inside of a list remains."""
+    values = column.values
+    if values.ndim == 1 and values.dtype.kind == "f":
+        is_nan = np.isnan(values)
+    elif values.dtype.kind == "O" and any(issubclass(kind, NAN_TYPES) for kind in set(map(type, values))):
+        is_nan = np.fromiter((isinstance(v, NAN_TYPES) and v != v for v in values), np.bool_, len(values))
+    else:
+        return column
+    return replace(_new_column(values, column.nulls, is_nan), absent=column.absent)
 
 
 def _read_numpy(values: npt.NDArray[Any]) -> TableColumn:
-    if values.dtype.kind == "O":
+    if np.ma.is_masked(values):
+        if values.ndim > 1:
+            # A matrix has no other way to mark a missing row than to mask all its elements.
+            return from_objects([None if np.ma.getmaskarray(row).all() else row for row in values])
+        column = _read_numpy(np.asarray(values))
+        return _new_column(column.values, column.nulls, np.ma.getmaskarray(values))
+    # Subclasses, such as matrices and masked arrays, have their own rules for shapes and operators.
+    values = np.asarray(values)
+    if values.dtype.kind in "OT":
         return from_objects(list(values))
     if values.dtype.kind in "US":
         return TableColumn(values.astype(object))
-    if values.dtype.kind == "M":
-        nulls = np.isnat(values)
-        return TableColumn(values, nulls if nulls.any() else None)
+    if values.dtype.kind in "Mm" and values.ndim == 1:
+        return _new_column(values, np.isnat(values))
     return TableColumn(values)
 
 
@@ -191,7 +235,8 @@ def _read_pandas(data: Any) -> TableColumn:
     series: Any = pd.Series(data)
     dtype = series.dtype
     if isinstance(dtype, np.dtype):
-        return _read_numpy(series.to_numpy())
+        # These types have no other way to mark a missing value. `to_parquet` writes null too.
+        return with_nan_as_null(_read_numpy(series.to_numpy()))
     if type(dtype).__name__ == "ArrowDtype":
         return _read_arrow(series.array.__arrow_array__())
     if type(dtype).__name__ == "CategoricalDtype":
@@ -215,16 +260,23 @@ def _read_polars(series: Any) -> TableColumn:
     kind = type(series.dtype).__name__
     kind = series.dtype.__name__ if kind == "DataTypeClass" else kind
     nulls = series.is_null().to_numpy() if series.null_count() else None
-    if series.dtype.is_numeric() and kind != "Decimal":
+    if _has_numpy_type(series.dtype):
         return TableColumn(series.fill_null(0).to_numpy(), nulls)
     if kind == "Boolean":
         return TableColumn(series.fill_null(False).to_numpy(), nulls)
     if kind == "Datetime":
         instants = series.to_physical().fill_null(0).to_numpy()
         return TableColumn(instants.view(f"datetime64[{series.dtype.time_unit}]"), nulls)
-    if kind == "Array" and nulls is None and series.dtype.inner.is_numeric():
-        return TableColumn(series.to_numpy())
+    if kind == "Array" and nulls is None and _has_numpy_type(series.dtype.inner):
+        # `to_numpy` turns a null element into NaN.
+        if series.explode().null_count() == 0:
+            return TableColumn(series.to_numpy())
     return from_objects(series.to_list())
+
+
+def _has_numpy_type(dtype: Any) -> bool:
+    """Whether numpy has the same numbers as a type of polars."""
+    return (dtype.is_integer() or dtype.is_float()) and not str(dtype).endswith("128")
 
 
 def _read_arrow(array: Any) -> TableColumn:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import os
 import queue
 import threading
@@ -37,7 +36,7 @@ def _check_limits(batch_rows: object, max_delay: object, queue_rows: object) -> 
 def _copy_row(row: Row) -> Row:
     """Returns a copy, because the caller may reuse the dict or its arrays while the row waits."""
     return {
-        name: copy.copy(value) if isinstance(value, (list, np.ndarray)) else value
+        name: value.copy() if isinstance(value, (list, bytearray, np.ndarray)) else value
         for name, value in row.items()
     }
 
