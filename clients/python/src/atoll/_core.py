@@ -24,6 +24,7 @@ from ._features import (
     datetime_to_micros,
     encode_column,
     encode_key,
+    is_rounded,
     to_fixed_width,
 )
 from ._lookup_request import LookupRequest, check_token
@@ -66,6 +67,10 @@ WRITE_BYTES = 8 * 1024 * 1024
 # Errors of a write that can come from a schema that is no longer current.
 OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKNOWN_VIEW"}
 
+# The client reads a schema again after this time, for the changes that no write reveals, such as
+# `combine` in a new version of a view.
+SCHEMA_SECONDS = 30.0
+
 UNITS = {"s": 1_000_000, "ms": 1_000, "us": 1}
 
 
@@ -81,6 +86,14 @@ class WriteOptions:
     is_streamed: bool = False
 
 
+@dataclass(frozen=True)
+class CachedSchema:
+    """A schema, and the time of `time.monotonic` until which the client uses it."""
+
+    schema: ViewSchema
+    expires: float
+
+
 class Core:
     """The operations on one project."""
 
@@ -88,7 +101,7 @@ class Core:
         require_type("project", project, str, "give the name of a project")
         self.project = project
         self._caller = caller
-        self._schemas: dict[str, ViewSchema] = {}
+        self._schemas: dict[str, CachedSchema] = {}
 
     def lookup(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
         response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
@@ -100,26 +113,25 @@ class Core:
         check_token(options.token)
         if options.value_region is not None:
             require_type("value_region", options.value_region, str, "give the name of a region")
-        is_cached = view in self._schemas
-        try:
-            return (yield from self._write_rows(view, data, options, timeout))
-        except Error as error:
-            if not is_cached or error.reason not in OUTDATED_SCHEMA_REASONS:
-                raise
-        # The view may have changed since the client read its schema.
-        self._schemas.pop(view, None)
-        return (yield from self._write_rows(view, data, options, timeout))
+
+        def write_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
+            return self._write_rows(schema, data, options, timeout, is_cached=is_cached)
+
+        return (yield from self._with_schema(view, write_rows, timeout))
 
     def _write_rows(
-        self, view: str, data: object, options: WriteOptions, timeout: float
+        self, schema: ViewSchema, data: object, options: WriteOptions, timeout: float, *, is_cached: bool
     ) -> Operation[WriteResult]:
-        schema = yield from self._get_schema(view, timeout)
         data = _to_table_data(data, schema)
         table = read_table(data, "data")
         result = WriteResult(_data=data)
         if not table.columns and not table.row_count:
             return result
         _check_columns(table, schema, options)
+        if is_cached and _has_rounded_values(table, schema):
+            # The feature may have been widened, and the gateway would accept the rounded values.
+            schema = yield from self._read_schema(schema.name, timeout)
+            _check_columns(table, schema, options)
         is_bulk = table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
@@ -143,7 +155,16 @@ class Core:
     ) -> Operation[WriteResult]:
         if event_time is not None:
             require_type("event_time", event_time, TIME_TYPES, "give one datetime for all rows")
-        schema = yield from self._get_schema(view, timeout)
+        _check_view(view)
+
+        def delete_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
+            return self._delete_rows(schema, keys, event_time, ack, timeout)
+
+        return (yield from self._with_schema(view, delete_rows, timeout))
+
+    def _delete_rows(
+        self, schema: ViewSchema, keys: object, event_time: date | None, ack: Ack, timeout: float
+    ) -> Operation[WriteResult]:
         keys = _to_table_data(keys, schema)
         table = read_table(keys, "keys")
         _check_keys(table, schema)
@@ -152,7 +173,7 @@ class Core:
             part = table.slice(start, start + WRITE_ROWS)
             request = messages.DeleteRequest(
                 project=self.project,
-                view=view,
+                view=schema.name,
                 keys=_encode_keys(part, schema),
                 event_time_us=None if event_time is None else datetime_to_micros(event_time),
                 request_id=new_request_id(),
@@ -210,19 +231,42 @@ class Core:
             safety=response.safety,
         )
 
-    def _get_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
-        """Returns the types of a view's keys and features, which the client then remembers."""
-        _check_view(view)
-        schema = self._schemas.get(view)
-        if schema is None:
-            request = messages.GetRequest(project=self.project, object="view", name=view)
-            found = yield from self._caller.call(GET, request, timeout)
-            entity_name = ViewSchema.entity_of(found.definition)
-            request = messages.GetRequest(project=self.project, object="entity", name=entity_name)
-            entity = yield from self._caller.call(GET, request, timeout)
-            schema = ViewSchema.from_definitions(view, found.definition, entity.definition)
-            self._schemas[view] = schema
+    def _with_schema(
+        self, view: str, operation: Callable[[ViewSchema, bool], Operation[WriteResult]], timeout: float
+    ) -> Operation[WriteResult]:
+        """Runs an operation with a view's schema, and again if it fails because the view has changed."""
+        cached = self._schemas.get(view)
+        if cached is None or cached.expires <= time.monotonic():
+            schema = yield from self._read_schema(view, timeout)
+            return (yield from operation(schema, False))
+        try:
+            return (yield from operation(cached.schema, True))
+        except Error as error:
+            if not isinstance(error, InvalidArgument) and error.reason not in OUTDATED_SCHEMA_REASONS:
+                raise
+            schema = yield from self._read_schema(view, timeout)
+            if schema == cached.schema:
+                raise
+        return (yield from operation(schema, False))
+
+    def _read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
+        """Returns the present types of a view's keys and features, which the client then remembers."""
+        request = messages.GetRequest(project=self.project, object="view", name=view)
+        found = yield from self._caller.call(GET, request, timeout)
+        entity_name = ViewSchema.entity_of(found.definition)
+        request = messages.GetRequest(project=self.project, object="entity", name=entity_name)
+        entity = yield from self._caller.call(GET, request, timeout)
+        schema = ViewSchema.from_definitions(view, found.definition, entity.definition)
+        self._schemas[view] = CachedSchema(schema, time.monotonic() + SCHEMA_SECONDS)
         return schema
+
+
+def _has_rounded_values(table: Table, schema: ViewSchema) -> bool:
+    return any(
+        is_rounded(name, column, schema.features[name])
+        for name, column in table.columns.items()
+        if name in schema.features
+    )
 
 
 def _call_after(

@@ -145,6 +145,17 @@ def encode_column(
     return encoded
 
 
+def is_rounded(name: str, column: TableColumn, feature: FeatureType) -> bool:
+    """Whether `encode_column` rounds a value in a way that a gateway cannot notice.
+
+    A gateway accepts float32 for a feature that has become float64. It refuses all other outdated floats.
+    """
+    if feature != FeatureType("float32") or np.can_cast(column.values.dtype, np.float32):
+        return False
+    numbers = to_fixed_width(name, column.values, column.nulls, feature)
+    return not np.array_equal(numbers.astype(np.float32), numbers, equal_nan=True)
+
+
 def find_nulls(column: TableColumn, feature: FeatureType) -> Mask | None:
     """Returns where a column has no value of the feature's type.
 
