@@ -116,7 +116,8 @@ def render_class(kind: type) -> str:
 
 
 def render_errors() -> str:
-    subclasses = sorted(atoll.Error.__subclasses__(), key=lambda kind: kind.__name__)
+    kinds = [*atoll.Error.__subclasses__(), *atoll.InvalidArgument.__subclasses__()]
+    subclasses = sorted(kinds, key=lambda kind: kind.__name__)
     rows = [f"- `{kind.__name__}`: {inspect.getdoc(kind)}" for kind in subclasses]
     items = [wrap(row[2:], "- ", "  ") for row in rows]
     return "\n\n".join(["## Error", render_docstring(atoll.Error), "Subclasses:", "\n".join(items)])

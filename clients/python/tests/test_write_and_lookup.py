@@ -186,9 +186,37 @@ def test_rejected_rows_are_a_frame_with_reasons(client: atoll.Client, library: s
 
 def test_rejected_row_of_a_plain_dict_keeps_its_lists(client: atoll.Client) -> None:
     future = datetime.now(timezone.utc) + timedelta(days=2)
-    written = client.write("profile", {"user_id": 1, "recent": ["a", "b"], "event_time": future})
-    assert [row["recent"] for row in written.rejected] == [["a", "b"]]
+    with pytest.raises(atoll.RowsRejected) as error:
+        client.write("profile", {"user_id": 1, "recent": ["a", "b"], "event_time": future})
+    assert [row["recent"] for row in error.value.result.rejected] == [["a", "b"]]
     assert client.write("profile", []).accepted == 0
+
+
+def test_write_without_an_accepted_row_raises(client: atoll.Client) -> None:
+    future = datetime.now(timezone.utc) + timedelta(hours=3)
+    ids = pd.Series([83, 84], index=[7, 0])
+    with pytest.raises(atoll.RowsRejected, match=r"all rows \(2\) .* view profile") as error:
+        client.write("profile", {"user_id": ids, "orders": [1, 2]}, event_time=future)
+    assert error.value.reason == "EVENT_TIME_IN_FUTURE"
+    assert [row["user_id"] for row in error.value.result.rejected] == [83, 84]
+    with pytest.raises(atoll.InvalidArgument) as error:
+        client.delete("profile", {"user_id": 83}, event_time=future)
+    assert error.value.reason == "EVENT_TIME_IN_FUTURE"
+
+
+def test_writer_raises_only_if_it_has_no_accepted_row(client: atoll.Client) -> None:
+    early = {"user_id": 85, "orders": 1, "event_time": datetime.now(timezone.utc) + timedelta(hours=3)}
+    with pytest.raises(atoll.InvalidArgument, match="all rows"), client.writer("profile") as writer:
+        writer.write(early)
+    with client.writer("profile", batch_rows=1) as writer:
+        writer.write(early)
+        writer.write({"user_id": 85, "orders": 1})
+    assert (writer.result.accepted, writer.result.rejected_count) == (1, 1)
+
+
+def test_write_result_prints_its_counts(client: atoll.Client) -> None:
+    written = client.write("profile", {"user_id": 86, "orders": 1})
+    assert repr(written) == "<WriteResult: accepted 1, superseded 0, expired 0, rejected 0, unknown 0>"
 
 
 def test_parts_of_pandas_are_columns(client: atoll.Client) -> None:

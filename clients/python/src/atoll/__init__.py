@@ -20,6 +20,7 @@ from .errors import (
     NotFound,
     Overloaded,
     PermissionDenied,
+    RowsRejected,
     Stale,
     Unavailable,
 )
@@ -41,6 +42,7 @@ __all__ = [
     "PermissionDenied",
     "Plan",
     "RejectedRow",
+    "RowsRejected",
     "Stale",
     "Status",
     "Unavailable",

@@ -18,7 +18,7 @@ from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._write_result import WriteResult
 from ._write_stream import WriteStream
-from ._writer import Writer
+from ._writer import Writer, WriterSet
 from .errors import Error
 
 
@@ -55,6 +55,7 @@ class Client:
         self._channels = Channels(config, grpc)
         self._config = config
         self._core = Core(project, Caller(config.addresses))
+        self._writers = WriterSet()
         self._is_closed = False
 
     def lookup(
@@ -149,12 +150,14 @@ class Client:
             timeout: Seconds for each request.
 
         Returns:
-            Counts, and the rejected rows with reasons. A rejected row does not raise an exception.
+            Counts, and the rejected rows with reasons. Rejected rows raise no exception if another row is
+            accepted.
 
         Raises:
             NotFound: The project or view does not exist.
             InvalidArgument: A column is missing, unknown or of the wrong type. The rows of earlier
                 requests remain written.
+            RowsRejected: Atoll rejected all rows.
             DeadlineExceeded, Overloaded, Unavailable: Some rows may be written. It is safe to write the
                 same rows with the same event times again.
         """
@@ -179,7 +182,8 @@ class Client:
             with client.writer("customer_activity") as writer:
                 writer.write({"customer_id": 1, "orders_30d": 5})
 
-        Leaving the block waits until all rows are written.
+        Leaving the block waits until all rows are written. So do `close` of the client and the normal
+        end of the program.
 
         Args:
             batch_rows: The maximum number of rows in a request.
@@ -190,13 +194,15 @@ class Client:
         """
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
         stream = WriteStream(self._channels, self._config)
-        return Writer(
+        writer = Writer(
             lambda rows: self._run(self._core.write(view, rows, options, timeout), stream),
             stream.close,
             batch_rows=batch_rows,
             max_delay=max_delay,
             queue_rows=queue_rows,
         )
+        self._writers.add(writer)
+        return writer
 
     def delete(
         self,
@@ -260,10 +266,13 @@ class Client:
         return self._run(self._core.status(timeout))
 
     def close(self) -> None:
-        """Closes the connections. Later calls raise `Error`."""
-        self._is_closed = True
-        for channel in self._channels.take_all():
-            channel.close()
+        """Writes the rows of open writers, and closes the connections. Later calls raise `Error`."""
+        try:
+            self._writers.close()
+        finally:
+            self._is_closed = True
+            for channel in self._channels.take_all():
+                channel.close()
 
     def __enter__(self) -> Client:
         return self

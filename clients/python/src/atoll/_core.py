@@ -40,7 +40,7 @@ from ._registry import (
     read_definitions,
 )
 from ._tables import Table, is_scalar, read_table
-from ._write_result import RejectedRow, WriteResult
+from ._write_result import RejectedRow, WriteResult, require_accepted_row
 from .errors import Error, InvalidArgument, require_type
 
 Ack = Literal["region", "one_other", "all"]
@@ -117,7 +117,9 @@ class Core:
         def write_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
             return self._write_rows(schema, data, options, timeout, is_cached=is_cached)
 
-        return (yield from self._with_schema(view, write_rows, timeout))
+        result = yield from self._with_schema(view, write_rows, timeout)
+        # The batches of a writer are arbitrary, so the writer judges their sum.
+        return result if options.is_streamed else require_accepted_row(result, view)
 
     def _write_rows(
         self, schema: ViewSchema, data: object, options: WriteOptions, timeout: float, *, is_cached: bool
@@ -160,7 +162,8 @@ class Core:
         def delete_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
             return self._delete_rows(schema, keys, event_time, ack, timeout)
 
-        return (yield from self._with_schema(view, delete_rows, timeout))
+        result = yield from self._with_schema(view, delete_rows, timeout)
+        return require_accepted_row(result, view)
 
     def _delete_rows(
         self, schema: ViewSchema, keys: object, event_time: date | None, ack: Ack, timeout: float

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._tables import is_scalar, library_of
+from ._tables import library_of
+from .errors import DeadlineExceeded, RowsRejected
 
 
 @dataclass(frozen=True)
@@ -52,6 +53,12 @@ class WriteResult:
     confirmed: list[str] = field(default_factory=list)
     _data: Any = field(default=None, repr=False)
 
+    def __repr__(self) -> str:
+        return (
+            f"<WriteResult: accepted {self.accepted}, superseded {self.superseded}, expired {self.expired},"
+            f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}>"
+        )
+
     @property
     def rejected(self) -> Any:
         """The rejected rows with the columns `row`, `reason`, `field` and `message`.
@@ -92,7 +99,31 @@ class WriteResult:
         ]
 
 
+def require_accepted_row(result: WriteResult, view: str) -> WriteResult:
+    """Returns the result, or raises an error if there were rows and none was accepted."""
+    if result.accepted:
+        return result
+    if result.unknown:
+        raise DeadlineExceeded(
+            f"no row of view {view} was confirmed by the deadline; use a longer timeout, and write the same"
+            " rows with the same event times again",
+            reason="DEADLINE",
+        )
+    if result.rejected_rows:
+        first = result.rejected_rows[0]
+        error = RowsRejected(
+            f"Atoll rejected all rows ({len(result.rejected_rows)}) of the write to view {view}; the first"
+            f" one is row {first.row}: {first.message}",
+            reason=first.reason,
+            argument=first.field or None,
+        )
+        error.result = result
+        raise error
+    return result
+
+
 def _row_of(data: Any, row: int) -> dict[str, Any]:
     if isinstance(data, Mapping):
-        return {name: column if is_scalar(column) else column[row] for name, column in data.items()}
+        # The index of a pandas series has labels, and `row` is a position.
+        return {name: getattr(column, "iloc", column)[row] for name, column in data.items()}
     return dict(data[row])

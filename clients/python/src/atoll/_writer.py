@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import logging
 import os
 import queue
 import threading
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import numpy as np
@@ -16,6 +20,9 @@ from ._write_result import WriteResult
 from .errors import Error, InvalidArgument, describe
 
 Row = Mapping[str, Any]
+
+# An event ends a batch, and is set when the rows before it are written. None ends the writer.
+QueueItem = Row | threading.Event | None
 
 # A writer that runs for days must not collect rejected rows without a limit.
 MAX_REJECTED_ROWS = 10_000
@@ -59,6 +66,7 @@ class WriteTotals:
         self.rejected: list[dict[str, Any]] = []
         self.token = b""
         self.error: Exception | None = None
+        self._was_reported = False
 
     def _add(self, result: WriteResult) -> None:
         self.accepted += result.accepted
@@ -89,14 +97,32 @@ class WriteTotals:
 
     def _raise_error(self) -> None:
         if self.error is not None:
+            self._was_reported = True
             raise self.error
+
+    def _require_success(self) -> None:
+        """Raises the error of a batch, or an error if Atoll has rejected every row so far."""
+        self._raise_error()
+        if self.rejected and not self.accepted:
+            first = self.rejected[0]
+            self._was_reported = True
+            raise InvalidArgument(
+                f"Atoll rejected all rows ({self.rejected_count}) of the writer; `result.rejected` lists"
+                f" them, and the first reason is: {first['message']}",
+                reason=first["reason"],
+                argument=first["field"] or None,
+            )
 
 
 class Writer:
     """Writes rows in the background, in their order. Several threads can use it.
 
     If a batch fails, the next `write`, `flush` or `close` raises its error, and the rows that still
-    wait are not written. A writer works only in the process that created it.
+    wait are not written. `flush` and `close` also raise `InvalidArgument` if Atoll has rejected every row
+    so far. A writer works only in the process that created it.
+
+    A writer that is still open when the program ends writes its rows then. An error at that time is only
+    logged and does not change the exit status, so close the writer in a job that must fail.
 
     Attributes:
         result: What happened to the rows so far, as `WriteTotals`.
@@ -117,11 +143,14 @@ class Writer:
         self._close_stream = close_stream
         self._batch_rows = batch_rows
         self._max_delay = max_delay
-        self._queue: queue.Queue[Row | None] = queue.Queue(queue_rows)
+        self._queue: queue.Queue[QueueItem] = queue.Queue(queue_rows)
+        # Nothing may enter the queue behind the item that ends the thread.
+        self._queue_lock = threading.Lock()
         self._is_closed = False
         self._process = os.getpid()
         self._thread = threading.Thread(target=self._run, name="atoll-writer", daemon=True)
         self._thread.start()
+        _ALL_WRITERS.add(self)
 
     def write(self, row: Row) -> None:
         """Adds a copy of a row. Blocks while the queue is full.
@@ -130,27 +159,37 @@ class Writer:
             row: The join keys and any features; features that are left out keep their values.
         """
         self._check_process()
-        if self._is_closed:
-            raise Error("the writer is closed; create a new one")
-        self.result._check(row)
-        self._queue.put(_copy_row(row))
+        with self._queue_lock:
+            if self._is_closed:
+                raise Error("the writer is closed; create a new one")
+            self.result._check(row)
+            self._queue.put(_copy_row(row))
 
     def flush(self) -> None:
-        """Waits until all rows are written."""
+        """Waits until all rows are written that were added before this call."""
         self._check_process()
-        self._queue.join()
-        self.result._raise_error()
+        is_written = threading.Event()
+        with self._queue_lock:
+            is_open = not self._is_closed
+            if is_open:
+                self._queue.put(is_written)
+        if is_open:
+            is_written.wait()
+        else:
+            self._thread.join()
+        self.result._require_success()
 
     def close(self) -> None:
         """Writes all rows and ends the background thread."""
         # The waiting rows belong to the process that created the writer, which writes them.
         if os.getpid() != self._process:
             return
-        if not self._is_closed:
-            self._is_closed = True
-            self._queue.put(None)
+        with self._queue_lock:
+            if not self._is_closed:
+                self._is_closed = True
+                self._queue.put(None)
         self._thread.join()
-        self.result._raise_error()
+        self.result._require_success()
 
     def __enter__(self) -> Writer:
         return self
@@ -172,21 +211,22 @@ class Writer:
         is_open = True
         while is_open:
             batch = self._next_batch()
-            rows = [row for row in batch if row is not None]
-            is_open = len(rows) == len(batch)
+            rows = [row for row in batch if isinstance(row, Mapping)]
+            is_open = batch[-1] is not None
             # After an error the rest is discarded, so that no caller waits for ever.
             if rows and self.result.error is None:
                 try:
                     self.result._add(self._send(rows))
                 except Exception as error:
+                    self.result._was_reported = False
                     self.result.error = error
             if not is_open or self.result.error is not None:
                 self._close_stream()
-            for _ in batch:
-                self._queue.task_done()
+            if isinstance(batch[-1], threading.Event):
+                batch[-1].set()
 
-    def _next_batch(self) -> list[Row | None]:
-        """Waits for a row, and then a moment for others. None ends the writer."""
+    def _next_batch(self) -> list[QueueItem]:
+        """Waits for a row, and then a moment for others."""
         try:
             batch = [self._queue.get(timeout=IDLE_SECONDS)]
         except queue.Empty:
@@ -196,12 +236,65 @@ class Writer:
         if self._max_delay > IDLE_SECONDS:
             self._close_stream()
         end = time.monotonic() + self._max_delay
-        while batch[-1] is not None and len(batch) < self._batch_rows:
+        while isinstance(batch[-1], Mapping) and len(batch) < self._batch_rows:
             try:
                 batch.append(self._queue.get(timeout=max(end - time.monotonic(), 0)))
             except queue.Empty:
                 break
         return batch
+
+
+class WriterSet:
+    """Writers whose rows must not be lost if their owner forgets to close them."""
+
+    def __init__(self) -> None:
+        # The thread of an open writer keeps it alive.
+        self._writers: weakref.WeakValueDictionary[int, Writer] = weakref.WeakValueDictionary()
+
+    def add(self, writer: Writer) -> None:
+        self._writers[id(writer)] = writer
+
+    def list_open(self) -> list[Writer]:
+        """Returns the open writers of this process."""
+        # Unlike iteration, `valuerefs` allows other threads to add writers meanwhile.
+        writers = (reference() for reference in self._writers.valuerefs())
+        return [item for item in writers if item and not item._is_closed and item._process == os.getpid()]
+
+    def close(self) -> None:
+        """Closes all writers, and raises the errors that they have not raised yet."""
+        with ExitStack() as stack:
+            for writer in self.list_open():
+                stack.callback(_finish, writer, Writer.close)
+
+
+def _finish(writer: Writer, step: Callable[[Writer], None]) -> None:
+    """Flushes or closes a writer, without repeating an error that its owner has seen."""
+    was_reported, earlier = writer.result._was_reported, writer.result.error
+    try:
+        step(writer)
+    except Exception:
+        if not was_reported or writer.result.error is not earlier:
+            raise
+
+
+def _finish_at_exit(step: Callable[[Writer], None]) -> None:
+    for writer in _ALL_WRITERS.list_open():
+        try:
+            _finish(writer, step)
+        except Exception as error:
+            logging.getLogger("atoll").error(
+                "a writer was open at the end of the program, and did not write all rows: %s", error
+            )
+
+
+_ALL_WRITERS = WriterSet()
+
+# gRPC needs new threads, which `atexit` cannot start from Python 3.12 on, and `multiprocessing` skips
+# `atexit`. So writers are flushed earlier, by the hook that `concurrent.futures` uses. It raises an error
+# if the program is ending already. `atexit` then takes the rows that other threads have added since.
+with suppress(RuntimeError):
+    threading._register_atexit(_finish_at_exit, Writer.flush)  # type: ignore[attr-defined]
+atexit.register(_finish_at_exit, Writer.close)
 
 
 class AsyncWriter:
@@ -235,7 +328,7 @@ class AsyncWriter:
     async def flush(self) -> None:
         """Waits until all rows are written."""
         await self._queue.join()
-        self.result._raise_error()
+        self.result._require_success()
 
     async def __aenter__(self) -> AsyncWriter:
         self._task = asyncio.create_task(self._run())
@@ -247,7 +340,7 @@ class AsyncWriter:
             await self._queue.put(None)
             await task
         if kind is None:
-            self.result._raise_error()
+            self.result._require_success()
 
     async def _run(self) -> None:
         is_open = True

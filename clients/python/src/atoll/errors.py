@@ -7,8 +7,12 @@ name of the error, such as "UNKNOWN_SERVICE"; the reference of the HTTP interfac
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from . import _messages as messages
+
+if TYPE_CHECKING:
+    from ._write_result import WriteResult
 
 
 class Error(Exception):
@@ -53,6 +57,12 @@ class NotFound(Error):
 
 class InvalidArgument(Error, ValueError):
     """An argument is wrong. Repeating the call does not help."""
+
+
+class RowsRejected(InvalidArgument):
+    """An `InvalidArgument`: Atoll rejected all rows of a write. Its `result` is the `WriteResult`."""
+
+    result: WriteResult
 
 
 class Stale(Error):
