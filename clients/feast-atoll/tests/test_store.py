@@ -141,7 +141,14 @@ def test_apply_creates_definitions(store: FeatureStore, address: str) -> None:
         "trips": "list<int64>",
         "seen": "timestamp",
     }
-    assert (found["name"], found["ttl"], found["tags"]) == ("driverstats", "2d", ["team=core"])
+    assert (found["name"], found["ttl"]) == ("driverstats", "2d")
+    assert found["tags"] == [
+        "team=core",
+        f"feast:project={store.project}",
+        "feast:view=DriverStats",
+        "feast:keys=city_id,driver_id",
+        "feast:created",
+    ]
     assert entity["name"] == found["entity"] == "driver_city"
     assert {key["name"]: key["type"] for key in entity["keys"]} == {"driver_id": "int64", "city_id": "string"}
 
@@ -270,6 +277,30 @@ def test_service_reads_views_with_other_keys_at_once(store: FeatureStore) -> Non
     }
     with pytest.raises(KeyError, match="city_id"):
         read(store, ["visits:visits"], driver_id=[1])
+
+
+def test_columns_have_the_order_of_the_service(store: FeatureStore) -> None:
+    heat, rain = new_view("heat", [CITY], {"heat": Int32}), new_view("rain", [CITY], {"rain": Int32})
+    parts = [(heat, "a", "start_id"), (rain, "b", "end_id"), (rain, "c", "start_id"), (heat, "d", "end_id")]
+    trip = FeatureService(
+        name="trip", features=[rename(view, name, city_id=key) for view, name, key in parts]
+    )
+    store.apply([CITY, heat, rain, trip])
+    write(store, "heat", city_id=["x", "y"], heat=[1, 4])
+    write(store, "rain", city_id=["x", "y"], rain=[3, 2])
+    rows = [{"start_id": "x", "end_id": "y"}]
+
+    async def read_async() -> Any:
+        response = await store.get_online_features_async(trip, rows, full_feature_names=True)
+        await store.close()
+        return response
+
+    for response in (
+        store.get_online_features(trip, rows, full_feature_names=True),
+        asyncio.run(read_async()),
+    ):
+        columns = list(response.to_dict().items())[2:]
+        assert columns == [("a__heat", [1]), ("b__rain", [2]), ("c__rain", [3]), ("d__heat", [4])]
 
 
 def test_request_can_have_more_rows_than_a_lookup(store: FeatureStore) -> None:

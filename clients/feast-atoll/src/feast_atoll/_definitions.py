@@ -5,17 +5,49 @@ Names and types are those of `atoll import feast`, so that a repository can use 
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from datetime import timedelta
 from typing import Any
 
+import atoll
 from feast import FeatureView, Field
 from feast.feature_view import DUMMY_ENTITY_ID
 from feast.value_type import ValueType
 
-NAME_LENGTH = 63
+from ._names import (
+    CREATED_TAG,
+    DELETED_TAG,
+    DESCRIPTION_BYTES,
+    ENTITY_TAG,
+    LABEL_BYTES,
+    NAME_LENGTH,
+    PROJECT_TAG,
+    RESERVED_TAGS,
+    VIEW_TAG,
+    Project,
+    check_distinct,
+    check_project,
+    check_view,
+    describe_feature,
+    find_view,
+    read_tags,
+    record_view,
+    shorten,
+    to_name,
+    to_record,
+)
+
+logger = logging.getLogger(__name__)
+
+# The server's longest ttl. Event times start in 1971, so a longer one lets nothing expire.
+LONGEST_TTL = timedelta(days=36_500)
+# The elements of the server's longest vector.
+LONGEST_VECTOR = 16_384
+# The server allows 32 tags. The others are left for the records of Feast's names.
+FEAST_TAGS = 27
 
 # How Atoll stores the scalar types of Feast: its type, and the field of Feast's `Value` that has the value.
 SCALARS = {
@@ -73,16 +105,6 @@ class StoredType:
         return f"list<{self.element}>" if self.is_list else self.element
 
 
-@lru_cache(maxsize=65_536)
-def to_name(name: str) -> str:
-    """Returns Atoll's name for a project, entity, join key, view or feature of Feast."""
-    result = re.sub("[^a-zA-Z0-9]", "_", name).lower()
-    if not re.match("[a-z]", result):
-        result = "x" + result
-    result = result[:NAME_LENGTH]
-    return "event_time_" if result == "event_time" else result
-
-
 def join_keys(view: FeatureView) -> dict[str, StoredType]:
     """Returns the join keys of a view with their types.
 
@@ -92,82 +114,162 @@ def join_keys(view: FeatureView) -> dict[str, StoredType]:
     return keys or {DUMMY_ENTITY_ID: StoredType(*SCALARS[ValueType.STRING])}
 
 
-def add_views(views: Iterable[FeatureView], known: dict[str, Any], has_ttl: bool) -> dict[str, Any]:
+def add_views(
+    project: Project, views: Sequence[FeatureView], known: dict[str, Any], has_ttl: bool
+) -> dict[str, Any]:
     """Returns a definition file with `views` and their entities.
 
     Args:
         known: The present definitions. A view keeps its entity, and views with equal entities share one.
         has_ttl: Whether the views keep their ttl. Otherwise their values never expire.
+
+    Raises:
+        atoll.InvalidArgument: A name is the same as another one in Atoll, or a setting is invalid.
     """
+    check_project(project, known)
+    check_distinct("feature views", (view.name for view in views))
     entities = {entity["name"]: entity for entity in known["entities"]}
-    entity_of_view = {view["name"]: view["entity"] for view in known["views"]}
     definitions = []
     for view in views:
-        keys = {to_name(name): stored.name for name, stored in join_keys(view).items()}
-        name = _find_entity(entity_of_view.get(to_name(view.name)), view.entities, keys, entities)
-        entities.setdefault(name, {"name": name, "keys": [{"name": key, "type": keys[key]} for key in keys]})
-        definitions.append(_define_view(view, name, has_ttl))
+        present = find_view(view, known)
+        check_view(project, view, present)
+        entity = _find_entity(view, present, entities)
+        entities[entity["name"]] = entity
+        records = [f"{key}={value}" for key, value in record_view(project, view).items()]
+        if present is None or CREATED_TAG in read_tags(present):
+            records.append(CREATED_TAG)
+        definitions.append(
+            {
+                "name": to_name(view.name),
+                "entity": entity["name"],
+                "ttl": _convert_ttl(view) if has_ttl else "none",
+                "owner": shorten(view.owner, LABEL_BYTES),
+                "description": shorten(view.description, DESCRIPTION_BYTES),
+                "tags": _convert_tags(view) + records,
+                "features": [_define_feature(view, feature) for feature in view.features],
+            }
+        )
     used = {view["entity"] for view in definitions}
     return {
-        "project": known["project"],
+        "project": project.name,
         "entities": [entities[name] for name in sorted(used)],
         "views": definitions,
     }
 
 
 def _find_entity(
-    present: str | None, names: Sequence[str], keys: dict[str, str], entities: dict[str, Any]
-) -> str:
-    """Returns the entity with these join keys: that of the present view, or one named after Feast's."""
+    view: FeatureView, present: dict[str, Any] | None, entities: dict[str, Any]
+) -> dict[str, Any]:
+    """Returns the entity with the view's join keys: that of the present view, or one named after Feast's."""
+    keys = {to_name(name): stored.name for name, stored in join_keys(view).items()}
+    record = to_record(",".join(view.entities))
 
     def has_keys(name: str) -> bool:
         return {key["name"]: key["type"] for key in entities[name]["keys"]} == keys
 
-    if present is not None and has_keys(present):
-        return present
-    base = name = to_name("_".join(names))
+    if present is not None and has_keys(present["entity"]):
+        return entities[present["entity"]]
+    base = name = to_name("_".join(view.entities))
     number = 2
-    while name in entities and not has_keys(name):
-        name, number = f"{base}_{number}", number + 1
-    return name
-
-
-def _define_view(view: FeatureView, entity: str, has_ttl: bool) -> dict[str, Any]:
-    # Zero means no ttl in Feast. On-demand views that are written to the online store cannot have one.
-    ttl = getattr(view, "ttl", None) if has_ttl else None
+    while name in entities:
+        if has_keys(name) and read_tags(entities[name]).get(ENTITY_TAG, record) == record:
+            return entities[name]
+        suffix = f"_{number}"
+        name, number = base[: NAME_LENGTH - len(suffix)] + suffix, number + 1
     return {
-        "name": to_name(view.name),
-        "entity": entity,
-        "ttl": f"{max(int(ttl.total_seconds()), 1)}s" if ttl else "none",
-        "owner": view.owner,
-        "description": view.description,
-        "tags": [f"{tag}={value}" if value else tag for tag, value in view.tags.items()],
-        "features": [
-            {
-                "name": to_name(field.name),
-                "type": StoredType.of(field).name,
-                "description": field.description,
-            }
-            for field in view.features
-        ],
+        "name": name,
+        "keys": [{"name": key, "type": keys[key]} for key in keys],
+        "tags": [f"{ENTITY_TAG}={record}"],
     }
 
 
-def remove_views(views: Iterable[FeatureView], known: dict[str, Any]) -> dict[str, Any]:
-    """Returns the definitions without `views`, and without the entities that only those have.
+def _convert_ttl(view: FeatureView) -> str:
+    # Zero means no ttl in Feast. On-demand views that are written to the online store cannot have one.
+    ttl: timedelta | None = getattr(view, "ttl", None)
+    if not ttl or ttl > LONGEST_TTL:
+        return "none"
+    if ttl < timedelta(0):
+        raise atoll.InvalidArgument(
+            f"feature view {view.name!r} has a negative ttl; use a positive one, or zero for none",
+            reason="INVALID_DEFINITION",
+        )
+    return f"{max(ttl // timedelta(milliseconds=1), 1)}ms"
+
+
+def _convert_tags(view: FeatureView) -> list[str]:
+    """Returns the tags that fit. They are information for people, and Feast's registry keeps all of them."""
+    tags = (f"{key}={value}" if value else key for key, value in sorted(view.tags.items()))
+    allowed = (tag for tag in tags if tag and tag.partition("=")[0] not in RESERVED_TAGS)
+    return list(dict.fromkeys(shorten(tag, LABEL_BYTES) for tag in allowed))[:FEAST_TAGS]
+
+
+def _define_feature(view: FeatureView, feature: Field) -> dict[str, Any]:
+    stored = StoredType.of(feature)
+    if stored.dimension > LONGEST_VECTOR:
+        raise atoll.InvalidArgument(
+            f"Atoll refuses feature view {view.name!r}: feature {feature.name!r} has a vector_length above"
+            f" {LONGEST_VECTOR}; remove vector_length to store it as a list",
+            reason="INVALID_DEFINITION",
+        )
+    return {"name": to_name(feature.name), "type": stored.name, "description": describe_feature(feature)}
+
+
+@dataclass(frozen=True)
+class Removal:
+    """The views and entities that a deletion in Feast removes from Atoll, as definitions."""
+
+    views: list[dict[str, Any]]
+    entities: list[dict[str, Any]]
+
+    @property
+    def objects(self) -> set[str]:
+        """The objects as a plan names them."""
+        views = {f"view {view['name']}@1" for view in self.views}
+        return views | {f"entity {entity['name']}" for entity in self.entities}
+
+    def subtract_from(self, known: dict[str, Any]) -> dict[str, Any]:
+        """Returns all other definitions, of whatever kind."""
+        return {
+            **known,
+            "entities": [entity for entity in known["entities"] if entity not in self.entities],
+            "views": [view for view in known["views"] if view not in self.views],
+        }
+
+    def mark_as_deleted(self, project: Project) -> dict[str, Any]:
+        """Returns a definition file that keeps the views, but hides their rows from Feast."""
+        views = [{**view, "tags": list(dict.fromkeys([*view["tags"], DELETED_TAG]))} for view in self.views]
+        return {"project": project.name, "views": views}
+
+
+def plan_removal(project: Project, views: Iterable[FeatureView], known: dict[str, Any]) -> Removal:
+    """Selects those of `views` that this project has created, and Feast's entities that only those have.
 
     Raises:
         ValueError: A feature service in Atoll reads one of the views.
     """
-    removed = {to_name(view.name) for view in views}
-    for service in known["services"]:
-        read = removed & {re.split("[@:]", feature)[0] for feature in service["features"]}
-        if read:
-            raise ValueError(
-                f"feature view {min(read)} cannot be deleted, because feature service {service['name']} reads"
-                " it in Atoll; remove the service from your definition files, and apply them with --prune"
+    removed = []
+    for view in views:
+        present = find_view(view, known)
+        if present is None:
+            continue
+        tags = read_tags(present)
+        is_same = tags.get(PROJECT_TAG) == project.record and tags.get(VIEW_TAG) == to_record(view.name)
+        if not is_same or CREATED_TAG not in tags:
+            logger.warning(
+                "View %s stays in Atoll with its rows, because feature view %r of Feast did not create it.",
+                present["name"],
+                view.name,
             )
-    remaining = [view for view in known["views"] if view["name"] not in removed]
-    unused = {view["entity"] for view in known["views"]} - {view["entity"] for view in remaining}
-    entities = [entity for entity in known["entities"] if entity["name"] not in unused]
-    return {**known, "entities": entities, "views": remaining}
+            continue
+        for service in known["services"]:
+            if any(re.match(f"{present['name']}(@1)?:", feature) for feature in service["features"]):
+                raise ValueError(
+                    f"feature view {view.name} cannot be deleted, because feature service {service['name']}"
+                    " reads it in Atoll; remove the service from your definition files, and apply them with"
+                    " --prune"
+                )
+        removed.append(present)
+    remaining = [view for view in known["views"] if view not in removed]
+    unused = {view["entity"] for view in removed} - {view["entity"] for view in remaining}
+    entities = [it for it in known["entities"] if it["name"] in unused and ENTITY_TAG in read_tags(it)]
+    return Removal(removed, entities)

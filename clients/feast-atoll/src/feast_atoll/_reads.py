@@ -19,7 +19,8 @@ from feast.protos.feast.types.Value_pb2 import Value
 from feast.type_map import feast_value_type_to_python_type
 from feast.value_type import ValueType
 
-from ._definitions import SCALARS, StoredType, join_keys, to_name
+from ._definitions import SCALARS, StoredType, join_keys
+from ._names import to_name
 from ._values import ReadColumn, encode_column, encode_event_times, to_key_column, to_values
 
 # The server's limit for one lookup.
@@ -56,16 +57,19 @@ class Lookup:
             service maps join keys.
         keys: The values of the join keys.
         views: The views, each with the requested features.
+        positions: The place of each view in the request.
         features: The types of the features, by "view:feature".
     """
 
     sources: dict[str, str] = field(default_factory=dict)
     keys: dict[str, Any] = field(default_factory=dict)
     views: list[tuple[FeatureView, list[str]]] = field(default_factory=list)
+    positions: list[int] = field(default_factory=list)
     features: dict[str, StoredType] = field(default_factory=dict)
 
-    def add(self, view: FeatureView, features: list[str]) -> None:
+    def add(self, view: FeatureView, features: list[str], position: int = 0) -> None:
         self.views.append((view, features))
+        self.positions.append(position)
         fields = {item.name: item for item in view.features}
         for feature in features:
             self.features[_reference(view, feature)] = StoredType.of(fields[feature])
@@ -123,7 +127,7 @@ def plan_lookups(
         KeyError: The request has no values for a join key.
     """
     lookups: list[Lookup] = []
-    for view, features in requested:
+    for position, (view, features) in enumerate(requested):
         aliases = view.projection.join_key_map
         sources = {to_name(key): aliases.get(key, key) for key in join_keys(view)}
         missing = [source for source in sources.values() if not join_key_values.get(source)]
@@ -141,22 +145,27 @@ def plan_lookups(
             if key not in lookup.keys:
                 lookup.sources[key] = source
                 lookup.keys[key] = to_key_column(join_key_values[source], source)
-        lookup.add(view, features)
+        lookup.add(view, features, position)
     return lookups
 
 
 def add_to_response(
     response: GetOnlineFeaturesResponse,
-    lookup: Lookup,
-    results: list[atoll.LookupResult],
+    lookups: list[tuple[Lookup, list[atoll.LookupResult]]],
     full_feature_names: bool,
     include_versions: bool,
 ) -> None:
-    """Adds the features of a lookup to the response of `get_online_features`."""
-    parts = [lookup.read_columns(result) for result in results]
-    row_count = sum(result.row_count for result in results)
+    """Adds the results of all lookups to the response of `get_online_features`, in the request's order."""
+    views: dict[int, tuple[FeatureView, list[str], list[dict[str, ReadColumn]]]] = {}
+    row_count = 0
+    for lookup, results in lookups:
+        parts = [lookup.read_columns(result) for result in results]
+        row_count = sum(result.row_count for result in results)
+        for position, (view, features) in zip(lookup.positions, lookup.views):
+            views[position] = (view, features, parts)
     encoded_times: dict[bytes, bytes] = {}
-    for view, features in lookup.views:
+    for position in sorted(views):
+        view, features, parts = views[position]
         start = len(response.results)
         # Without rows, this only adds the names of the features, and an empty vector for each.
         utils._populate_response_from_feature_data(

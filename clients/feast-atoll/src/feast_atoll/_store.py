@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Sequence
+import logging
+import re
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from typing import Any, Literal
 
@@ -17,7 +19,8 @@ from feast.protos.feast.types.EntityKey_pb2 import EntityKey
 from feast.protos.feast.types.Value_pb2 import Value
 from feast.repo_config import FeastConfigBaseModel
 
-from ._definitions import StoredType, add_views, join_keys, remove_views, to_name
+from ._definitions import StoredType, add_views, join_keys, plan_removal
+from ._names import Project, check_view, find_view, to_name
 from ._reads import (
     AtollOnlineResponse,
     add_to_response,
@@ -30,6 +33,13 @@ from ._values import to_column
 
 # How often a change of definitions is repeated because somebody else changed others at the same time.
 APPLY_ATTEMPTS = 10
+
+# The place of an error in the generated definitions, which the user never sees.
+ERROR_PLACE = re.compile(
+    r"(definitions(:\d+)*: )?((entities|views)\[\d+\](\.(?P<list>keys|features)\[(?P<index>\d+)\])?[.\w]*: )?"
+)
+
+logger = logging.getLogger(__name__)
 
 WrittenRow = tuple[EntityKey, dict[str, Value], datetime, datetime | None]
 ReadRow = tuple[datetime | None, dict[str, Value] | None]
@@ -72,8 +82,10 @@ class AtollOnlineStore(OnlineStore):
     """
 
     def __init__(self) -> None:
-        self._client: atoll.Client | None = None
-        self._async_client: atoll.AsyncClient | None = None
+        # Feast can use one store for several projects.
+        self._clients: dict[str, atoll.Client] = {}
+        self._async_clients: dict[str, atoll.AsyncClient] = {}
+        self._checked_views: set[tuple[object, ...]] = set()
 
     @property
     def async_supported(self) -> SupportedAsyncMethods:
@@ -89,13 +101,12 @@ class AtollOnlineStore(OnlineStore):
         partial: bool,
     ) -> None:
         if tables_to_delete:
-            self._change(config, lambda known: remove_views(tables_to_delete, known), is_removal=True)
+            self._change(config, _remove_views, tables_to_delete)
         if tables_to_keep:
-            has_ttl = _settings(config).enforce_ttl
-            self._change(config, lambda known: add_views(tables_to_keep, known, has_ttl), is_removal=False)
+            self._change(config, _add_views, tables_to_keep)
 
     def teardown(self, config: RepoConfig, tables: Sequence[FeatureView], entities: Sequence[Entity]) -> None:
-        self._change(config, lambda known: remove_views(tables, known), is_removal=True)
+        self._change(config, _remove_views, tables)
 
     def online_write_batch(
         self,
@@ -105,7 +116,8 @@ class AtollOnlineStore(OnlineStore):
         progress: Callable[[int], Any] | None,
     ) -> None:
         if data:
-            _check_write(self._connect(config).write(**_new_write(config, table, data)), table, data)
+            client = self._connect_for(config, [table], _settings(config).write_timeout)
+            _check_write(client.write(**_new_write(config, table, data)), table, data)
         if progress:
             progress(len(data))
 
@@ -117,9 +129,8 @@ class AtollOnlineStore(OnlineStore):
         progress: Callable[[int], Any] | None,
     ) -> None:
         if data:
-            _check_write(
-                await self._connect_async(config).write(**_new_write(config, table, data)), table, data
-            )
+            client = await self._connect_async_for(config, [table], _settings(config).write_timeout)
+            _check_write(await client.write(**_new_write(config, table, data)), table, data)
         if progress:
             progress(len(data))
 
@@ -133,7 +144,8 @@ class AtollOnlineStore(OnlineStore):
         if not entity_keys:
             return []
         lookup = plan_online_read(table, entity_keys, requested_features)
-        requests, client = lookup.requests(_settings(config).read_timeout), self._connect(config)
+        timeout = _settings(config).read_timeout
+        requests, client = lookup.requests(timeout), self._connect_for(config, [table], timeout)
         return [row for request in requests for row in to_rows(lookup, client.lookup(**request))]
 
     async def online_read_async(
@@ -146,7 +158,8 @@ class AtollOnlineStore(OnlineStore):
         if not entity_keys:
             return []
         lookup = plan_online_read(table, entity_keys, requested_features)
-        requests, client = lookup.requests(_settings(config).read_timeout), self._connect_async(config)
+        timeout = _settings(config).read_timeout
+        requests, client = lookup.requests(timeout), await self._connect_async_for(config, [table], timeout)
         return [row for request in requests for row in to_rows(lookup, await client.lookup(**request))]
 
     def _read_features_per_fv(
@@ -160,15 +173,15 @@ class AtollOnlineStore(OnlineStore):
         include_feature_view_version_metadata: bool,
     ) -> None:
         """Reads all views of a request at once. Feast calls this for `get_online_features`."""
-        client = self._connect(config)
-        for lookup in plan_lookups(grouped_refs, join_key_values):
-            add_to_response(
-                online_features_response,
-                lookup,
-                [client.lookup(**request) for request in lookup.requests(_settings(config).read_timeout)],
-                full_feature_names,
-                include_feature_view_version_metadata,
-            )
+        timeout = _settings(config).read_timeout
+        client = self._connect_for(config, (view for view, _ in grouped_refs), timeout)
+        lookups = [
+            (lookup, [client.lookup(**request) for request in lookup.requests(timeout)])
+            for lookup in plan_lookups(grouped_refs, join_key_values)
+        ]
+        add_to_response(
+            online_features_response, lookups, full_feature_names, include_feature_view_version_metadata
+        )
 
     async def _read_features_per_fv_async(
         self,
@@ -180,18 +193,14 @@ class AtollOnlineStore(OnlineStore):
         full_feature_names: bool,
         include_feature_view_version_metadata: bool,
     ) -> None:
-        client = self._connect_async(config)
+        timeout = _settings(config).read_timeout
+        client = await self._connect_async_for(config, (view for view, _ in grouped_refs), timeout)
+        lookups = []
         for lookup in plan_lookups(grouped_refs, join_key_values):
-            add_to_response(
-                online_features_response,
-                lookup,
-                [
-                    await client.lookup(**request)
-                    for request in lookup.requests(_settings(config).read_timeout)
-                ],
-                full_feature_names,
-                include_feature_view_version_metadata,
-            )
+            lookups.append((lookup, [await client.lookup(**request) for request in lookup.requests(timeout)]))
+        add_to_response(
+            online_features_response, lookups, full_feature_names, include_feature_view_version_metadata
+        )
 
     def get_online_features(
         self, config: RepoConfig, features: list[str] | FeatureService, *arguments: Any, **options: Any
@@ -210,61 +219,141 @@ class AtollOnlineStore(OnlineStore):
         """Does nothing. Feast precomputes the vectors of a service because it reads view by view."""
 
     async def close(self) -> None:
-        client, self._client = self._client, None
-        if client is not None:
-            client.close()
-        async_client, self._async_client = self._async_client, None
-        if async_client is not None:
-            await async_client.close()
+        while self._clients:
+            self._clients.popitem()[1].close()
+        while self._async_clients:
+            await self._async_clients.popitem()[1].close()
 
     def _connect(self, config: RepoConfig) -> atoll.Client:
-        if self._client is None:
-            self._client = atoll.Client(**_connection(config))
-        return self._client
+        project = _project(config).name
+        if project not in self._clients:
+            self._clients[project] = atoll.Client(**_connection(config))
+        return self._clients[project]
 
-    def _connect_async(self, config: RepoConfig) -> atoll.AsyncClient:
-        if self._async_client is None:
-            self._async_client = atoll.AsyncClient(**_connection(config))
-        return self._async_client
+    def _connect_for(self, config: RepoConfig, views: Iterable[FeatureView], timeout: float) -> atoll.Client:
+        """Returns the client, after checking once that the rows of these views are their own.
+
+        Feast's registry can keep a view although `update` has refused it.
+        """
+        client = self._connect(config)
+        if unchecked := self._find_unchecked(config, views):
+            self._check_views(config, unchecked, client.definitions(timeout=timeout))
+        return client
+
+    async def _connect_async_for(
+        self, config: RepoConfig, views: Iterable[FeatureView], timeout: float
+    ) -> atoll.AsyncClient:
+        project = _project(config).name
+        if project not in self._async_clients:
+            self._async_clients[project] = atoll.AsyncClient(**_connection(config))
+        client = self._async_clients[project]
+        if unchecked := self._find_unchecked(config, views):
+            self._check_views(config, unchecked, await client.definitions(timeout=timeout))
+        return client
+
+    def _find_unchecked(self, config: RepoConfig, views: Iterable[FeatureView]) -> list[FeatureView]:
+        return [view for view in views if _list_names(config, view) not in self._checked_views]
+
+    def _check_views(self, config: RepoConfig, views: list[FeatureView], known: atoll.Definitions) -> None:
+        for view in views:
+            present = find_view(view, known.content)
+            check_view(_project(config), view, present)
+            if present is not None:
+                self._checked_views.add(_list_names(config, view))
 
     def _change(
-        self, config: RepoConfig, edit: Callable[[dict[str, Any]], dict[str, Any]], *, is_removal: bool
+        self,
+        config: RepoConfig,
+        change: Callable[[atoll.Client, RepoConfig, Sequence[FeatureView], atoll.Definitions], None],
+        views: Sequence[FeatureView],
     ) -> None:
-        """Applies the result of `edit`, which receives the present definitions."""
+        """Calls `change` with the present definitions, and again if these change in the meantime."""
         client = self._connect(config)
-        attempt = 1
-        while True:
-            known = _read_definitions(client, _project(config))
+        self._checked_views.clear()
+        for attempt in range(1, APPLY_ATTEMPTS + 1):
             try:
-                client.apply(
-                    edit(known.content),
-                    prune=is_removal,
-                    break_readers=is_removal,
-                    expect_revision=known.revision,
-                )
-                return
+                return change(client, config, views, _read_definitions(client, _project(config).name))
             except atoll.Error as error:
-                if error.reason == "INCOMPATIBLE_CHANGE":
-                    advice = "Feast cannot select versions, so give the feature view another name instead"
-                    raise atoll.Error(f"{error.message}. {advice}", reason=error.reason) from error
                 if error.reason != "REVISION_CHANGED" or attempt == APPLY_ATTEMPTS:
                     raise
-            attempt += 1
+
+
+def _add_views(
+    client: atoll.Client, config: RepoConfig, views: Sequence[FeatureView], known: atoll.Definitions
+) -> None:
+    project, has_ttl = _project(config), _settings(config).enforce_ttl
+    definitions = add_views(project, views, known.content, has_ttl)
+    try:
+        client.apply(definitions, expect_revision=known.revision)
+    except atoll.Error as error:
+        if error.reason not in ("INVALID_DEFINITION", "INCOMPATIBLE_CHANGE"):
+            raise
+        # The server names places in the generated definitions. A plan for each view finds Feast's object.
+        for view in views:
+            if errors := _find_errors(client, view, add_views(project, [view], known.content, has_ttl)):
+                message = f"Atoll refuses feature view {view.name!r}: {errors}"
+                if error.reason == "INCOMPATIBLE_CHANGE":
+                    message += ". Feast cannot select versions, so give the feature view another name instead"
+                raise type(error)(message, reason=error.reason, argument=view.name) from None
+        raise
+
+
+def _find_errors(client: atoll.Client, view: FeatureView, definitions: dict[str, Any]) -> str:
+    """Returns why Atoll refuses the definitions of a view, or an empty text."""
+    try:
+        errors = client.plan(definitions).errors
+    except atoll.InvalidArgument as error:
+        errors = [error.message]
+
+    def name_object(place: re.Match[str]) -> str:
+        if place["list"] == "features":
+            return f"feature {view.features[int(place['index'])].name!r}: "
+        if place["list"] == "keys":
+            return f"join key {list(join_keys(view))[int(place['index'])]!r}: "
+        return ""
+
+    return "; ".join(ERROR_PLACE.sub(name_object, error) for error in errors)
+
+
+def _remove_views(
+    client: atoll.Client, config: RepoConfig, views: Sequence[FeatureView], known: atoll.Definitions
+) -> None:
+    removal = plan_removal(_project(config), views, known.content)
+    if not removal.views:
+        return
+    # Only pruning removes a view, and it also removes objects that the server or the client does not list.
+    remaining = removal.subtract_from(known.content)
+    others = {change.object for change in client.plan(remaining, prune=True).changes} - removal.objects
+    if not others:
+        client.apply(remaining, prune=True, break_readers=True, expect_revision=known.revision)
+        return
+    client.apply(removal.mark_as_deleted(_project(config)), expect_revision=known.revision)
+    logger.warning(
+        "Atoll keeps the rows of %s, because removing them would also change %s. To remove them, run"
+        " `atoll apply --prune` with definition files that have all other objects of the project.",
+        ", ".join(f"view {view['name']}" for view in removal.views),
+        ", ".join(sorted(others)),
+    )
+
+
+def _list_names(config: RepoConfig, view: FeatureView) -> tuple[object, ...]:
+    """Returns all names that `check_view` compares."""
+    return (config.project, view.name, *[field.name for field in (*view.entity_columns, *view.features)])
 
 
 def _settings(config: RepoConfig) -> AtollOnlineStoreConfig:
     return config.online_store  # type: ignore[return-value]
 
 
-def _project(config: RepoConfig) -> str:
-    return to_name(_settings(config).project or config.project)
+def _project(config: RepoConfig) -> Project:
+    return Project(config.project, _settings(config).project)
 
 
 def _connection(config: RepoConfig) -> dict[str, Any]:
     settings = _settings(config)
     return {
         "address": settings.address,
-        "project": _project(config),
+        "project": _project(config).name,
         "token": settings.token,
         "ca_file": settings.ca_file,
     }
