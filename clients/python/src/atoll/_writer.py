@@ -144,7 +144,7 @@ class Writer:
         self._batch_rows = batch_rows
         self._max_delay = max_delay
         self._queue: queue.Queue[QueueItem] = queue.Queue(queue_rows)
-        # Nothing may enter the queue behind the item that ends the thread.
+        # A flush would wait for ever behind the item that ends the thread.
         self._queue_lock = threading.Lock()
         self._is_closed = False
         self._process = os.getpid()
@@ -159,11 +159,10 @@ class Writer:
             row: The join keys and any features; features that are left out keep their values.
         """
         self._check_process()
-        with self._queue_lock:
-            if self._is_closed:
-                raise Error("the writer is closed; create a new one")
-            self.result._check(row)
-            self._queue.put(_copy_row(row))
+        if self._is_closed:
+            raise Error("the writer is closed; create a new one")
+        self.result._check(row)
+        self._queue.put(_copy_row(row))
 
     def flush(self) -> None:
         """Waits until all rows are written that were added before this call."""
