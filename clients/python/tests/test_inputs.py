@@ -115,7 +115,7 @@ def test_nan_from_pandas_is_skipped_like_other_nulls(client: atoll.Client) -> No
         ("times", [TIMES[:1], TIMES]),
         ("times", [[MIDNIGHT], [pd.NaT]]),
         ("times", np.array([TIMES[[0, 0]], TIMES])),
-        ("pair", np.ma.array([[1, 2], [3, 4]], mask=[[0, 0], [0, 1]])),
+        ("pair", np.ma.array([[1, 2], [3, 4]], mask=[[False, False], [False, True]])),
         ("pair", pl.Series([[1, 2], [None, 4]], dtype=pl.Array(pl.Float32, 2))),
         ("pair", pl.Series([[1, 2], [None, 4]], dtype=pl.Array(pl.Int64, 2))),
         ("pair", pa.array([[1, 2], [None, 4]], pa.list_(pa.float32(), 2))),

@@ -268,9 +268,10 @@ def _read_polars(series: Any) -> TableColumn:
         instants = series.to_physical().fill_null(0).to_numpy()
         return TableColumn(instants.view(f"datetime64[{series.dtype.time_unit}]"), nulls)
     if kind == "Array" and nulls is None and _has_numpy_type(series.dtype.inner):
-        # `to_numpy` turns a null element into NaN.
-        if series.explode().null_count() == 0:
-            return TableColumn(series.to_numpy())
+        matrix = series.to_numpy()
+        # `to_numpy` turns a null element into NaN. Only lists tell the two apart.
+        if not np.isnan(matrix).any():
+            return TableColumn(matrix)
     return from_objects(series.to_list())
 
 
