@@ -1,5 +1,6 @@
 """Conversions of lookup results, with a server."""
 
+from datetime import datetime, timezone
 from functools import partial
 from typing import Literal
 
@@ -36,7 +37,7 @@ def test_matrix_has_the_order_of_the_service_and_nan_for_missing_values(result: 
         [3, NAN, NAN, 9.5, NAN, NAN],
     ]
     matrix = result.to_numpy()
-    assert matrix.dtype == np.float32 and matrix.flags.c_contiguous
+    assert matrix.dtype == np.float64 and matrix.flags.c_contiguous
     np.testing.assert_array_equal(matrix, np.array(expected, "float32"))
     assert result.matrix_columns == [
         "profile:orders",
@@ -65,7 +66,7 @@ def test_statuses_say_why_a_value_is_missing(result: atoll.LookupResult) -> None
 def test_frames_keep_exact_types(result: atoll.LookupResult) -> None:
     pandas_frame = result.to_pandas()
     assert pandas_frame["sales:units"].dtype == "Int64"
-    assert pandas_frame["profile:orders"].dtype == "int64"
+    assert pandas_frame["profile:orders"].dtype == "Int64"
     assert pandas_frame["sales:units"].tolist() == [5, pd.NA, pd.NA]
     polars_frame = result.to_polars()
     assert polars_frame.schema["sales:units"] == pl.Int64
@@ -181,6 +182,81 @@ def test_matrix_response_can_be_a_frame(client: atoll.Client) -> None:
     assert result.to_arrow().to_pydict() == result.to_dict()
     empty = client.lookup("ranking_v1", shared={"user_id": 7}, rows={"code": []}, matrix="float32")
     assert empty.to_numpy().shape == (0, 6) and len(empty.to_pandas()) == 0
+
+
+def test_matrix_is_not_rounded_by_default(client: atoll.Client) -> None:
+    row = {"spend": 19.99, "level": 2**24 + 1, "ratio": 0.5, "active": True, "half": [1, 2]}
+    token = client.write("profile", {"user_id": 721, **row}).token
+    names = [f"profile:{name}" for name in row]
+    lookup = partial(client.lookup, features=names, shared={"user_id": 721}, token=token, timeout=5)
+    for result in (lookup(), lookup(matrix="float64")):
+        assert result.to_numpy().tolist() == [[19.99, 2**24 + 1, 0.5, 1, 1, 2]]
+    assert lookup().to_numpy(columns=["profile:level"]).tolist() == [[2**24 + 1]]
+    narrow = lookup(features=names[2:])
+    assert narrow.to_numpy().dtype == lookup().to_numpy(columns=names[2:]).dtype == np.float32
+    assert narrow.with_features(tenth=lambda _: 0.1).to_numpy()[0, -1].item() == 0.1
+
+    rounded = lookup(matrix="float32")
+    assert rounded.to_numpy().dtype == np.float32
+    assert rounded.to_numpy("float64", columns=["profile:ratio"]).tolist() == [[0.5]]
+    with pytest.raises(atoll.InvalidArgument, match=r'rounded profile:spend .* matrix="float64"'):
+        rounded.to_numpy("float64")
+
+
+def test_types_of_frames_do_not_depend_on_the_values(address: str) -> None:
+    now = datetime(2026, 6, 1, tzinfo=timezone.utc)
+    scalars = {"bool": True, "int32": 1, "int64": 1, "float32": 0.5, "float64": 0.5}
+    scalars |= {"string": "a", "bytes": b"a", "timestamp": now}
+    values = scalars | {f"list<{kind}>": [value] for kind, value in scalars.items()}
+    values |= {f"vector<{kind}, 2>": [1, 2] for kind in ("float32", "float16", "int8")}
+    features = [{"name": f"f{index}", "type": kind} for index, kind in enumerate(values)]
+    row = {feature["name"]: values[feature["type"]] for feature in features}
+    empty = {feature["name"]: [] for feature in features if feature["type"].startswith("list")}
+    with atoll.Client(address, project="types") as client:
+        entity = {"name": "e", "keys": [{"name": "id", "type": "int64"}]}
+        view = {"name": "v", "entity": "e", "features": features}
+        client.apply({"project": "types", "entities": [entity], "views": [view]})
+        token = client.write("v", [{"id": 1, **row}, {"id": 2, **empty}]).token
+        full, *others = (
+            client.lookup(features=["v:*"], rows={"id": ids}, token=token, timeout=5)
+            for ids in ([1], [2], [3], [3, 2, 1], [])
+        )
+    assert full.to_polars().schema["v:f9"] == pl.List(pl.Int32)
+    for result in others:
+        assert result.to_polars().schema == full.to_polars().schema
+        assert result.to_polars().to_dict(as_series=False) == result.to_dict()
+        assert result.to_arrow().schema == full.to_arrow().schema
+        assert result.to_pandas().dtypes.to_dict() == full.to_pandas().dtypes.to_dict()
+        assert result.to_pandas().isna().to_numpy().tolist() == (result.statuses != 1).tolist()
+
+
+def test_pandas_frame_can_have_keys_and_other_names(client: atoll.Client, result: atoll.LookupResult) -> None:
+    frame = result.to_pandas(names="view__feature", keys=True)
+    assert list(frame.columns[:4]) == ["user_id", "code", "profile__orders", "profile__spend"]
+    assert (frame["user_id"].tolist(), frame["code"].tolist()) == ([7, 7, 7], ["a", "b", "c"])
+    assert list(result.to_pandas(names="feature")) == ["orders", "spend", "units", "price", "taste"]
+    with pytest.raises(atoll.InvalidArgument, match="both be named 'units'"):
+        result.with_features(units=lambda _: 1).to_pandas(names="feature")
+    day = pd.Timestamp("2026-06-01T00:00Z")
+    dated = client.lookup(
+        features=["profile@1:orders"], shared={"user_id": 7}, rows={"day": [day]}, timeout=5
+    )
+    frame = dated.to_pandas(names="view__feature", keys=True)
+    assert frame["day"].tolist() == [day] and all(name.isidentifier() for name in frame.columns)
+
+
+def test_other_columns_of_the_candidates_are_ignored(
+    client: atoll.Client, result: atoll.LookupResult
+) -> None:
+    candidates = pd.DataFrame(
+        {"score": [0.5, NAN], "code": ["b", "a"], "note": ["x", None], "tags": [["x"], []]}
+    )
+    lookup = partial(client.lookup, features=["sales:price"], timeout=5)
+    assert lookup(rows=candidates)["sales:price"].tolist() == [2.5, 1.5]
+    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has no value in row 1"):
+        lookup(rows={"rank": [1, 2], "code": ["a", None]})
+    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has no value in row 1"):
+        lookup(shared={"code": "a"}, rows={"rank": [1, 2], "code": ["a", None]})
 
 
 def test_matrix_response_needs_numbers(client: atoll.Client) -> None:

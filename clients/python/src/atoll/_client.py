@@ -80,15 +80,20 @@ class Client:
             features: Instead of a service: "view:feature", "view@version:feature" or "view:*".
             shared: The join keys of the entity that all rows share, such as the user.
             rows: A list or array for each join key, with one value for each row, such as the
-                candidates. A DataFrame works too. At most 10,000 rows.
-            max_staleness: How old the data may be: "5s", "200ms", or seconds.
-            on_stale: What to do if the data is older, or does not include `token`: "fail" raises `Stale`,
-                "serve" returns it with `stale` set.
+                candidates. A DataFrame works too; columns that are no join keys are ignored. At most
+                10,000 rows.
+            max_staleness: How far replication may lag: "5s", "200ms", or seconds. The result reflects
+                every write that was acknowledged longer ago. This does not limit the age of the values;
+                the `ttl` of their view does.
+            on_stale: What to do if replication lags more, or has not reached `token`: "fail" raises
+                `Stale`, "serve" returns it with `stale` set.
             token: The `token` of an earlier result that this lookup must reflect.
-            defaults: Whether the defaults of features replace missing values.
+            defaults: Whether the defaults of features replace values that were never written or have
+                expired. They do not replace a null that was written.
             event_times: Whether to return the event time of each value.
             matrix: "float32" or "float64" returns the values as one matrix of this type, which
                 `to_numpy` then only has to copy. The fastest way to a model. Needs numeric features.
+                "float32" rounds; `LookupResult.to_numpy` says when that is safe.
 
         Raises:
             NotFound: The project, service, view or feature does not exist.
@@ -233,7 +238,7 @@ class Client:
         """Compares definition files with the registry. Changes nothing.
 
         Args:
-            paths: Files or folders with YAML or JSON files, or a dict with the content of a file.
+            paths: As in `apply`.
             prune: Whether objects that the files do not contain would be removed.
         """
         return self._run(self._core.plan(paths, prune, timeout))
@@ -250,7 +255,8 @@ class Client:
         """Applies definition files to the registry: all changes or none.
 
         Args:
-            paths: Files or folders with YAML or JSON files, or a dict with the content of a file.
+            paths: Files or folders with YAML or JSON files, or a dict with the content of a file. In a
+                dict, durations can be timedeltas, and paths of schemas start at the working directory.
             prune: Whether to remove objects that the files do not contain.
             break_readers: Whether to apply changes that make lookups fail that succeed now.
             expect_revision: Fail if the definitions have changed since this revision of a `Plan`.

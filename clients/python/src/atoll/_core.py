@@ -16,7 +16,7 @@ from typing import Any, Literal
 import numpy as np
 
 from . import _messages as messages
-from ._calls import Caller, Method, Operation
+from ._calls import Caller, Method, Operation, Result
 from ._features import (
     TIME_TYPES,
     FeatureType,
@@ -35,6 +35,7 @@ from ._registry import (
     Definitions,
     Paths,
     Plan,
+    name_places,
     new_changes,
     new_definitions,
     read_definitions,
@@ -104,8 +105,13 @@ class Core:
         self._schemas: dict[str, CachedSchema] = {}
 
     def lookup(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
-        response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
-        return LookupResult(response, request.row_count, request.matrix)
+        try:
+            response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
+        except InvalidArgument as error:
+            if error.reason == "MISSING_KEY" and error.argument in request.omitted:
+                raise request.omitted[error.argument] from None
+            raise
+        return LookupResult(response, request)
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""
@@ -192,11 +198,11 @@ class Core:
 
     def plan(self, paths: Paths, prune: bool, timeout: float) -> Operation[Plan]:
         request = messages.PlanRequest(files=read_definitions(paths), prune=prune)
-        response = yield from self._caller.call(PLAN, request, timeout)
+        response = yield from _name_places(paths, self._caller.call(PLAN, request, timeout))
         return Plan(
             revision=response.base_revision,
             changes=new_changes(response.changes),
-            errors=[error.message for error in response.errors],
+            errors=[name_places(paths, error.message) for error in response.errors],
             unlisted=list(response.unlisted),
             breaks_readers=response.breaks_readers,
         )
@@ -219,7 +225,7 @@ class Core:
             request_id=new_request_id(),
         )
         # The whole cluster remembers the request id, so any gateway can repeat the call.
-        response = yield from self._caller.call(APPLY, request, timeout)
+        response = yield from _name_places(paths, self._caller.call(APPLY, request, timeout))
         self._schemas.clear()
         return ApplyResult(response.revision, new_changes(response.changes))
 
@@ -262,6 +268,16 @@ class Core:
         schema = ViewSchema.from_definitions(view, found.definition, entity.definition)
         self._schemas[view] = CachedSchema(schema, time.monotonic() + SCHEMA_SECONDS)
         return schema
+
+
+def _name_places(paths: Paths, call: Operation[Result]) -> Operation[Result]:
+    """Makes a call with definitions, and rewrites its error as `name_places` does."""
+    try:
+        return (yield from call)
+    except Error as error:
+        error.message = name_places(paths, error.message)
+        error.args = (error.message,)
+        raise
 
 
 def _has_rounded_values(table: Table, schema: ViewSchema) -> bool:

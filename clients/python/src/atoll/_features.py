@@ -75,6 +75,40 @@ class FeatureType:
         return f"list<{self.element}>" if self.is_list else self.element
 
 
+class FeatureColumn:
+    """One feature of a lookup: its type, and its values for all rows or one value that all rows share."""
+
+    def __init__(
+        self,
+        name: str,
+        feature_type: FeatureType,
+        values: npt.NDArray[Any],
+        missing: Mask | None,
+        is_shared: bool,
+    ) -> None:
+        self.name = name
+        self.type = feature_type
+        self.values = values
+        self.missing = missing
+        self.is_shared = is_shared
+
+    @property
+    def width(self) -> int:
+        """The number of columns in the matrix."""
+        return self.type.dimension or 1
+
+    @property
+    def is_numeric(self) -> bool:
+        return not self.type.is_list and self.type.element not in ("string", "bytes", "timestamp")
+
+    def expand(self, row_count: int) -> tuple[npt.NDArray[Any], Mask | None]:
+        """Returns the values and the mask of missing ones, with one entry for each row."""
+        if not self.is_shared:
+            return self.values, self.missing
+        missing = None if self.missing is None else np.repeat(self.missing, row_count)
+        return np.repeat(self.values, row_count, axis=0), missing
+
+
 @dataclass(frozen=True)
 class ViewSchema:
     """What a write needs to know about a view.

@@ -11,13 +11,14 @@ import struct
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import lru_cache
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 
 from . import _messages as messages
-from ._features import encode_key
-from ._tables import from_objects, is_scalar, read_table
+from ._features import encode_key, infer_key_type
+from ._tables import TableColumn, from_objects, is_scalar, read_table
 from .errors import InvalidArgument, require_type
 
 Matrix = Literal["float32", "float64"]
@@ -33,11 +34,32 @@ CACHED_FIELDS = 512
 
 
 class LookupRequest(NamedTuple):
-    """An encoded request, and what is needed to read its response."""
+    """An encoded request, and what is needed to read its response.
+
+    Attributes:
+        time_keys: The keys that are times, which the encoded request has as integers.
+        omitted: The columns of `rows` that cannot be join keys, each with the error to raise if the
+            lookup needs it.
+    """
 
     encoded: bytes
     row_count: int
     matrix: Matrix | None
+    time_keys: set[str]
+    omitted: dict[str, InvalidArgument]
+
+    def decode_keys(self) -> dict[str, npt.NDArray[Any]]:
+        """Returns the values of each key that was sent, with one value for each row."""
+        request = messages.LookupRequest.FromString(self.encoded)
+        keys: dict[str, npt.NDArray[Any]] = {}
+        for column in [*request.shared, *request.rows]:
+            if column.strings or column.blobs:
+                values = np.fromiter(column.strings or column.blobs, object)
+            else:
+                dtype = "datetime64[us]" if column.name in self.time_keys else "<i8"
+                values = np.frombuffer(b"".join(column.ints), dtype)
+            keys[column.name] = np.resize(values, self.row_count)
+        return keys
 
 
 def new_lookup_request(
@@ -74,9 +96,11 @@ def new_lookup_request(
         encoded += messages.LookupRequest(token=token).SerializeToString()
     if shared is not None and type(shared) is not dict:
         require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
+    time_keys: set[str] = set()
+    omitted: dict[str, InvalidArgument] = {}
     if shared:
         for name, value in shared.items():
-            encoded += _encode_shared(name, value)
+            encoded += _encode_shared(name, value, time_keys)
     elif rows is None:
         raise InvalidArgument(
             "give the join keys: shared={key: value} for one entity, rows={key: [values]} for several",
@@ -84,8 +108,9 @@ def new_lookup_request(
             argument="rows",
         )
     # Without rows there is still the shared entity, whose features are one row for a model.
-    keys, row_count = (b"", 1) if rows is None else _encode_plain_rows(rows) or _encode_table(rows)
-    return LookupRequest(encoded + keys, row_count, matrix)
+    plain = (b"", 1) if rows is None else _encode_plain_rows(rows)
+    keys, row_count = plain or _encode_table(rows, shared or (), time_keys, omitted)
+    return LookupRequest(encoded + keys, row_count, matrix, time_keys, omitted)
 
 
 def _encode_options(
@@ -138,14 +163,14 @@ def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
     return messages.LookupRequest(**{field: [column]}).SerializeToString()[: -8 * count]  # type: ignore[arg-type]
 
 
-def _encode_shared(name: str, value: object) -> bytes:
+def _encode_shared(name: str, value: object, time_keys: set[str]) -> bytes:
     if type(value) is int and type(name) is str and -(2**63) <= value < 2**63:
         return _encode_column_prefix("shared", name, 1) + value.to_bytes(8, "little", signed=True)
     require_type("shared", name, str, "the names of join keys are strings")
     if type(value) is str:
         column = messages.KeyColumn(name=name, strings=[value])
     elif is_scalar(value):
-        column = encode_key(name, from_objects([value]), f"shared[{name!r}]")
+        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", time_keys)
     else:
         raise InvalidArgument(
             f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
@@ -179,10 +204,34 @@ def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
     return None
 
 
-def _encode_table(rows: object) -> tuple[bytes, int]:
+def _encode_table(
+    rows: object, shared: Collection[str], time_keys: set[str], omitted: dict[str, InvalidArgument]
+) -> tuple[bytes, int]:
+    """Encodes the columns that can be join keys, and adds the others to `omitted`.
+
+    A frame of candidates often has more columns, such as scores. Only the gateway knows which it needs.
+    """
     table = read_table(rows, "rows")
-    columns = [encode_key(name, column, f"rows[{name!r}]") for name, column in table.columns.items()]
+    columns: list[messages.KeyColumn] = []
+    for name, column in table.columns.items():
+        try:
+            columns.append(_encode_key(name, column, f"rows[{name!r}]", time_keys))
+        except InvalidArgument as error:
+            # The gateway would use the shared value for all rows.
+            if name in shared:
+                raise
+            omitted[name] = error
+    if omitted and not columns:
+        raise next(iter(omitted.values()))
     return messages.LookupRequest(rows=columns).SerializeToString(), table.row_count if columns else 1
+
+
+def _encode_key(name: str, column: TableColumn, argument: str, time_keys: set[str]) -> messages.KeyColumn:
+    """Encodes a key, and adds its name to `time_keys` if it has times."""
+    encoded = encode_key(name, column, argument)
+    if infer_key_type(column.values) == "timestamp":
+        time_keys.add(name)
+    return encoded
 
 
 def check_token(token: object) -> None:

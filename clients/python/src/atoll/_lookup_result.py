@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -14,7 +13,9 @@ import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
-from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureType
+from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType
+from ._frames import ColumnNames, new_arrow_table, new_pandas_frame, new_polars_frame, rename_columns
+from ._lookup_request import LookupRequest
 from ._tables import Mask
 from .errors import Error, InvalidArgument, NotFound, require_type
 
@@ -35,6 +36,9 @@ _NUMERIC_FIELDS = {
 # The types of the numbers in a matrix response.
 _MATRIX_TYPES = {"float32": np.dtype("<f4"), "float64": np.dtype("<f8")}
 
+# The numbers of the types whose values are all exact as float32.
+_FITS_FLOAT32 = {TYPE_NUMBERS[name] for name in ("bool", "int8", "float16", "float32")}
+
 # The first byte of the encoded field `LookupResponse.matrix`.
 _MATRIX_FIELD = b"\x62"
 
@@ -51,40 +55,6 @@ class Status(IntEnum):
     """The value is older than the ttl of its view."""
     UNAVAILABLE = 5
     """The value could not be read now."""
-
-
-class FeatureColumn:
-    """One feature: its type, and its values for all rows or one value that all rows share."""
-
-    def __init__(
-        self,
-        name: str,
-        feature_type: FeatureType,
-        values: npt.NDArray[Any],
-        missing: Mask | None,
-        is_shared: bool,
-    ) -> None:
-        self.name = name
-        self.type = feature_type
-        self.values = values
-        self.missing = missing
-        self.is_shared = is_shared
-
-    @property
-    def width(self) -> int:
-        """The number of columns in the matrix."""
-        return self.type.dimension or 1
-
-    @property
-    def is_numeric(self) -> bool:
-        return not self.type.is_list and self.type.element not in ("string", "bytes", "timestamp")
-
-    def expand(self, row_count: int) -> tuple[npt.NDArray[Any], Mask | None]:
-        """Returns the values and the mask of missing ones, with one entry for each row."""
-        if not self.is_shared:
-            return self.values, self.missing
-        missing = None if self.missing is None else np.repeat(self.missing, row_count)
-        return np.repeat(self.values, row_count, axis=0), missing
 
 
 @dataclass
@@ -114,12 +84,13 @@ class LookupResult:
         row_count: The number of rows; 1 if the lookup had only a shared entity.
     """
 
-    def __init__(self, encoded: bytes, row_count: int, matrix_type: str | None = None) -> None:
+    def __init__(self, encoded: bytes, request: LookupRequest) -> None:
         self._encoded = encoded
-        self._matrix_type = matrix_type
+        self._request = request
+        self._matrix_type = request.matrix
         self._added: dict[str, FeatureColumn] = {}
         self._decoded: dict[int, FeatureColumn] = {}
-        self.row_count = row_count
+        self.row_count = request.row_count
 
     @property
     def stale(self) -> bool:
@@ -173,7 +144,8 @@ class LookupResult:
         """Returns one feature for all rows, for example `result["item_sales:units_24h"]`.
 
         The array has the feature's type; vectors have shape (rows, elements). If a value is missing,
-        numbers become float64 with NaN, datetimes have NaT, and other types None.
+        numbers become float64 with NaN, datetimes have NaT, and other types None. `values` and the
+        frames have types that do not depend on the values, and keep integers above 2^53 exact.
         """
         column = self._column(feature)
         values, missing = column.expand(self.row_count)
@@ -226,7 +198,7 @@ class LookupResult:
             times = self._response.times[column.times - 1].micros
             result[:, index] = np.frombuffer(b"".join(times), "<i8")
         times = result.view("datetime64[us]")
-        times[result == 0] = np.datetime64("NaT")
+        times[result == 0] = np.datetime64("NaT", "us")
         return times
 
     def with_features(self, **functions: Callable[[LookupResult], npt.ArrayLike]) -> LookupResult:
@@ -238,7 +210,7 @@ class LookupResult:
 
         The new columns follow the others and can be used in all conversions.
         """
-        result = LookupResult(self._encoded, self.row_count, self._matrix_type)
+        result = LookupResult(self._encoded, self._request)
         result._added = dict(self._added)
         result.columns = list(self.columns)
         for name, function in functions.items():
@@ -263,7 +235,7 @@ class LookupResult:
 
     def to_numpy(
         self,
-        dtype: npt.DTypeLike = "float32",
+        dtype: npt.DTypeLike | None = None,
         *,
         columns: list[str] | None = None,
         missing: float = float("nan"),
@@ -273,29 +245,25 @@ class LookupResult:
         A vector feature takes as many columns as it has elements; `matrix_columns` names them all.
         Booleans are 0 and 1.
 
+        float32 has about 7 digits: it rounds a price such as 19.99, and integers above 16,777,216. It is
+        safe if the model was trained on float32 or converts its input to it, as XGBoost, CatBoost and
+        random forests do. Other models, such as `HistGradientBoostingClassifier`, may then predict
+        differently than in training. float64 is exact for all floats, and for integers up to 2^53.
+
         Args:
-            dtype: "float32", "float64" or "float16". float32 is exact for integers up to 16,777,216.
+            dtype: "float64", "float32" or "float16". Default: the `matrix` type of the lookup. Without
+                one, float64 if a column is float64, int32 or int64, and else float32.
             columns: Only these features, in this order. By default all.
             missing: The number for missing values.
 
         Raises:
-            InvalidArgument: A feature is not numeric.
+            InvalidArgument: A feature is not numeric, or `dtype` is float64 although the lookup has
+                rounded the values with `matrix="float32"`.
         """
-        try:
-            target = np.dtype(dtype)
-        except TypeError:
-            raise InvalidArgument(
-                f'dtype is {dtype!r}; use "float32" or "float64"', argument="dtype"
-            ) from None
         if isinstance(columns, str):
             raise InvalidArgument(f'columns is a string; give a list: ["{columns}"]', argument="columns")
         require_type("missing", missing, (int, float, np.number), "give a number")
-        if target.kind != "f":
-            raise InvalidArgument(
-                f'dtype {target} has no NaN for missing values; use "float32" or "float64", or'
-                " to_pandas() for exact integers",
-                argument="dtype",
-            )
+        target = self._select_dtype(dtype, columns)
         # Any other number for missing values must not replace a NaN that was written.
         numbers = self._matrix
         if numbers is not None and columns is None and not self._added and missing != missing:
@@ -320,6 +288,39 @@ class LookupResult:
             if mask is not None:
                 part[mask] = missing
         return matrix
+
+    def _select_dtype(self, dtype: npt.DTypeLike | None, names: list[str] | None) -> np.dtype[Any]:
+        """Returns the type of a matrix. It depends on the types of the features, not on their values."""
+        if dtype is None:
+            if self._matrix_type:
+                return _MATRIX_TYPES[self._matrix_type]
+            has_added = any(names is None or name in names for name in self._added)
+            return np.dtype("float64" if has_added or self._find_wide_feature(names) else "float32")
+        try:
+            target = np.dtype(dtype)
+        except TypeError:
+            raise InvalidArgument(
+                f'dtype is {dtype!r}; use "float32" or "float64"', argument="dtype"
+            ) from None
+        if target.kind != "f":
+            raise InvalidArgument(
+                f'dtype {target} has no NaN for missing values; use "float32" or "float64", or'
+                " to_pandas() for exact integers",
+                argument="dtype",
+            )
+        if self._matrix_type == "float32" and target.itemsize > 4:
+            if rounded := self._find_wide_feature(names):
+                raise InvalidArgument(
+                    f'dtype is {target}, but the lookup has rounded {rounded} with matrix="float32"; use'
+                    ' lookup(…, matrix="float64")',
+                    argument="dtype",
+                )
+        return target
+
+    def _find_wide_feature(self, names: list[str] | None) -> str | None:
+        """Returns the first of these features, or of all, whose type does not fit into float32."""
+        wide = (column.feature for column in self._response.columns if column.type not in _FITS_FLOAT32)
+        return next((name for name in wide if names is None or name in names), None)
 
     def _lay_out(self, names: list[str]) -> _MatrixLayout:
         """Groups the columns of a matrix, so that numpy copies each group in one step."""
@@ -377,80 +378,29 @@ class LookupResult:
 
     def to_arrow(self) -> pyarrow.Table:
         """Returns an Arrow table with the exact types; missing values are null."""
-        _require_package("pyarrow")
-        import pyarrow as pa
+        return new_arrow_table([self._column(name) for name in self.columns], self.row_count)
 
-        element_types = {
-            "bool": pa.bool_(),
-            "string": pa.string(),
-            "bytes": pa.binary(),
-            "timestamp": pa.timestamp("us", tz="UTC"),
-        }
-        arrays = []
-        for name in self.columns:
-            column = self._column(name)
-            element = element_types.get(column.type.element)
-            element = element or pa.from_numpy_dtype(np.dtype(column.type.element))
-            values, missing = column.expand(self.row_count)
-            if column.type.dimension:
-                arrow_type = pa.list_(element, column.type.dimension)
-            else:
-                arrow_type = pa.list_(element) if column.type.is_list else element
-            items: Any = values if values.ndim == 1 else list(values)
-            arrays.append(pa.array(items, arrow_type, mask=missing, from_pandas=False))
-        return pa.table(arrays, names=self.columns)
-
-    def to_pandas(self) -> pandas.DataFrame:
+    def to_pandas(self, *, names: ColumnNames = "view:feature", keys: bool = False) -> pandas.DataFrame:
         """Returns a DataFrame with one column for each feature.
 
-        Integers and booleans with missing values have the types "Int64", "Int32" and "boolean", which
-        keep them exact. Timestamps are in UTC. Missing floats are NaN.
-        """
-        _require_package("pandas")
-        import pandas as pd
+        Integers and booleans have the types "Int64", "Int32" and "boolean", which keep them exact if
+        values are missing. Timestamps are in UTC. Missing floats are NaN.
 
-        series: dict[str, Any] = {}
-        for name in self.columns:
-            column = self._column(name)
-            values, missing = column.expand(self.row_count)
-            has_missing = missing is not None and bool(missing.any())
-            if values.ndim == 2:
-                items = pd.Series(list(values), dtype=object)
-                series[name] = items.mask(missing, None) if has_missing else items
-            elif has_missing and values.dtype.kind == "i":
-                series[name] = pd.array(values, dtype=f"Int{values.dtype.itemsize * 8}")
-                series[name][missing] = pd.NA
-            elif has_missing and values.dtype.kind == "b":
-                series[name] = pd.array(values, dtype="boolean")
-                series[name][missing] = pd.NA
-            elif values.dtype.kind == "M":
-                series[name] = pd.Series(self[name]).dt.tz_localize("UTC")
-            else:
-                series[name] = self[name]
-        return pd.DataFrame(series, index=pd.RangeIndex(self.row_count))
+        Args:
+            names: The form of the column names: "view:feature", "view__feature" as in Feast, or
+                "feature". LightGBM refuses the first.
+            keys: Whether the keys in `shared` and `rows` of the lookup precede the features.
+
+        Raises:
+            InvalidArgument: Two columns would have the same name.
+        """
+        key_values = self._request.decode_keys() if keys else {}
+        columns = rename_columns([self._column(name) for name in self.columns], names, key_values)
+        return new_pandas_frame(key_values, columns, self.row_count)
 
     def to_polars(self) -> polars.DataFrame:
         """Returns a DataFrame with the exact types; missing values are null."""
-        _require_package("polars")
-        import polars as pl
-
-        series = []
-        for name in self.columns:
-            column = self._column(name)
-            values, missing = column.expand(self.row_count)
-            if values.dtype.kind == "M":
-                item = pl.Series(name, values).dt.replace_time_zone("UTC")
-            elif values.dtype.kind == "O":
-                element = {"string": pl.String(), "bytes": pl.Binary()}.get(column.type.element)
-                kind = pl.List(element) if element and column.type.is_list else element
-                item = pl.Series(name, values.tolist(), dtype=kind)
-            else:
-                item = pl.Series(name, values)
-            if missing is not None and missing.any():
-                nulls = pl.Series(name, [None] * self.row_count, dtype=item.dtype)
-                item = item.zip_with(pl.Series(~missing), nulls)
-            series.append(item)
-        return pl.DataFrame(series)
+        return new_polars_frame([self._column(name) for name in self.columns], self.row_count)
 
     @cached_property
     def _response(self) -> messages.LookupResponse:
@@ -552,13 +502,6 @@ def _read_leading_matrix(response: bytes) -> memoryview | None:
         end += 1
         if byte < 0x80:
             return memoryview(response)[end : end + length]
-
-
-def _require_package(name: str) -> None:
-    try:
-        importlib.import_module(name)
-    except ImportError as error:
-        raise Error(f"cannot import {name} ({error}); install it: pip install {name}") from error
 
 
 def _as_slice(positions: list[int]) -> list[int] | slice:

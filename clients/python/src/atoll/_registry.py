@@ -5,17 +5,31 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from . import _messages as messages
-from .errors import InvalidArgument, require_type
+from .errors import InvalidArgument, describe, require_type
 
 SUFFIXES = {".yaml", ".yml", ".json"}
 # The path of a schema file in the definition of a source.
-SCHEMA_FILE = re.compile(r"""\bschema:\s*["']?([^\s"',}]+\.(?:avsc|proto))""")
+SCHEMA_FILE = re.compile(r"""\b(?:key_)?schema["']?:\s*["']?([^\s"',}]+\.(?:avsc|proto))(?![^\s"',}])""")
+
+# The name of the file in which a dict is sent, and a position in it as errors of the registry have it.
+DICT_FILE = "definitions"
+DICT_POSITION = re.compile(rf"\b{DICT_FILE}:(\d+):\d+(: \w+(?:\[\d+\]|\.\w+)*(?=: ))?")
+
+DURATION_UNITS = {
+    "d": timedelta(days=1),
+    "h": timedelta(hours=1),
+    "m": timedelta(minutes=1),
+    "s": timedelta(seconds=1),
+    "ms": timedelta(milliseconds=1),
+    "us": timedelta(microseconds=1),
+}
 
 Paths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]] | Mapping[str, Any]
 
@@ -76,8 +90,8 @@ class Definitions:
     Attributes:
         revision: The revision that they are from. Give it to `apply` as `expect_revision` if you apply
             changed definitions.
-        content: A dict with the keys of a definition file: `project`, `entities`, `views` and
-            `services`.
+        content: A dict with the keys of a definition file: `project`, `entities`, `sources`, `views`
+            and `services`.
     """
 
     revision: int
@@ -112,12 +126,7 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
         InvalidArgument: A path does not exist, or there is no definition file.
     """
     if isinstance(paths, Mapping):
-        try:
-            return [messages.DefinitionFile(name="definitions", text=json.dumps(paths))]
-        except TypeError as error:
-            raise InvalidArgument(
-                f"paths: {error}; use only dicts, lists, strings and numbers", argument="paths"
-            ) from error
+        return _with_schema_files({Path(DICT_FILE): _to_json(paths)})
     advice = "give files or folders, or a dict with the content of a file"
     roots = [paths] if isinstance(paths, str) or not isinstance(paths, Iterable) else list(paths)
     for root in roots:
@@ -139,12 +148,65 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
             f"{', '.join(map(str, roots))} has no definition files (*.yaml, *.yml, *.json)",
             argument="paths",
         )
-    texts = {path: _read_text(path) for path in files}
-    # Sources name the files of their schemas, which nodes cannot read.
-    for path, text in list(texts.items()):
+    return _with_schema_files({path: _read_text(path) for path in files})
+
+
+def _with_schema_files(texts: dict[Path, str]) -> list[messages.DefinitionFile]:
+    """Adds the files that sources name as their schemas, which nodes cannot read."""
+    files = {str(path): text for path, text in texts.items()}
+    for path, text in texts.items():
         for schema in SCHEMA_FILE.findall(text):
-            texts[path.parent / schema] = _read_text(path.parent / schema)
-    return [messages.DefinitionFile(name=str(path), text=text) for path, text in texts.items()]
+            # The registry looks for exactly this name, so a "./" in it must remain.
+            files[os.path.join(os.path.dirname(path), schema)] = _read_text(path.parent / schema)
+    return [messages.DefinitionFile(name=name, text=text) for name, text in files.items()]
+
+
+def _to_json(definitions: object) -> str:
+    """Returns JSON with a line for each value, so that the number of a line names a place."""
+    try:
+        return json.dumps(definitions, indent=1, default=_to_json_value)
+    except TypeError as error:
+        raise InvalidArgument(
+            f"paths: {error}; use only dicts, lists, strings, numbers and timedeltas", argument="paths"
+        ) from error
+
+
+def _to_json_value(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, timedelta):
+        return next(f"{value // unit}{name}" for name, unit in DURATION_UNITS.items() if not value % unit)
+    raise TypeError(f"the definitions contain {describe(value)}")
+
+
+def name_places(paths: Paths, message: str) -> str:
+    """Replaces positions in the JSON of a dict, which the caller never sees, by places: `views[0].tags`."""
+    if not isinstance(paths, Mapping):
+        return message
+    places = dict(enumerate(_list_places(paths, ""), 1))
+
+    def replace(match: re.Match[str]) -> str:
+        place = places.get(int(match[1])) or DICT_FILE
+        named = (match[2] or "").removeprefix(": ")
+        # Some errors name their place themselves.
+        return named if named and place.startswith(named) else place + (match[2] or "")
+
+    return DICT_POSITION.sub(replace, message)
+
+
+def _list_places(value: object, place: str) -> Iterator[str]:
+    """Yields the place of each line that `_to_json` writes for a value."""
+    yield place
+    if isinstance(value, Mapping):
+        children = [(f"{place}.{key}" if place else str(key), item) for key, item in value.items()]
+    elif isinstance(value, (list, tuple)):
+        children = [(f"{place}[{index}]", item) for index, item in enumerate(value)]
+    else:
+        return
+    for name, item in children:
+        yield from _list_places(item, name)
+    if children:
+        yield place
 
 
 def _read_text(path: Path) -> str:
@@ -157,8 +219,8 @@ def _read_text(path: Path) -> str:
 
 
 def new_definitions(project: str, response: messages.ListResponse) -> Definitions:
-    content: dict[str, Any] = {"project": project, "entities": [], "views": [], "services": []}
-    keys = {"entity": "entities", "view": "views", "service": "services"}
+    keys = {"entity": "entities", "source": "sources", "view": "views", "service": "services"}
+    content: dict[str, Any] = {"project": project} | {key: [] for key in keys.values()}
     for item in response.objects:
         content[keys[item.object]].append(json.loads(item.definition))
     return Definitions(response.revision, content)
