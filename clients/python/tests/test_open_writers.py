@@ -8,7 +8,7 @@ import pytest
 import atoll
 
 START = """
-import atexit, multiprocessing, sys, threading, atoll
+import atexit, itertools, multiprocessing, sys, threading, atoll
 
 def write(feature="level"):
     writer = atoll.Client(sys.argv[1], project="lab").writer("profile", max_delay=3_600)
@@ -48,8 +48,8 @@ def test_program_ends_while_a_daemon_thread_writes(address: str) -> None:
     script = """
 writer = write()
 def produce():
-    while True:
-        writer.write({"user_id": 43_999, "level": 1})
+    for user_id in itertools.count(10**9):
+        writer.write({"user_id": user_id, "level": 1})
 threading.Thread(target=produce, daemon=True).start()
 """
     assert "did not write" not in run_script(address, script, 43_000)

@@ -159,8 +159,10 @@ class Writer:
             row: The join keys and any features; features that are left out keep their values.
         """
         self._check_process()
-        if self._is_closed:
-            raise Error("the writer is closed; create a new one")
+        # While a flush waits for room in the queue, new rows wait here and do not take that room.
+        with self._queue_lock:
+            if self._is_closed:
+                raise Error("the writer is closed; create a new one")
         self.result._check(row)
         self._queue.put(_copy_row(row))
 
