@@ -105,6 +105,8 @@ pub struct GatewayFeature {
     pub name: Name,
     /// The encoded default value.
     pub default: Option<Vec<u8>>,
+    /// Whether the default replaces a null too.
+    pub has_default_for_null: bool,
     /// Whether `*` omits the feature.
     pub is_deprecated: bool,
 }

@@ -309,6 +309,11 @@ fn print_summary(
             "accepted {}, superseded {}, rejected {} in {seconds:.1} s ({rate:.0} rows/s)",
             counts.accepted, counts.superseded, counts.rejected
         );
+        if counts.superseded > 0 && counts.superseded == counts.accepted {
+            text.push_str(
+                "\nthe view has newer values or deletions than each row of the file; to replace them, give the rows a later event time",
+            );
+        }
         if summary.resumed_rows > 0 {
             text.push_str(&format!(
                 "\n{} rows were loaded by an earlier run",

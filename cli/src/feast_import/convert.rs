@@ -292,6 +292,19 @@ impl Conversion {
 
     fn convert_service(&mut self, service: &ServiceSpec) {
         let object = format!("feature service {:?}", service.name);
+        if let Some(part) = service.features.iter().find(|part| {
+            let mut roles = service
+                .features
+                .iter()
+                .filter(|other| other.view == part.view);
+            part.join_key_map.iter().any(|(from, to)| from != to)
+                || roles.any(|other| other.alias != part.alias)
+        }) {
+            return self.names.note(format!(
+                "{object} was not imported: it reads {:?} with a join key map or under several names",
+                part.view
+            ));
+        }
         let mut references = Vec::new();
         for part in &service.features {
             references.extend(self.convert_references(&object, part));
@@ -321,10 +334,9 @@ impl Conversion {
             ));
             return Vec::new();
         };
-        let is_renamed = !part.alias.is_empty() && part.alias != part.view;
-        if is_renamed || !part.join_key_map.is_empty() {
+        if !part.alias.is_empty() && part.alias != part.view {
             self.names.note(format!(
-                "{object}: {:?} keeps its own name and keys; aliases and join key maps are not supported",
+                "{object}: {:?} keeps its own name; aliases are not supported",
                 part.view
             ));
         }

@@ -71,3 +71,26 @@ fn lookup_that_uses_no_key_of_its_rows_is_refused() {
     });
     node.expect_refusal("/v1/lookup", &body, 400, "INVALID_REQUEST", &["similar_id"]);
 }
+
+#[test]
+fn default_replaces_a_null_only_on_request() {
+    let node = SingleNode::start();
+    let define = |settings: &str| {
+        FIRST.replace(
+            "int64 }] }]\nservices",
+            &format!("int64, {settings} }}] }}]\nservices"),
+        )
+    };
+    node.apply(&define("default: 3"));
+    let row = json!({ "project": "lab", "view": "stock", "rows": [{ "id": 1, "units": null }] });
+    node.post_ok("/v1/write", &row);
+    assert_eq!(read_live(&node), Json::Null);
+
+    node.apply(&define("default: 3, default_for_null: true"));
+    assert_eq!(read_live(&node), 3);
+    assert_eq!(
+        node.row("stock", 1)["units"][0],
+        Json::Null,
+        "without defaults"
+    );
+}

@@ -102,6 +102,7 @@ fn new_view(
         .map(|(feature, id)| GatewayFeature {
             name: feature.name.clone(),
             default: source_view.default_of(id).map(|bytes| bytes.to_vec()),
+            has_default_for_null: feature.default_for_null,
             is_deprecated: feature.deprecated,
         });
     GatewayView {

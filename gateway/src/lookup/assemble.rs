@@ -347,8 +347,9 @@ impl ViewResolver<'_, '_> {
             }
             let mut is_all_present = true;
             for row in rows {
-                let result = self.resolve_cell(row, index, column, default);
-                statuses[row.row] = status_byte(result.status, default);
+                let result = self.resolve_cell(row, index, column);
+                let default = find_default_for(result.status, view, index, self.options);
+                statuses[row.row] = result.status as u8 + default.map_or(0, |_| DEFAULTED);
                 is_all_present &= result.status == ValueStatus::Present;
                 if let Some(time) = times.get_mut(row.row) {
                     *time = result.time;
@@ -376,7 +377,6 @@ impl ViewResolver<'_, '_> {
         row: &ResolvedRow,
         column_index: usize,
         column: &StagedColumn,
-        default: Option<&[u8]>,
     ) -> CellResult {
         let (node, staged_row, cells) = match &row.cells {
             ResolvedCells::Same(result) => return *result,
@@ -393,11 +393,9 @@ impl ViewResolver<'_, '_> {
                 staging.replace_value(staged_row, column, &word[..column.width]);
             }
             (ValueStatus::Present, None) => {}
-            (ValueStatus::NotFound | ValueStatus::OutsideMaxAge, _) => {
+            (status, _) => {
+                let default = find_default_for(status, self.view, column_index, self.options);
                 staging.replace_value(staged_row, column, default.unwrap_or_default());
-            }
-            (ValueStatus::NullValue | ValueStatus::Unavailable, _) => {
-                staging.replace_value(staged_row, column, &[]);
             }
         }
         result
@@ -425,13 +423,19 @@ fn find_default(view: &SelectedView, column: usize, options: LookupOptions) -> O
     default.filter(|_| options.include_defaults)
 }
 
-fn status_byte(status: ValueStatus, default: Option<&[u8]>) -> u8 {
-    match status {
-        ValueStatus::NotFound | ValueStatus::OutsideMaxAge if default.is_some() => {
-            status as u8 + DEFAULTED
-        }
-        _ => status as u8,
-    }
+/// Returns the default of a column, if it replaces a value with this status.
+fn find_default_for(
+    status: ValueStatus,
+    view: &SelectedView,
+    column: usize,
+    options: LookupOptions,
+) -> Option<&[u8]> {
+    let is_replaced = match status {
+        ValueStatus::NotFound | ValueStatus::OutsideMaxAge => true,
+        ValueStatus::NullValue => view.feature(column).has_default_for_null,
+        ValueStatus::Present | ValueStatus::Unavailable => false,
+    };
+    is_replaced.then(|| find_default(view, column, options))?
 }
 
 fn build_default_row(

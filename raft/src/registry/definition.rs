@@ -162,6 +162,9 @@ pub struct FeatureDefinition {
         skip_serializing_if = "Option::is_none"
     )]
     pub default: Option<Literal>,
+    /// Whether the default replaces a null too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_for_null: Option<bool>,
     /// How values that several regions wrote are combined; `latest` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::combine")]

@@ -187,6 +187,7 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
         name: feature.name.clone(),
         ty: feature.ty(),
         default: feature.default.clone(),
+        default_for_null: feature.default_for_null.then_some(true),
         combine: unless_default(&feature.combine, &Combine::Latest),
         deprecated: feature.deprecated.then_some(true),
         description: unless_default(&feature.description, &String::new()),

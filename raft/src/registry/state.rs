@@ -234,6 +234,9 @@ pub struct Feature {
     pub combine: Combine,
     /// The value that is served if nothing is stored.
     pub default: Option<Literal>,
+    /// Whether the default is served for a null too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub default_for_null: bool,
     /// Asks readers to stop using the feature.
     pub deprecated: bool,
     pub description: String,

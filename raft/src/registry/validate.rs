@@ -7,6 +7,7 @@ use super::{
         DefinitionFile, EntityDefinition, FeatureDefinition, ServiceDefinition, ViewDefinition,
         ViewResidency,
     },
+    literal::Literal,
     reference::FeatureReference,
     schema::{MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
@@ -352,6 +353,14 @@ impl DefinitionValidator {
             );
         }
         self.validate_description(&feature.description);
+        if feature.default_for_null == Some(true)
+            && matches!(feature.default, None | Some(Literal::Null))
+        {
+            self.add_error_at(
+                "default_for_null",
+                "the feature has no default; set one".to_owned(),
+            );
+        }
         let Some(default) = &feature.default else {
             return;
         };

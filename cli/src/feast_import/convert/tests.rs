@@ -199,7 +199,7 @@ fn notes_list_everything_that_was_not_imported() {
         "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients can use both",
         "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
         "feature view \"global\" was not imported: it has no entity, but every row needs a key",
-        "feature service \"model\": \"Clicks\" keeps its own name and keys; aliases and join key maps are not supported",
+        "feature service \"model\": \"Clicks\" keeps its own name; aliases are not supported",
         "feature service \"model\": \"map\" of \"Clicks\" was left out, because it was not imported",
         "feature service \"model\": \"global\" was left out, because it was not imported",
     ];
@@ -215,11 +215,7 @@ const NOTES: &[&str] = &[
     "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients can use both",
     "feature \"Count\" has the name \"count\" in Atoll; Feast's clients can use both",
     "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients can use both",
-    "feature service \"model\": \"Clicks\" keeps its own name and keys; aliases and join key maps are not supported",
-    "feature service \"model\": \"everywhere\" was left out, because it was not imported",
-    "feature service \"model\": \"more\" was left out, because it was not imported",
-    "feature service \"model\": \"pairs\" keeps its own name and keys; aliases and join key maps are not supported",
-    "feature service \"model\": \"profile\" of \"Clicks\" was left out, because it was not imported",
+    "feature service \"model\" was not imported: it reads \"pairs\" with a join key map or under several names",
     "feature service \"nothing\" was not imported: none of its features could be imported",
     "feature service \"nothing\": \"everywhere\" was left out, because it was not imported",
     "feature service \"nothing\": \"only_maps\" was left out, because it was not imported",
@@ -270,8 +266,21 @@ fn registry_with_unusual_objects_is_converted() {
         ],
     });
     assert_eq!(*clicks, expected);
-    let services = json!([
-        { "name": "model", "features": ["clicks:count", "pairs:together", "both:bought"], "add_columns": true },
-    ]);
-    assert_eq!(json["services"], services);
+    assert!(imported.definitions.services.is_empty());
+}
+
+#[test]
+fn service_with_a_view_in_two_roles_is_left_out() {
+    let mut registry = unsupported_objects();
+    let service = registry.feature_services[0].spec.as_mut().unwrap();
+    service.features[1].view = "Clicks".into();
+    let imported = convert(registry, "shop");
+    assert!(imported.definitions.services.is_empty());
+    assert!(
+        imported
+            .notes
+            .last()
+            .unwrap()
+            .ends_with("under several names")
+    );
 }

@@ -59,10 +59,11 @@ pub fn type_name(number: i32) -> String {
     name.to_owned()
 }
 
-/// Converts a view's ttl. Zero means no limit in Feast. A ttl below one second becomes one second.
+/// Converts a view's ttl. Zero means no limit in Feast, and so does more than the 100 years that Atoll
+/// accepts. A ttl below one second becomes one second.
 pub fn ttl(ttl: Option<&FeastDuration>) -> Option<String> {
     let ttl = ttl.filter(|ttl| ttl.seconds > 0 || ttl.nanos > 0)?;
-    let seconds = ttl.seconds.max(1);
+    let seconds = Some(ttl.seconds.max(1)).filter(|seconds| *seconds <= 100 * 365 * 86_400)?;
     Some(match (seconds % 86_400, seconds % 3_600) {
         (0, _) => format!("{}d", seconds / 86_400),
         (_, 0) => format!("{}h", seconds / 3_600),

@@ -1,6 +1,7 @@
 //! Tests of the rows that a batch of records writes.
 
 use super::*;
+use crate::ingest::{decoder::DecodedBatch, held_deletions::HeldDeletions};
 use gateway::write::writer::WriteRow;
 use proptest::prelude::*;
 use proto::{
@@ -179,6 +180,37 @@ fn deletion_and_its_row_are_one_change_unless_the_row_is_refused() {
     let last = Some(CellValue::Value(vec![3].into()));
     assert_eq!(values(&write_changes(&updates, &[]).0), [last, None, None]);
     assert!(!write_changes(&updates, &[2, 3]).0.has_cells());
+}
+
+#[test]
+fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
+    let mut held = HeldDeletions::default();
+    // Reads a batch of one record, and returns the offsets that are written and the checkpoint's limit.
+    let mut read = |offset: usize, key, features: Vec<u16>, now_micros| {
+        let record = transport::source_topic::TopicRecord {
+            offset: offset as u64,
+            ..Default::default()
+        };
+        let change = RecordChange {
+            record: 0,
+            ..change(offset, key, &(5, features))
+        };
+        let mut batch = DecodedBatch {
+            changes: vec![change],
+            ..Default::default()
+        };
+        held.exchange(&[record], &mut batch, now_micros);
+        let offsets = batch
+            .changes
+            .iter()
+            .map(|change| change.row.row.position.unwrap().offset);
+        (offsets.collect::<Vec<_>>(), held.first_offset())
+    };
+    assert_eq!(read(0, 1, vec![], 0), (vec![], Some(0)));
+    assert_eq!(read(1, 2, vec![0], 10), (vec![1], Some(0)));
+    assert_eq!(read(2, 1, vec![0], 20), (vec![0, 2], None));
+    assert_eq!(read(3, 1, vec![], 30), (vec![], Some(3)));
+    assert_eq!(read(4, 2, vec![0], 2_000_000), (vec![3, 4], None));
 }
 
 #[test]

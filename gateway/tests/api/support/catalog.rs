@@ -95,6 +95,7 @@ pub fn view(
                 .default
                 .as_ref()
                 .map(|value| value.encode(feature.ty).unwrap()),
+            has_default_for_null: false,
             is_deprecated: false,
         })
         .collect();

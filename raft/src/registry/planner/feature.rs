@@ -172,6 +172,11 @@ impl PlanDraft {
             );
             feature.default = (default != Literal::Null).then_some(default);
         }
+        let present = feature.default_for_null;
+        feature.default_for_null =
+            self.resolve_setting(definition.default_for_null.as_ref(), &present, false);
+        let (from, to) = (present.to_string(), feature.default_for_null.to_string());
+        self.add_setting_change(project, label, "default_for_null", from, to);
     }
 
     /// The services that read a feature before the plan.
@@ -239,6 +244,7 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
             .default
             .clone()
             .filter(|default| *default != Literal::Null),
+        default_for_null: definition.default_for_null.unwrap_or_default(),
         deprecated: definition.deprecated.unwrap_or_default(),
         description: definition.description.clone().unwrap_or_default(),
     }
