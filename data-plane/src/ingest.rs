@@ -10,7 +10,7 @@ mod assignment;
 mod batch;
 mod connector;
 mod decoder;
-mod held_deletions;
+mod delayed_deletions;
 mod mapping_check;
 mod metrics;
 mod operator;

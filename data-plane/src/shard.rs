@@ -5,6 +5,7 @@ mod disk_schedule;
 mod disk_space;
 mod driver;
 mod event;
+mod event_time_limits;
 mod log_reads;
 mod log_retention;
 pub mod peer_messages;
@@ -27,9 +28,9 @@ pub use driver::{
 pub use event::{
     LinkReport, NodeReport, OutboxReport, PartWriteRequest, ShardDriverEvent, ShardReport,
 };
+pub(crate) use event_time_limits::{check_event_time, is_too_old};
 pub use peer_messages::PeerMessageBuffer;
 pub use pieces::PartWriteResponse;
-pub(crate) use prepare::{check_event_time, is_too_old};
 pub use recovery::{RecoveredShards, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};

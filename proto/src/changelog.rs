@@ -8,29 +8,12 @@
 use crate::{
     row::{Cell, Row},
     time::EventTime,
-    version::CellVersion,
+    version::{CellVersion, ChangelogPosition, DeletionMark},
 };
 use std::{cmp::Ordering, time::Duration};
 
 /// The smallest difference between two event times.
 const TICK: Duration = Duration::from_micros(1);
-
-/// The place of a change in its changelog.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChangelogPosition {
-    /// A hash that identifies the changelog. Offsets of different ones cannot be compared.
-    pub changelog: u64,
-    pub offset: u64,
-}
-
-/// What a row stores beside a deletion that came from a changelog.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DeletionMark {
-    pub position: ChangelogPosition,
-    /// The latest event time that a row had before it was raised above the deletion. All such rows are
-    /// stored with the same one, so this keeps their order.
-    pub newest_raised: EventTime,
-}
 
 /// Dates a change so that merging it into `stored` follows the order of the changelog. `change` has
 /// cells, a deletion, or a deletion and the cells that follow it, all with `version`. `position` is that

@@ -4,13 +4,12 @@
 //! repair.
 
 use crate::{
-    changelog::DeletionMark,
     hlc::Hlc,
     id::{FeatureId, RegionId},
     schema::RowSchema,
     time::EventTime,
     value,
-    version::CellVersion,
+    version::{CellVersion, DeletionMark},
 };
 use bytes::Bytes;
 use smallvec::SmallVec;

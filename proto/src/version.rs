@@ -29,6 +29,23 @@ pub struct CellVersion {
     pub origin: RegionId,
 }
 
+/// The place of a change in its changelog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChangelogPosition {
+    /// A hash that identifies the changelog. Offsets of different ones cannot be compared.
+    pub changelog: u64,
+    pub offset: u64,
+}
+
+/// What a row stores beside a deletion that came from a changelog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeletionMark {
+    pub position: ChangelogPosition,
+    /// The latest event time that a row had before it was raised above the deletion. All such rows are
+    /// stored with the same one, so this keeps their order.
+    pub newest_raised: EventTime,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -44,7 +44,7 @@ pub use command::{
 pub use definition::DefinitionFile;
 pub use plan::{OmittedObjects, RegistryChange, RegistryPlan};
 pub use state::Registry;
-pub use yaml::{DefinitionError, locate_object, parse_yaml};
+pub use yaml::{DefinitionError, locate_object, parse_yaml, parse_yaml_for};
 
 #[cfg(test)]
 mod tests;

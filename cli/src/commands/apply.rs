@@ -11,6 +11,7 @@ use anyhow::bail;
 use clap::Args;
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use gateway::registry::json;
+use proto::name::Name;
 use std::{
     io::{self, IsTerminal as _, Write as _},
     path::PathBuf,
@@ -23,6 +24,10 @@ pub struct ApplyArguments {
     /// Definition files, or folders with definition files
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
+
+    /// The project of files that name none; files that name another one are refused
+    #[arg(long)]
+    pub project: Option<Name>,
 
     /// Do not ask for confirmation
     #[arg(short, long)]
@@ -45,9 +50,14 @@ pub struct ApplyArguments {
 }
 
 pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow::Result<()> {
-    let files = definition_files::read(&arguments.files)?;
+    let files = definition_files::read(&arguments.files, arguments.project.as_ref())?;
     let request = PlanRequest {
         files: files.clone(),
+        project: arguments
+            .project
+            .as_ref()
+            .map(Name::to_string)
+            .unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };
@@ -81,6 +91,11 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     // The registry refuses this request if definitions have changed since the plan was shown.
     let request = ApplyRequest {
         files,
+        project: arguments
+            .project
+            .as_ref()
+            .map(Name::to_string)
+            .unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: Some(planned.base_revision),
         break_readers: arguments.break_readers,

@@ -3,8 +3,9 @@
 
 use super::exit_status::UsageError;
 use anyhow::Context as _;
+use proto::name::Name;
 use raft::registry::{
-    parse_yaml,
+    parse_yaml_for,
     source::{is_schema_path, schema_file_name},
 };
 use std::{
@@ -15,9 +16,12 @@ use std::{
 use wire::v1::DefinitionFile;
 
 /// Reads the files. Those of a folder are sorted by name. Schema files stand at the end.
-pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
+pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<DefinitionFile>> {
     let mut files = read_definitions(paths)?;
-    let schemas: BTreeSet<String> = files.iter().flat_map(schema_files).collect();
+    let schemas: BTreeSet<String> = files
+        .iter()
+        .flat_map(|file| schema_files(file, project))
+        .collect();
     for name in schemas {
         files.push(read_one(Path::new(&name))?);
     }
@@ -25,8 +29,8 @@ pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
 }
 
 /// The schema files that the sources of a file name. The registry reports a file that is not valid.
-fn schema_files(file: &DefinitionFile) -> Vec<String> {
-    let definitions = parse_yaml(&file.name, &file.text).unwrap_or_default();
+fn schema_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
+    let definitions = parse_yaml_for(&file.name, &file.text, project).unwrap_or_default();
     let sources = definitions.into_iter().flat_map(|file| file.sources);
     let schemas = sources
         .flat_map(|source| [source.schema, source.key_schema])
@@ -97,7 +101,7 @@ mod tests {
         ] {
             fs::write(folder.path().join(name), text).unwrap();
         }
-        let files = read(&[folder.path().to_owned()]).unwrap();
+        let files = read(&[folder.path().to_owned()], None).unwrap();
         let texts: Vec<&str> = files.iter().map(|file| file.text.as_str()).collect();
         assert_eq!(texts, ["a", "b", "c"]);
     }
@@ -110,7 +114,7 @@ mod tests {
         fs::write(folder.path().join("shop.yaml"), definitions).unwrap();
         fs::create_dir(folder.path().join("schemas")).unwrap();
         fs::write(folder.path().join("schemas/click.avsc"), "\"long\"").unwrap();
-        let files = read(&[folder.path().join("shop.yaml")]).unwrap();
+        let files = read(&[folder.path().join("shop.yaml")], None).unwrap();
         assert_eq!(files.len(), 2);
         assert!(files[1].name.ends_with("/schemas/click.avsc"));
         assert_eq!(files[1].text, "\"long\"");
@@ -119,10 +123,10 @@ mod tests {
     #[test]
     fn missing_file_is_named_in_the_error() {
         let missing = PathBuf::from("no-such-file.yaml");
-        let message = read(&[missing]).unwrap_err().to_string();
+        let message = read(&[missing], None).unwrap_err().to_string();
         assert_eq!(message, "cannot read no-such-file.yaml");
         let folder = tempfile::tempdir().unwrap();
-        let error = read(&[folder.path().to_owned()]).unwrap_err();
+        let error = read(&[folder.path().to_owned()], None).unwrap_err();
         assert!(error.is::<UsageError>());
     }
 }

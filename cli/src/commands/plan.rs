@@ -9,6 +9,7 @@ use anyhow::bail;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::registry::json;
+use proto::name::Name;
 use raft::registry::plan::shorten_list;
 use std::path::PathBuf;
 use wire::v1::{Change, ChangeAction, PlanError, PlanRequest, PlanResponse, SourceMapping};
@@ -19,6 +20,10 @@ pub struct PlanArguments {
     /// Definition files, or folders with definition files
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
+
+    /// The project of files that name none; files that name another one are refused
+    #[arg(long)]
+    pub project: Option<Name>,
 
     /// Remove objects that the files of their project neither contain nor need
     #[arg(long)]
@@ -39,7 +44,12 @@ pub struct PlanArguments {
 /// Prints the planned changes. Fails if any of them is refused.
 pub async fn run(context: &CommandContext, arguments: PlanArguments) -> anyhow::Result<()> {
     let request = PlanRequest {
-        files: definition_files::read(&arguments.files)?,
+        files: definition_files::read(&arguments.files, arguments.project.as_ref())?,
+        project: arguments
+            .project
+            .as_ref()
+            .map(Name::to_string)
+            .unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };

@@ -94,3 +94,29 @@ fn default_replaces_a_null_only_on_request() {
         "without defaults"
     );
 }
+
+#[test]
+fn file_without_a_project_serves_several_and_one_with_a_project_only_that() {
+    let node = SingleNode::start();
+    let apply = |text: &str, project| {
+        let file = node.write_file("stock.yaml", text);
+        node.atoll(&[
+            "apply",
+            "--yes",
+            "--project",
+            project,
+            file.to_str().unwrap(),
+        ])
+    };
+    let refused = apply(FIRST, "trial");
+    assert!(
+        refused.stderr.contains("the file is for project lab"),
+        "{}",
+        refused.stderr
+    );
+    for project in ["trial", "lab"] {
+        apply(&FIRST.replace("project: lab", ""), project).expect_success();
+        let body = json!({ "project": project, "service": "live", "rows": { "id": [1] } });
+        node.post_ok("/v1/lookup", &body);
+    }
+}

@@ -45,6 +45,15 @@ def test_durations_can_be_timedeltas(address: str) -> None:
         assert client.plan(client.definitions().content).changes == []
 
 
+def test_client_changes_only_its_own_project(address: str) -> None:
+    with atoll.Client(address, project="trial") as client:
+        for call in (client.plan, client.apply):
+            with pytest.raises(atoll.InvalidArgument, match="the file is for project dicts"):
+                call(define())
+        client.apply({key: value for key, value in define().items() if key != "project"})
+        assert client.definitions().content["project"] == "trial"
+
+
 def test_definitions_include_sources() -> None:
     source = {"name": "clicks", "topic": "web-clicks"}
     listed = messages.RegistryObject(object="source", name="clicks", definition=json.dumps(source))

@@ -15,10 +15,9 @@ use gateway::write::{
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     cell_list::CellList,
-    changelog::ChangelogPosition,
     id::ViewId,
     reason::{ErrorReason, RequestError},
-    version::OrderBy,
+    version::{ChangelogPosition, OrderBy},
 };
 use serde::{Deserialize, Serialize};
 use std::{

@@ -17,14 +17,13 @@ use ingest::{
 use parking_lot::RwLock;
 use proto::{
     cell_list::CellListBuilder,
-    changelog::ChangelogPosition,
     hlc::Hlc,
     id::{SchemaVersion, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
-    version::OrderBy,
+    version::{ChangelogPosition, OrderBy},
 };
 use raft::registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
 use std::{

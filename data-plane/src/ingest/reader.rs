@@ -11,7 +11,7 @@ use super::{
         RecordRefusal, RecordResult, UnservedRows,
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
-    held_deletions::{DeletionExchange, HeldDeletions},
+    delayed_deletions::{DelayedDeletions, DeletionExchange},
     progress::{LastRefusal, PartitionProblem, SourceObservations, SourceProgress},
 };
 use bytes::Bytes;
@@ -99,12 +99,12 @@ struct ReadPosition {
     stream: Option<Box<dyn PartitionStream>>,
     /// Whether the stream has reported the end of the partition, and no record since.
     is_at_end: bool,
-    held: HeldDeletions,
+    delayed: DelayedDeletions,
 }
 
 /// Records that are decoded and not written yet.
 struct PendingBatch {
-    /// Empty if only held deletions are written.
+    /// Empty if only delayed deletions are written.
     records: Arc<Vec<TopicRecord>>,
     decoded: DecodedBatch,
     deletions: DeletionExchange,
@@ -138,7 +138,7 @@ impl PartitionReader {
             offset: self.start,
             stream: None,
             is_at_end: false,
-            held: HeldDeletions::default(),
+            delayed: DelayedDeletions::default(),
         };
         let mut rejections = ConsecutiveRejections::default();
         let mut checked_revision = None;
@@ -179,11 +179,11 @@ impl PartitionReader {
         source.is_some_and(|source| plan_source(&catalog, source) == *self.plan)
     }
 
-    /// Reads and decodes the next records, or waits until a held deletion is due. Repeats what fails.
+    /// Reads and decodes the next records, or waits until a delayed deletion is due. Repeats what fails.
     async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
         let now = || self.environment.clock.now().monotonic_micros();
         let records = loop {
-            let deadline = position.held.deadline_micros();
+            let deadline = position.delayed.deadline_micros();
             if position.is_at_end && deadline.is_none() {
                 self.progress.reach_end(self.partition, &self.assignment);
             }
@@ -221,7 +221,7 @@ impl PartitionReader {
         let rows = rows.filter(|row| row.change.cells().is_some());
         PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
-            deletions: position.held.exchange(&records, &mut decoded, now()),
+            deletions: position.delayed.exchange(&records, &mut decoded, now()),
             unserved: UnservedRows::default(),
             offset,
             decoded,
@@ -309,7 +309,8 @@ impl PartitionReader {
         refused().for_each(|index| results[*index] = RecordResult::Refused);
         let processed_count = stop_before.unwrap_or(records.len());
         let is_processed = |index: usize| {
-            !(processed_count..records.len()).contains(&index) && !deletions.held.contains(&index)
+            !(processed_count..records.len()).contains(&index)
+                && !deletions.delayed.contains(&index)
         };
         let letters = decoded
             .refusals
@@ -530,7 +531,7 @@ impl PartitionReader {
     fn advance(&self, position: &ReadPosition, results: &[RecordResult]) {
         let next_offset = position
             .next_offset()
-            .min(position.held.first_offset().unwrap_or(u64::MAX));
+            .min(position.delayed.first_offset().unwrap_or(u64::MAX));
         self.progress
             .advance(self.partition, &self.assignment, next_offset, results);
     }

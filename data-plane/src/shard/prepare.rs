@@ -5,6 +5,7 @@
 //! unknown schemas. It merges each row with the newest appended version of the row. A region does
 //! this once: secondaries and restarted nodes never merge.
 
+use super::event_time_limits::{check_event_time, check_lateness, is_too_old};
 use gateway::write::writer::{RowChange, WriteRow};
 use proto::{
     changelog::date_change,
@@ -23,13 +24,9 @@ use proto::{
     time::EventTime,
     version::{CellVersion, OrderBy},
 };
-use raft::registry::{
-    catalog::{Catalog, CatalogView},
-    duration::HumanDuration,
-};
+use raft::registry::catalog::{Catalog, CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::{SmallVec, smallvec};
-use std::time::Duration;
 
 /// The state of a row's newest appended record, as far as it is known without reading the record.
 pub enum KnownRowState {
@@ -326,13 +323,6 @@ fn is_expired(
         && event_time.is_some_and(|time| is_too_old(time, view, context.min_write_time))
 }
 
-/// Whether values with this event time are too old to be served at `now`.
-pub fn is_too_old(event_time: EventTime, view: &CatalogView, now: Hlc) -> bool {
-    let ttl = view.view.settings.ttl.span().map(HumanDuration::duration);
-    let cutoff = ttl.map(|ttl| now.event_time().minus(ttl));
-    event_time < view.view.expiry_watermark || cutoff.is_some_and(|cutoff| event_time < cutoff)
-}
-
 fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchema, RequestError> {
     view.schema(row.schema).ok_or_else(|| {
         RequestError::new(
@@ -344,53 +334,6 @@ fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchem
             ),
         )
     })
-}
-
-/// Checks an event time at `now`. Returns the largest write time for which the row is admitted.
-pub fn check_event_time(
-    event_time: EventTime,
-    view: &CatalogView,
-    catalog: &Catalog,
-    now: Hlc,
-) -> Result<Option<Hlc>, RequestError> {
-    let max_future = catalog.max_future();
-    if event_time > now.event_time().plus(max_future) {
-        let ahead = Duration::from_micros(event_time.micros() - now.event_time().micros());
-        let message = format!(
-            "the event is dated {} s ahead, and at most {} s are allowed; correct the writer's clock or unit",
-            ahead.as_secs(),
-            max_future.as_secs()
-        );
-        return Err(RequestError::for_field(
-            ErrorReason::EventTimeInFuture,
-            "event_time",
-            message,
-        ));
-    }
-    check_lateness(event_time, view, now)
-}
-
-fn check_lateness(
-    event_time: EventTime,
-    view: &CatalogView,
-    now: Hlc,
-) -> Result<Option<Hlc>, RequestError> {
-    let Some(max_late) = view.view.max_late.span().map(HumanDuration::duration) else {
-        return Ok(None);
-    };
-    let max_write_time = Hlc::from_millis(event_time.plus(max_late).micros() / 1_000);
-    if max_write_time < now {
-        let message = format!(
-            "the event is older than the view's max_late of {} s; raise max_late to accept it",
-            max_late.as_secs()
-        );
-        return Err(RequestError::for_field(
-            ErrorReason::EventTimeTooOld,
-            "event_time",
-            message,
-        ));
-    }
-    Ok(Some(max_write_time))
 }
 
 /// The version of a row that is written. It lacks the write time.

@@ -39,6 +39,9 @@ struct DefinitionFileBody {
 #[schemars(rename = "DefinitionFiles")]
 pub struct DefinitionsBody {
     files: Vec<DefinitionFileBody>,
+    /// The project of files that name none. Files that name another one are refused.
+    #[serde(default)]
+    project: String,
     /// Whether objects of a project that the files neither contain nor need are removed.
     #[serde(default)]
     prune: bool,
@@ -70,6 +73,7 @@ pub async fn plan(
 ) -> JsonResult {
     let request = v1::PlanRequest {
         files: new_definition_files(body.files),
+        project: body.project,
         prune: body.prune,
         expect_revision: body.expect_revision,
     };
@@ -85,6 +89,7 @@ pub async fn apply(
 ) -> JsonResult {
     let request = v1::ApplyRequest {
         files: new_definition_files(body.files),
+        project: body.project,
         prune: body.prune,
         expect_revision: body.expect_revision,
         break_readers: body.break_readers,

@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
     cell_list::CellList,
-    changelog::ChangelogPosition,
     id::{
         Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
         ShardId, ViewId,
@@ -17,6 +16,7 @@ use proto::{
     reason::RequestError,
     request::{RequestId, RequestPartNumber, WriteOutcome},
     time::EventTime,
+    version::ChangelogPosition,
 };
 use std::{sync::Arc, time::Duration};
 

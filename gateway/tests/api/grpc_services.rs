@@ -81,6 +81,7 @@ async fn definitions_are_forwarded_to_the_registry() {
     }];
     let plan = client
         .plan(v1::PlanRequest {
+            project: String::new(),
             files: files.clone(),
             prune: false,
             expect_revision: None,

@@ -126,7 +126,7 @@ impl RegistryBackend for RegistryHandler {
         caller: &Caller,
         request: v1::PlanRequest,
     ) -> Result<v1::PlanResponse, ApiError> {
-        let definitions = responses::parse_files(&request.files)?;
+        let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::See, &definitions)?;
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
@@ -149,7 +149,7 @@ impl RegistryBackend for RegistryHandler {
         caller: &Caller,
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyResponse, ApiError> {
-        let definitions = responses::parse_files(&request.files)?;
+        let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::Define, &definitions)?;
         let omitted = omitted_objects(request.prune);
         let (plan, _) = self

@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     cell_list::CellList,
-    changelog::DeletionMark,
     codec::{align16, array_at},
     hlc::Hlc,
     id::{FeatureId, Position},
@@ -18,7 +17,7 @@ use crate::{
     row::{Cell, CellValue, RegionalValue, Row},
     schema::{Column, RowSchema},
     time::EventTime,
-    version::CellVersion,
+    version::{CellVersion, DeletionMark},
 };
 use smallvec::SmallVec;
 

@@ -105,11 +105,11 @@ fn row_with_all_cell_kinds_round_trips() {
 
 #[test]
 fn mark_of_a_deletion_round_trips_with_and_without_cells() {
-    let position = crate::changelog::ChangelogPosition {
+    let position = crate::version::ChangelogPosition {
         changelog: u64::MAX,
         offset: 7,
     };
-    let mark = crate::changelog::DeletionMark {
+    let mark = crate::version::DeletionMark {
         position,
         newest_raised: EventTime::saturating(90),
     };

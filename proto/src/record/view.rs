@@ -5,14 +5,13 @@ use super::{
     VERSION_BYTES,
 };
 use crate::{
-    changelog::{ChangelogPosition, DeletionMark},
     codec::{DecodeError, array_at},
     hlc::Hlc,
     id::{Position, RegionId, SchemaVersion, ViewId},
     limits::ROW_BYTES,
     schema::RowSchema,
     time::EventTime,
-    version::CellVersion,
+    version::{CellVersion, ChangelogPosition, DeletionMark},
 };
 
 const fn malformed(fault: &'static str) -> DecodeError {

@@ -26,8 +26,9 @@ use serde_json::{Value, json};
 /// One definition file, or one YAML document of a file: objects of one project.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("required" = []))]
 pub struct DefinitionFile {
-    /// The name of the project. A new project is created.
+    /// The name of the project. A new project is created. It may be left out if the call names it.
     #[schemars(schema_with = "schema::name")]
     pub project: Name,
     /// The entities: the kinds of object that features describe.

@@ -4,10 +4,12 @@
 //! Only this module knows YAML. It validates each file on its own, but not against the registry.
 
 use super::{
-    definition::{DefinitionFile, ViewDefinition},
+    definition::{DefinitionFile, EntityDefinition, ServiceDefinition, ViewDefinition},
+    source::SourceDefinition,
     validate::{self, FieldPath, PathSegment},
 };
 use proto::{
+    name::Name,
     reason::{ErrorReason, RequestError},
     suggestion,
 };
@@ -63,7 +65,39 @@ impl From<DefinitionError> for RequestError {
 
 /// Parses all documents of one file.
 pub fn parse_yaml(name: &str, text: &str) -> Result<Vec<DefinitionFile>, DefinitionError> {
-    guard(name, || parse_documents(name, text))
+    parse_yaml_for(name, text, None)
+}
+
+/// Like [`parse_yaml`]. With a `project`, documents may leave out theirs, and must not name another one.
+pub fn parse_yaml_for(
+    name: &str,
+    text: &str,
+    project: Option<&Name>,
+) -> Result<Vec<DefinitionFile>, DefinitionError> {
+    guard(name, || parse_documents(name, text, project))
+}
+
+/// A [`DefinitionFile`] that may leave out its project.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct PortableFile {
+    project: Option<Name>,
+    entities: Vec<EntityDefinition>,
+    sources: Vec<SourceDefinition>,
+    views: Vec<ViewDefinition>,
+    services: Vec<ServiceDefinition>,
+}
+
+impl PortableFile {
+    fn with_default_project(self, project: &Name) -> DefinitionFile {
+        DefinitionFile {
+            project: self.project.unwrap_or_else(|| project.clone()),
+            entities: self.entities,
+            sources: self.sources,
+            views: self.views,
+            services: self.services,
+        }
+    }
 }
 
 /// Runs the parser of a file, and refuses the file if the parser panics.
@@ -80,7 +114,11 @@ fn guard<T>(
     })?
 }
 
-fn parse_documents(name: &str, text: &str) -> Result<Vec<DefinitionFile>, DefinitionError> {
+fn parse_documents(
+    name: &str,
+    text: &str,
+    project: Option<&Name>,
+) -> Result<Vec<DefinitionFile>, DefinitionError> {
     let error = |(line, column), field, message| DefinitionError {
         file: name.to_owned(),
         line,
@@ -95,22 +133,32 @@ fn parse_documents(name: &str, text: &str) -> Result<Vec<DefinitionFile>, Defini
         );
         return Err(error(START, String::new(), message));
     }
-    let files: Vec<DefinitionFile> = serde_saphyr::from_multiple_with_options(text, options())
-        .map_err(|yaml_error| {
-            let position = yaml_error
-                .location()
-                .map_or(START, |location| position_of(&location));
-            match describe_foreign_file(text) {
-                Some(message) => error(START, String::new(), message),
-                None => {
-                    let message = describe_error(&yaml_error);
-                    let (line, column) = position;
-                    let message =
-                        describe_missing_fields(text, line, column, &message).unwrap_or(message);
-                    error(position, String::new(), message)
-                }
+    let files: Result<Vec<DefinitionFile>, _> = match project {
+        None => serde_saphyr::from_multiple_with_options(text, options()),
+        Some(project) => serde_saphyr::from_multiple_with_options(text, options()).map(
+            |files: Vec<PortableFile>| {
+                files
+                    .into_iter()
+                    .map(|file| file.with_default_project(project))
+                    .collect()
+            },
+        ),
+    };
+    let files = files.map_err(|yaml_error| {
+        let position = yaml_error
+            .location()
+            .map_or(START, |location| position_of(&location));
+        match describe_foreign_file(text) {
+            Some(message) => error(START, String::new(), message),
+            None => {
+                let message = describe_error(&yaml_error);
+                let (line, column) = position;
+                let message =
+                    describe_missing_fields(text, line, column, &message).unwrap_or(message);
+                error(position, String::new(), message)
             }
-        })?;
+        }
+    })?;
     if files.is_empty() {
         return Err(error(
             START,
@@ -119,6 +167,14 @@ fn parse_documents(name: &str, text: &str) -> Result<Vec<DefinitionFile>, Defini
         ));
     }
     for (document, file) in files.iter().enumerate() {
+        if let Some(project) = project.filter(|project| **project != file.project) {
+            let message = format!(
+                "the file is for project {}, and the call for project {project}; to use a file in several projects, \
+                 remove its project",
+                file.project
+            );
+            return Err(error(START, "project".to_owned(), message));
+        }
         if let Some(validation_error) = validate::validate(file).into_iter().next() {
             let position = locate(text, document, &validation_error.path);
             return Err(error(

@@ -30,7 +30,7 @@ CREATED_TAG = "feast:created"
 DELETED_TAG = "feast:deleted"
 RESERVED_TAGS = (PROJECT_TAG, VIEW_TAG, KEYS_TAG, ENTITY_TAG, CREATED_TAG, DELETED_TAG)
 
-# A recorded name leaves room for the key of its tag.
+# A recorded name leaves space for the key of its tag.
 RECORD_BYTES = 200
 FEATURE_RECORD = re.compile(r".*\(in Feast: (.*)\)", re.DOTALL)
 

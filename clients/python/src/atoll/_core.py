@@ -124,7 +124,7 @@ class Core:
             return self._write_rows(schema, data, options, timeout, is_cached=is_cached)
 
         result = yield from self._with_schema(view, write_rows, timeout)
-        # The batches of a writer are arbitrary, so the writer judges their sum.
+        # The batches of a writer are arbitrary, so the writer checks their sum.
         return result if options.is_streamed else require_accepted_row(result, view)
 
     def _write_rows(
@@ -197,7 +197,7 @@ class Core:
         return new_definitions(self.project, response)
 
     def plan(self, paths: Paths, prune: bool, timeout: float) -> Operation[Plan]:
-        request = messages.PlanRequest(files=read_definitions(paths), prune=prune)
+        request = messages.PlanRequest(files=read_definitions(paths), project=self.project, prune=prune)
         response = yield from _name_places(paths, self._caller.call(PLAN, request, timeout))
         return Plan(
             revision=response.base_revision,
@@ -219,6 +219,7 @@ class Core:
             require_type("expect_revision", expect_revision, int, "give the `revision` of a plan")
         request = messages.ApplyRequest(
             files=read_definitions(paths),
+            project=self.project,
             prune=prune,
             break_readers=break_readers,
             expect_revision=expect_revision,

@@ -423,14 +423,16 @@ class DefinitionFile(_message.Message):
     def __init__(self, name: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
 
 class PlanRequest(_message.Message):
-    __slots__ = ("files", "prune", "expect_revision")
+    __slots__ = ("files", "prune", "expect_revision", "project")
     FILES_FIELD_NUMBER: _ClassVar[int]
     PRUNE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
     files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
     prune: bool
     expect_revision: int
-    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ...) -> None: ...
+    project: str
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., project: _Optional[str] = ...) -> None: ...
 
 class PlanResponse(_message.Message):
     __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings")
@@ -510,18 +512,20 @@ class PlanError(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., field: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class ApplyRequest(_message.Message):
-    __slots__ = ("files", "prune", "expect_revision", "break_readers", "request_id")
+    __slots__ = ("files", "prune", "expect_revision", "break_readers", "request_id", "project")
     FILES_FIELD_NUMBER: _ClassVar[int]
     PRUNE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
     BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
     files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
     prune: bool
     expect_revision: int
     break_readers: bool
     request_id: bytes
-    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    project: str
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., project: _Optional[str] = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
     __slots__ = ("revision", "changes")

@@ -1,7 +1,7 @@
 //! Tests of the rows that a batch of records writes.
 
 use super::*;
-use crate::ingest::{decoder::DecodedBatch, held_deletions::HeldDeletions};
+use crate::ingest::{decoder::DecodedBatch, delayed_deletions::DelayedDeletions};
 use gateway::write::writer::WriteRow;
 use proptest::prelude::*;
 use proto::{
@@ -184,7 +184,7 @@ fn deletion_and_its_row_are_one_change_unless_the_row_is_refused() {
 
 #[test]
 fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
-    let mut held = HeldDeletions::default();
+    let mut delayed = DelayedDeletions::default();
     // Reads a batch of one record, and returns the offsets that are written and the checkpoint's limit.
     let mut read = |offset: usize, key, features: Vec<u16>, now_micros| {
         let record = transport::source_topic::TopicRecord {
@@ -199,12 +199,12 @@ fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
             changes: vec![change],
             ..Default::default()
         };
-        held.exchange(&[record], &mut batch, now_micros);
+        delayed.exchange(&[record], &mut batch, now_micros);
         let offsets = batch
             .changes
             .iter()
             .map(|change| change.row.row.position.unwrap().offset);
-        (offsets.collect::<Vec<_>>(), held.first_offset())
+        (offsets.collect::<Vec<_>>(), delayed.first_offset())
     };
     assert_eq!(read(0, 1, vec![], 0), (vec![], Some(0)));
     assert_eq!(read(1, 2, vec![0], 10), (vec![1], Some(0)));
@@ -300,6 +300,9 @@ proptest! {
         let updates = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect()));
         let mut updates: Vec<Update> = updates.collect();
         make_orderable(&mut updates, are_rows_complete);
+        // A shard refuses rows for their cells, and a deletion has none.
+        let has_cells = |record: &usize| updates.get(*record).is_some_and(|update| !update.1.is_empty());
+        let refused: Vec<usize> = refused.into_iter().filter(has_cells).collect();
         let all = changes(&updates);
         let (mut expected, mut write_time) = (Row::default(), 0);
         let every_row = PendingWrite::for_rows(all.clone());

@@ -11,7 +11,6 @@ use gateway::{
 };
 use proto::{
     cell_list::CellList,
-    changelog::ChangelogPosition,
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{
@@ -23,6 +22,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
     time::EventTime,
+    version::ChangelogPosition,
 };
 use replication::FencingToken;
 use std::time::Duration;

@@ -2,21 +2,33 @@
 //! definition file that it is about.
 
 use gateway::error::ApiError;
+use proto::name::Name;
 use proto::reason::{ErrorReason, RequestError};
 use raft::registry::{
-    DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml,
+    DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml_for,
     plan::DefinitionAction,
     source::{is_schema_file, is_schema_path, schema_file_name},
 };
 use wire::v1;
 
 /// Parses definition files. The text of a schema file replaces its path in the source that names it.
-pub fn parse_files(files: &[v1::DefinitionFile]) -> Result<Vec<DefinitionFile>, ApiError> {
+/// `project` is that of the request, or empty.
+pub fn parse_files(
+    files: &[v1::DefinitionFile],
+    project: &str,
+) -> Result<Vec<DefinitionFile>, ApiError> {
+    let project = (!project.is_empty())
+        .then(|| Name::new(project))
+        .transpose();
+    let project = project.map_err(|error| {
+        ApiError::for_field(ErrorReason::InvalidRequest, "project", error.to_string())
+    })?;
     let (schemas, definitions): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| is_schema_file(&file.name));
     let mut all = Vec::new();
     for file in definitions {
-        let mut parsed = parse_yaml(&file.name, &file.text).map_err(RequestError::from)?;
+        let mut parsed =
+            parse_yaml_for(&file.name, &file.text, project.as_ref()).map_err(RequestError::from)?;
         for source in parsed.iter_mut().flat_map(|parsed| &mut parsed.sources) {
             let source_name = source.name.clone();
             for path in source.schemas_mut().filter(|schema| is_schema_path(schema)) {

@@ -181,5 +181,5 @@ async fn voter_without_a_log_supports_no_shorter_log_while_a_longer_one_asks() {
     }
     assert!(supports(longer).await);
     tokio::time::sleep(SILENT_VOTER_TIMEOUT).await;
-    assert!(supports(shorter).await, "the better candidate is gone");
+    assert!(supports(shorter).await, "the better candidate has stopped");
 }

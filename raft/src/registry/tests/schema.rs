@@ -231,7 +231,6 @@ fn refused_files_do_not_match_the_schema() {
         check_refused(&validator, &service(text));
     }
     for text in [
-        "views: []\n",
         "project: P\n",
         "project: [p]\n",
         "project: p\nentity: []\n",

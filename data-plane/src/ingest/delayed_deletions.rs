@@ -1,7 +1,7 @@
-//! Holds deletions back for a moment, in case their row follows in the next batch. Pure.
+//! Delays deletions for a moment, in case their row follows in the next batch. Pure.
 //!
 //! Flink sends a deletion before each update of some queries. Both become one change if they are in one
-//! batch, so that no lookup finds the row missing. Other rows do not wait for a held deletion, but the
+//! batch, so that no lookup finds the row missing. Other rows do not wait for a delayed deletion, but the
 //! checkpoint does.
 
 use super::{batch::RecordChange, decoder::DecodedBatch};
@@ -10,41 +10,41 @@ use std::collections::{BTreeSet, HashSet};
 use transport::source_topic::TopicRecord;
 
 /// How long a deletion waits for its row. A producer may send the two in different requests.
-const HOLD_MICROS: u64 = 1_000_000;
-/// A deletion also stops waiting after this many further offsets. That limits how many are held.
-const HOLD_OFFSETS: u64 = 1_000;
+const DELAY_MICROS: u64 = 1_000_000;
+/// A deletion also stops waiting after this many further offsets. That limits how many are delayed.
+const DELAY_OFFSETS: u64 = 1_000;
 
 /// The deletions of one partition that are read and not written, in the order of their offsets.
 #[derive(Default)]
-pub struct HeldDeletions(Vec<HeldRecord>);
+pub struct DelayedDeletions(Vec<DelayedRecord>);
 
-struct HeldRecord {
+struct DelayedRecord {
     record: TopicRecord,
     /// Its deletion in each view.
     changes: Vec<RecordChange>,
     until_micros: u64,
 }
 
-/// The records that a batch has exchanged with [`HeldDeletions`].
+/// The records that a batch has exchanged with [`DelayedDeletions`].
 #[derive(Default)]
 pub struct DeletionExchange {
-    /// The indexes of the batch's records that are held now.
-    pub held: BTreeSet<usize>,
+    /// The indexes of the batch's records that are delayed now.
+    pub delayed: BTreeSet<usize>,
     /// Earlier records that are written with the batch. Their indexes follow those of its own records.
     pub released: Vec<TopicRecord>,
 }
 
-impl HeldDeletions {
+impl DelayedDeletions {
     /// The offset of the oldest deletion. The checkpoint must not pass it.
     #[must_use]
     pub fn first_offset(&self) -> Option<u64> {
-        self.0.first().map(|held| held.record.offset)
+        self.0.first().map(|delayed| delayed.record.offset)
     }
 
     /// The monotonic time at which the oldest deletion has waited long enough.
     #[must_use]
     pub fn deadline_micros(&self) -> Option<u64> {
-        self.0.first().map(|held| held.until_micros)
+        self.0.first().map(|delayed| delayed.until_micros)
     }
 
     /// Takes the deletions that no row follows out of a batch. Puts those in front of it that have waited
@@ -59,9 +59,9 @@ impl HeldDeletions {
         if self.0.is_empty() && !batch.changes.iter().any(is_deletion) {
             return DeletionExchange::default();
         }
-        let first_held_offset = records
+        let first_delayed_offset = records
             .last()
-            .map_or(0, |last| last.offset.saturating_sub(HOLD_OFFSETS));
+            .map_or(0, |last| last.offset.saturating_sub(DELAY_OFFSETS));
         let (mut changed_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
         let mut new_records = Vec::new();
         for changes in batch
@@ -73,37 +73,38 @@ impl HeldDeletions {
             changed_keys.extend(changes.iter().map(RecordChange::hash));
             if changed_keys.len() == key_count + changes.len()
                 && changes.iter().all(is_deletion)
-                && records[index].offset >= first_held_offset
+                && records[index].offset >= first_delayed_offset
                 && !batch.refusals.contains_key(&index)
             {
-                exchange.held.insert(index);
-                new_records.push(HeldRecord {
+                exchange.delayed.insert(index);
+                new_records.push(DelayedRecord {
                     record: records[index].clone(),
                     changes: changes.to_vec(),
-                    until_micros: now_micros + HOLD_MICROS,
+                    until_micros: now_micros + DELAY_MICROS,
                 });
             }
         }
         batch
             .changes
-            .retain(|change| !exchange.held.contains(&change.record));
-        let is_due = |held: &mut HeldRecord| {
-            held.until_micros <= now_micros
-                || held.record.offset < first_held_offset
-                || held
+            .retain(|change| !exchange.delayed.contains(&change.record));
+        let is_due = |delayed: &mut DelayedRecord| {
+            delayed.until_micros <= now_micros
+                || delayed.record.offset < first_delayed_offset
+                || delayed
                     .changes
                     .iter()
                     .any(|change| changed_keys.contains(&change.hash()))
         };
         let mut released_changes = Vec::new();
-        for held in self.0.extract_if(.., is_due) {
+        for delayed in self.0.extract_if(.., is_due) {
             let record = records.len() + exchange.released.len();
             released_changes.extend(
-                held.changes
+                delayed
+                    .changes
                     .into_iter()
                     .map(|change| RecordChange { record, ..change }),
             );
-            exchange.released.push(held.record);
+            exchange.released.push(delayed.record);
         }
         batch.changes.splice(..0, released_changes);
         self.0.extend(new_records.into_iter().rev());
