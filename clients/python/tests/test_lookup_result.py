@@ -239,7 +239,10 @@ def test_pandas_frame_can_have_keys_and_other_names(client: atoll.Client, result
         result.with_features(units=lambda _: 1).to_pandas(names="feature")
     day = pd.Timestamp("2026-06-01T00:00Z")
     dated = client.lookup(
-        features=["profile@1:orders"], shared={"user_id": 7}, rows={"day": [day]}, timeout=5
+        features=["profile@1:orders", "sales:units"],
+        shared={"user_id": 7},
+        rows={"day": [day], "code": ["a"]},
+        timeout=5,
     )
     frame = dated.to_pandas(names="view__feature", keys=True)
     assert frame["day"].tolist() == [day] and all(name.isidentifier() for name in frame.columns)
