@@ -32,7 +32,10 @@ pub fn date_change(
         .filter(|(_, mark)| mark.position.changelog == position.changelog)
         .map(|(deletion, mark)| (deletion.event_time, mark));
     let order = last_deletion.map(|(_, mark)| position.offset.cmp(&mark.position.offset));
-    if order == Some(Ordering::Less) {
+    // The deletion of another writer has no offset, and may have replaced this one.
+    let is_covered = |other: CellVersion| order.is_none() && version.event_time <= other.event_time;
+    if order == Some(Ordering::Less) || change.deletion.and(stored.deletion).is_some_and(is_covered)
+    {
         return None;
     }
     if change.deletion.take().is_some() && order != Some(Ordering::Equal) {
@@ -250,6 +253,21 @@ mod tests {
             primary.row = merge(primary.row.clone(), erasure.clone(), &schema());
             primary.read(&records, 0, are_pairs_joined);
             assert_eq!(primary.row, erasure);
+        }
+    }
+
+    #[test]
+    fn replay_keeps_what_was_written_after_the_deletion_of_another_writer() {
+        let records = [(10, false), (20, true), (11, false)];
+        for are_pairs_joined in [false, true] {
+            let mut primary = Primary::default();
+            primary.read(&records, 0, are_pairs_joined);
+            let mut other = Row::deleted(primary.version(30));
+            let (version, content) = (primary.version(40), CellValue::Value(vec![99].into()));
+            other.set(FeatureId(0), Cell::Latest { version, content });
+            primary.row = merge(primary.row.clone(), other.clone(), &schema());
+            primary.read(&records, 0, are_pairs_joined);
+            assert_eq!(primary.row, other);
         }
     }
 

@@ -427,10 +427,10 @@ impl PartitionReader {
                 }
             }
             for record in pending.late_records() {
-                // A released deletion has no result in this batch.
-                if let Some(result) = batch.decoded.results.get_mut(*record) {
-                    *result = RecordResult::Skipped;
-                }
+                // Released deletions follow the records of the batch.
+                let results = &mut batch.decoded.results;
+                results.resize(results.len().max(record + 1), RecordResult::Deleted);
+                results[*record] = RecordResult::Skipped;
             }
             batch.unserved += pending.unserved;
             next = pending.superseded_rows_to_resend();

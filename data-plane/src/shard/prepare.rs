@@ -238,6 +238,8 @@ fn admit_row(
     let mut max_write_time = None;
     if is_dated_by_offset {
         version.event_time = version.event_time.min(context.default_event_time);
+        // Only its own time shows that a replayed deletion may have been collected.
+        max_write_time = check_lateness(version.event_time, view, context.min_write_time)?;
     } else if order == WriteOrder::EventTime
         // The cluster that was backed up has already admitted its rows.
         && !matches!(row.change, RowChange::Restore(_))
@@ -251,15 +253,10 @@ fn admit_row(
         None => {
             let sent = to_row(row, view, version, context.value_region)?;
             let current = read_merged_row(row, view, &sent, current_rows)?;
+            let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
             match order_by_offset(row, order, version, sent, current.as_ref()) {
-                None => (SmallVec::new(), RowEffect::Superseded(None)),
-                Some(sent) => {
-                    if let Some(deletion) = sent.deletion.filter(|_| is_dated_by_offset) {
-                        max_write_time =
-                            check_lateness(deletion.event_time, view, context.min_write_time)?;
-                    }
-                    encode_records(row, view, sent, current, current_rows)?
-                }
+                Some(sent) if !is_purged => encode_records(row, view, sent, current, current_rows)?,
+                Some(_) | None => (SmallVec::new(), RowEffect::Superseded(None)),
             }
         }
     };

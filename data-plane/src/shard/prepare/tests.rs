@@ -545,3 +545,20 @@ fn rows_with_event_times_out_of_bounds_are_rejected() {
         Some(ErrorReason::EventTimeTooOld)
     );
 }
+
+#[test]
+fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
+    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let newer = new_write(&catalog, "facts", EVENT_MICROS, set(&[(0, 1)]));
+    write(&catalog, &mut rows, 1, newer);
+    let two_hours_ago = EVENT_MICROS - 7_200_000_000;
+    let replayed = WriteRow {
+        position: Some(proto::version::ChangelogPosition {
+            changelog: 1,
+            offset: 5,
+        }),
+        ..new_write(&catalog, "facts", two_hours_ago, RowChange::Delete)
+    };
+    let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
+    assert_eq!(rejected[0].error.reason, ErrorReason::EventTimeTooOld);
+}
