@@ -49,6 +49,17 @@ fn write_value(
     response
 }
 
+/// A gateway may send rows to a killed primary before it notices the broken connection. Their outcome
+/// is unknown, so it must not forward them (decision 0099).
+fn wait_until_writes_leave_region(cluster: &MultiRegionCluster, region: usize) {
+    let rows: Vec<Json> = (0..IDS).map(|id| json!({ "id": id, "n": 11 })).collect();
+    let body = json!({ "project": "lab", "view": "counts", "rows": rows, "deadline": "5s" });
+    wait_for("the gateway to forward all rows", || {
+        let (_, response) = cluster.post(region, "/v1/write", &body);
+        (response["accepted"] == IDS).then_some(())
+    });
+}
+
 fn lookup(
     cluster: &MultiRegionCluster,
     region: usize,
@@ -193,6 +204,7 @@ fn requests_fail_over_to_another_region() {
     cluster.kill(0, 1);
     let response = wait_for_value(&cluster, 0, "counts:n", &json!(15));
     assert_ne!(response["region"], "a", "{response}");
+    wait_until_writes_leave_region(&cluster, 0);
     // The write replaces the count of region `a`, no matter which region executes it.
     let response = write_value(&cluster, 0, "counts", "n", &json!(12));
     assert_ne!(response["region"], "a", "{response}");
