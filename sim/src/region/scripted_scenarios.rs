@@ -288,9 +288,12 @@ async fn stale_tail_promoted(driver: ScenarioDriver, mut random: Random) {
 }
 
 /// The leader of the placement group is also a primary, and its messages to the other nodes are
-/// slow. One of these nodes crashes. While the in-sync set shrinks, the promise that the other node
-/// gave in the previous epoch is still on its way. Then the primary is isolated. If it counted this
-/// promise, it would continue to close timestamps while its successor writes.
+/// slow. One of these nodes is isolated. While the in-sync set shrinks, the promise that the other
+/// node gave in the previous epoch is still on its way. Then the primary is isolated instead. If it
+/// counted this promise, it would continue to close timestamps while its successor writes.
+///
+/// The first node must not crash: as a restarted voter it would delay the failover by 10 s, and the
+/// old promise covers only as many rounds as the old epoch had.
 async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
     let primary = status::wait_for_leader_among((0..NODES).map(Host)).await;
     let host = others(primary).nth(random.next_below(2) as usize);
@@ -300,7 +303,7 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
         .await;
     // This is about the highest latency that the Raft group tolerates.
     driver.slow_down(primary, random.next_in(38..46).cast_signed());
-    driver.crash(host);
+    driver.isolate(host);
     wait_random_millis(&mut random, 700..900).await;
     driver.pause_all_clients();
     driver
@@ -315,8 +318,8 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
         })
         .await;
     wait_random_millis(&mut random, 150..350).await;
+    driver.reconnect(host);
     driver.isolate(primary);
-    driver.restart(host);
     driver
         .wait_for(|shards| {
             let mut led = led_shards.iter();
