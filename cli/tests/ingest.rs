@@ -7,6 +7,7 @@
 mod ingest {
     mod dead_letters;
     mod failures;
+    mod flink;
     mod formats;
     mod how_to;
     mod one_node;

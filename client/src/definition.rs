@@ -8,6 +8,7 @@ use super::{
     gateway_client::{ClientError, GatewayClient},
 };
 use proto::{
+    name::{Name, one_or_many},
     types::{FeatureType, ScalarType},
     version::OrderBy,
 };
@@ -48,6 +49,9 @@ pub struct ClientView {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ClientFeature {
     pub name: String,
+    /// Its former names, which still lead to it.
+    #[serde(default, with = "one_or_many")]
+    pub renamed_from: Vec<Name>,
     #[serde(rename = "type")]
     pub ty: FeatureType,
 }

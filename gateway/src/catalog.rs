@@ -52,7 +52,7 @@ pub struct GatewayProject {
     pub quota: Quota,
     /// Entities by name.
     pub entities: BTreeMap<Name, Arc<GatewayEntity>>,
-    /// Views by name, each with its versions, the newest last.
+    /// Views by name, each with its versions. The last one is what the name alone means.
     pub views: BTreeMap<Name, Vec<Arc<GatewayView>>>,
     /// Services by name.
     pub services: BTreeMap<Name, Vec<GatewayServiceColumn>>,
@@ -97,6 +97,8 @@ pub struct GatewayView {
     pub features: Vec<GatewayFeature>,
     /// Feature ids by name.
     pub feature_ids_by_name: BTreeMap<Name, FeatureId>,
+    /// The ids of renamed features, by the names that they had.
+    pub feature_ids_by_former_name: BTreeMap<Name, FeatureId>,
 }
 
 /// One feature.
@@ -138,9 +140,18 @@ impl GatewayView {
         self.schema.columns()[usize::from(feature.0)].ty
     }
 
-    /// Finds a feature by name.
+    /// Finds a feature by its present name or a former one.
+    #[must_use]
+    pub fn find_feature(&self, name: &str) -> Option<FeatureId> {
+        let found = self.feature_ids_by_name.get(name);
+        found
+            .or_else(|| self.feature_ids_by_former_name.get(name))
+            .copied()
+    }
+
+    /// Like [`Self::find_feature`], with an error that suggests names.
     pub fn feature(&self, name: &str) -> Result<FeatureId, ApiError> {
-        self.feature_ids_by_name.get(name).copied().ok_or_else(|| {
+        self.find_feature(name).ok_or_else(|| {
             let hint = suggestion::suggest_names(
                 name,
                 self.feature_ids_by_name.keys().map(Name::as_str),
@@ -223,9 +234,9 @@ impl GatewayProject {
                 ))
             })?;
         let Some(version) = version else {
-            let is_in_use = |view: &GatewayView| view.features.iter().any(|it| !it.is_deprecated);
-            let newest = versions.iter().max_by_key(|view| is_in_use(view));
-            return Ok(newest.expect("the catalog has no views without a version"));
+            return Ok(versions
+                .last()
+                .expect("the catalog has no views without a version"));
         };
         let requested = version.parse().ok();
         versions
@@ -307,8 +318,7 @@ impl GatewayProject {
                 ));
             };
             let view = self.view(view_reference)?;
-            let mut push = |feature: FeatureId| {
-                let name = &view.features[usize::from(feature.0)].name;
+            let mut push = |feature: FeatureId, name: &str| {
                 let label = format!("{view_reference}:{name}").into();
                 columns.push(GatewayServiceColumn {
                     view: Arc::clone(view),
@@ -323,9 +333,9 @@ impl GatewayProject {
                     .iter()
                     .zip(0..)
                     .filter(|(feature, _)| !feature.is_deprecated);
-                selected.for_each(|(_, index)| push(FeatureId(index)));
+                selected.for_each(|(feature, index)| push(FeatureId(index), feature.name.as_str()));
             } else {
-                push(view.feature(feature)?);
+                push(view.feature(feature)?, feature);
             }
         }
         Ok(columns)

@@ -9,6 +9,8 @@ use std::borrow::Cow;
 pub enum SemanticType {
     /// A number of this unit since 1970.
     Time(TimeUnit),
+    /// The same without a zone.
+    LocalTime(TimeUnit),
     /// The number of days since 1970.
     Date,
     /// A decimal number in bytes.
@@ -19,11 +21,11 @@ pub enum SemanticType {
 #[must_use]
 pub fn find_semantic_type(name: &str) -> Option<SemanticType> {
     Some(match name {
-        "org.apache.kafka.connect.data.Timestamp" | "io.debezium.time.Timestamp" => {
-            SemanticType::Time(TimeUnit::Milliseconds)
-        }
-        "io.debezium.time.MicroTimestamp" => SemanticType::Time(TimeUnit::Microseconds),
-        "io.debezium.time.NanoTimestamp" => SemanticType::Time(TimeUnit::Nanoseconds),
+        "org.apache.kafka.connect.data.Timestamp" => SemanticType::Time(TimeUnit::Milliseconds),
+        // Debezium sends the times of columns with a zone as text.
+        "io.debezium.time.Timestamp" => SemanticType::LocalTime(TimeUnit::Milliseconds),
+        "io.debezium.time.MicroTimestamp" => SemanticType::LocalTime(TimeUnit::Microseconds),
+        "io.debezium.time.NanoTimestamp" => SemanticType::LocalTime(TimeUnit::Nanoseconds),
         "org.apache.kafka.connect.data.Date" | "io.debezium.time.Date" => SemanticType::Date,
         "org.apache.kafka.connect.data.Decimal" => SemanticType::Decimal,
         _ => return None,
@@ -35,6 +37,13 @@ pub fn find_semantic_type(name: &str) -> Option<SemanticType> {
 pub fn timestamp_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
     unit.to_micros(number)
         .map_or(FieldValue::Integer(number), FieldValue::Timestamp)
+}
+
+/// Like [`timestamp_from`], for a time without a zone.
+#[must_use]
+pub fn local_time_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
+    unit.to_micros(number)
+        .map_or(FieldValue::Integer(number), FieldValue::LocalTime)
 }
 
 /// The first moment of a day as a value.
@@ -68,6 +77,9 @@ fn apply_type<'a>(schema: &FieldValue<'_>, value: FieldValue<'a>) -> FieldValue<
     match (ty, value, name.and_then(find_semantic_type)) {
         (_, FieldValue::Integer(number), Some(SemanticType::Time(unit))) => {
             timestamp_from(unit, number)
+        }
+        (_, FieldValue::Integer(number), Some(SemanticType::LocalTime(unit))) => {
+            local_time_from(unit, number)
         }
         (_, FieldValue::Integer(days), Some(SemanticType::Date)) => date_from(days),
         (Some("bytes"), FieldValue::Text(text), semantic) => {

@@ -4,6 +4,7 @@
 //! `docs/reference/record-formats.md` lists the conversions; a test compares that table with this module.
 
 use crate::field_value::{FieldValue, decimal_digits};
+use jiff::tz::TimeZone;
 use proto::{
     conversion::{InvalidValueError, source_number::SourceNumber, value_text},
     time::TimeUnit,
@@ -12,10 +13,12 @@ use proto::{
 };
 
 /// What a value does not say itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ConversionRules {
     /// The unit of numbers that are times.
     pub unit: Option<TimeUnit>,
+    /// The zone of times without one; `None` for UTC.
+    pub zone: Option<TimeZone>,
     /// Whether a text can contain the bytes of a number, which look like other digits. Then a text is
     /// not read as a number.
     pub may_have_base64_decimals: bool,
@@ -25,7 +28,7 @@ pub struct ConversionRules {
 pub fn convert(
     value: &FieldValue<'_>,
     ty: FeatureType,
-    rules: ConversionRules,
+    rules: &ConversionRules,
 ) -> Result<TypedValue, InvalidValueError> {
     match ty {
         _ if matches!(value, FieldValue::Null) => Ok(TypedValue::Null),
@@ -69,7 +72,7 @@ fn convert_vector(
     value: &FieldValue<'_>,
     ty: FeatureType,
     element: ElementType,
-    rules: ConversionRules,
+    rules: &ConversionRules,
 ) -> Result<TypedValue, InvalidValueError> {
     let number = |item: &FieldValue<'_>| read_number(item, element.as_str(), rules);
     match element {
@@ -89,11 +92,14 @@ fn convert_vector(
 fn convert_scalar(
     value: &FieldValue<'_>,
     scalar: ScalarType,
-    rules: ConversionRules,
+    rules: &ConversionRules,
 ) -> Result<TypedValue, InvalidValueError> {
     let name = scalar.as_str();
     let mismatch = || InvalidValueError(format!("{value} is not {name}"));
     match (scalar, value) {
+        (_, FieldValue::UnknownEnum(number)) => Err(InvalidValueError(format!(
+            "the schema has no name for the value {number} of this enum; give the source the schema that its producer uses"
+        ))),
         (ScalarType::Bool, FieldValue::Bool(value)) => Ok(TypedValue::Bool(*value)),
         (ScalarType::Int32, value) => read_number(value, name, rules)?
             .to_integer(name)
@@ -127,9 +133,14 @@ fn convert_scalar(
 }
 
 /// Reads a time in microseconds since 1970.
-fn read_time(value: &FieldValue<'_>, rules: ConversionRules) -> Result<i64, InvalidValueError> {
+fn read_time(value: &FieldValue<'_>, rules: &ConversionRules) -> Result<i64, InvalidValueError> {
+    if let Some(zone) = &rules.zone
+        && let Some(micros) = value.as_local_time()
+    {
+        return value_text::convert_local_time(micros, zone);
+    }
     match (value, rules.unit) {
-        (FieldValue::Timestamp(micros), _) => Ok(*micros),
+        (FieldValue::Timestamp(micros) | FieldValue::LocalTime(micros), _) => Ok(*micros),
         (FieldValue::Text(text), unit) if unit.is_none() || !is_decimal(text) => {
             value_text::parse_time(text)
         }
@@ -173,7 +184,7 @@ fn read_time(value: &FieldValue<'_>, rules: ConversionRules) -> Result<i64, Inva
 fn read_number(
     value: &FieldValue<'_>,
     name: &str,
-    rules: ConversionRules,
+    rules: &ConversionRules,
 ) -> Result<SourceNumber, InvalidValueError> {
     let mismatch = || InvalidValueError(format!("{value} is not {name}"));
     match value {
@@ -193,6 +204,8 @@ fn read_number(
         FieldValue::Null
         | FieldValue::Bool(_)
         | FieldValue::Timestamp(_)
+        | FieldValue::LocalTime(_)
+        | FieldValue::UnknownEnum(_)
         | FieldValue::Text(_)
         | FieldValue::Bytes(_)
         | FieldValue::List(_)
@@ -262,7 +275,7 @@ mod tests {
                 };
                 for ty in types.split(',') {
                     let ty: FeatureType = ty.trim().trim_matches('`').parse().unwrap();
-                    let converted = convert(&value, ty, rules);
+                    let converted = convert(&value, ty, &rules);
                     let is_accepted = converted.is_ok();
                     assert_eq!(
                         is_accepted,
@@ -281,7 +294,7 @@ mod tests {
             unit,
             ..Default::default()
         };
-        let time = convert(&value, FeatureType::Scalar(ScalarType::Timestamp), rules);
+        let time = convert(&value, FeatureType::Scalar(ScalarType::Timestamp), &rules);
         match (time, expected) {
             (Ok(time), expected) => assert_eq!(Ok(time), expected.map(TypedValue::Timestamp)),
             (Err(error), Err(part)) => assert!(error.0.contains(part), "{error}"),
@@ -313,7 +326,11 @@ mod tests {
             ..Default::default()
         };
         for ty in ["int32", "int64", "float32", "float64"] {
-            let error = convert(&FieldValue::Text("1234".into()), ty.parse().unwrap(), rules);
+            let error = convert(
+                &FieldValue::Text("1234".into()),
+                ty.parse().unwrap(),
+                &rules,
+            );
             let error = error.unwrap_err().0;
             assert!(error.contains("decimal.handling.mode"), "{error}");
         }

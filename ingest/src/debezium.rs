@@ -128,7 +128,7 @@ pub fn is_left_out(
         return is_placeholder(value);
     };
     let is_list = matches!(feature.ty, FeatureType::List(_) | FeatureType::Vector(..));
-    let before = feature.path.find_in(before);
+    let before = feature.paths().find_map(|path| path.find_in(before));
     is_list && before.is_none_or(|before| *before == FieldValue::Null)
 }
 
@@ -153,6 +153,8 @@ fn is_placeholder(value: &FieldValue<'_>) -> bool {
         | FieldValue::Float64(_)
         | FieldValue::Decimal(_)
         | FieldValue::Timestamp(_)
+        | FieldValue::LocalTime(_)
+        | FieldValue::UnknownEnum(_)
         | FieldValue::Record(_) => false,
     }
 }

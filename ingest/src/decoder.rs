@@ -44,6 +44,8 @@ pub struct RecordDecoder {
     pub(crate) reader: ContentsReader,
     pub(crate) mapping: Arc<CompiledMapping>,
     pub(crate) tombstones: TombstoneHandling,
+    /// Whether the source says in which zone its times are.
+    pub(crate) has_time_zone: bool,
     /// Whether a field is taken from the record's key.
     needs_record_key: bool,
     observations: Arc<TopicObservations>,
@@ -85,7 +87,7 @@ impl RecordDecoder {
             key_schema: parse("key_schema", &settings.key_schema)?,
             schemas: BTreeMap::new(),
         };
-        let compiled = CompiledMapping::new(&view, mapping, settings.key_format)?;
+        let compiled = CompiledMapping::new(&view, mapping, settings)?;
         let needs_record_key = compiled.needs_record_key();
         if needs_record_key && reader.are_keys_ambiguous() {
             let message = "the values are Avro without a prefix, and a key in that form cannot be told from a text; \
@@ -101,6 +103,7 @@ impl RecordDecoder {
             observations: Arc::new(TopicObservations::new(&compiled)),
             mapping: Arc::new(compiled),
             tombstones: mapping.tombstones,
+            has_time_zone: settings.time_zone.is_some(),
             needs_record_key,
         })
     }
@@ -116,13 +119,24 @@ impl RecordDecoder {
         self.observations.record_key_check(check);
     }
 
+    /// The features whose fields the schemas so far had: feature *i* is bit *i* % 64 of word *i* / 64.
+    #[must_use]
+    pub fn seen_features(&self) -> Vec<u64> {
+        self.observations.seen_features()
+    }
+
+    /// Adds the [`Self::seen_features`] of an earlier decoder of the view.
+    pub fn record_seen_features(&self, words: &[u64]) {
+        self.observations.record_seen_features(words);
+    }
+
     /// What the view misses of the records so far, although none of them was refused.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let lost = self.observations.lost_features().map(|index| {
-            let feature = &self.mapping.features[index];
+        let lost = self.observations.lost_features(&self.mapping).map(|feature| {
             format!(
-                "the schema of the newest record has no field {}, so feature {name} is not updated; correct from.features.{name}",
+                "the schema of the newest record has no field {}, so feature {name} is not updated; correct from.features.{name}, \
+                 or deprecate the feature",
                 feature.path.text,
                 name = feature.name
             )
@@ -325,9 +339,12 @@ impl RecordDecoder {
         // By default, a database logs only the primary key of a deleted row, which is the Kafka key.
         // Debezium fills the other columns with null, or with zero if they cannot be null.
         let is_zero = |path| match fields.find(path) {
-            Some(FieldValue::Integer(0) | FieldValue::Timestamp(0) | FieldValue::Bool(false)) => {
-                true
-            }
+            Some(
+                FieldValue::Integer(0)
+                | FieldValue::Timestamp(0)
+                | FieldValue::LocalTime(0)
+                | FieldValue::Bool(false),
+            ) => true,
             other => other.and_then(FieldValue::as_text) == Some(""),
         };
         if record.key.is_some() && self.mapping.keys.iter().any(|key| is_zero(&key.path)) {

@@ -2,7 +2,11 @@
 
 use crate::{
     IngestOutcome, RecordDecoder, RecordRow, SkipReason, SourceRecord, debezium,
-    field_value::FieldValue, hopsworks, mapping::RecordFields, record_schema::DecodedContents,
+    field_value::FieldValue,
+    hopsworks,
+    mapping::{MappedFeature, RecordFields, has_times},
+    record_schema::DecodedContents,
+    windows::RecordWindow,
 };
 use proto::{
     cell_list::CellListBuilder,
@@ -30,11 +34,27 @@ pub struct RecordExplanation {
     pub result: Json,
     /// Whether the value is a change event of Debezium.
     pub is_change_event: bool,
-    /// The features whose fields the record has. `None` if it deletes a row or has none.
-    pub found_features: Option<Vec<FeatureId>>,
+    /// `None` if the record deletes a row or has none.
+    pub(crate) row: Option<RowFacts>,
+}
+
+/// What `atoll plan` looks for in the row of a record.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct RowFacts {
+    /// The features whose fields it has.
+    pub found_features: Vec<FeatureId>,
+    /// The mapped fields with a time that has no zone.
+    pub local_time_fields: Vec<String>,
+    pub window: Option<RecordWindow>,
 }
 
 impl RecordExplanation {
+    /// Whether the record seems to be the result of a window.
+    #[must_use]
+    pub fn is_window(&self) -> bool {
+        self.row.as_ref().is_some_and(|row| row.window.is_some())
+    }
+
     /// Lets the record be refused, for a reason that the decoder does not know.
     pub fn refuse(&mut self, error: RequestError) {
         self.result = json!({ "refuse": error });
@@ -60,7 +80,7 @@ impl RecordDecoder {
                 result: self.describe_outcome(&outcome),
                 outcome,
                 is_change_event: false,
-                found_features: None,
+                row: None,
             }
         })
     }
@@ -77,7 +97,7 @@ impl RecordDecoder {
             result: self.describe_outcome(&outcome),
             outcome,
             is_change_event: value.is_some_and(debezium::is_change_event),
-            found_features: value.and_then(|value| self.find_features(record, value)),
+            row: value.and_then(|value| self.inspect_row(record, value)),
         }
     }
 
@@ -104,11 +124,7 @@ impl RecordDecoder {
         format!("{producer}{}{schema}", contents.format)
     }
 
-    fn find_features(
-        &self,
-        record: &SourceRecord<'_>,
-        value: &FieldValue<'_>,
-    ) -> Option<Vec<FeatureId>> {
+    fn inspect_row(&self, record: &SourceRecord<'_>, value: &FieldValue<'_>) -> Option<RowFacts> {
         let described = self.find_row(record, value).ok();
         let described = described.filter(|described| !described.is_deleted)?;
         let key = self.reader.read_key(record).ok();
@@ -117,8 +133,25 @@ impl RecordDecoder {
             key: key.as_ref(),
         };
         let features = self.mapping.features.iter();
-        let found = features.filter(|feature| fields.find(&feature.path).is_some());
-        Some(found.map(|feature| feature.id).collect())
+        let found = features
+            .clone()
+            .filter(|feature| fields.find_feature(feature).is_some());
+        let time_features = features.filter(|feature| has_times(feature.ty));
+        let event_time = self.mapping.event_time.as_ref().map(|time| &time.path);
+        let local_times = event_time
+            .into_iter()
+            .chain(time_features.flat_map(MappedFeature::paths))
+            .filter(|path| {
+                fields
+                    .find(path)
+                    .and_then(FieldValue::as_local_time)
+                    .is_some()
+            });
+        Some(RowFacts {
+            found_features: found.map(|feature| feature.id).collect(),
+            local_time_fields: local_times.map(|path| path.text.clone()).collect(),
+            window: RecordWindow::find(fields, event_time),
+        })
     }
 
     fn describe_outcome(&self, outcome: &IngestOutcome) -> Json {

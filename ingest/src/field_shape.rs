@@ -56,7 +56,7 @@ impl FieldShape {
 
     /// Compares the field with the type of a feature.
     #[must_use]
-    pub fn find_problem(&self, ty: FeatureType, rules: ConversionRules) -> Option<FieldProblem> {
+    pub fn find_problem(&self, ty: FeatureType, rules: &ConversionRules) -> Option<FieldProblem> {
         // A field for times has no integers of the largest size.
         let is_time = ty == FeatureType::Scalar(ScalarType::Timestamp);
         let samples = self.samples.iter();

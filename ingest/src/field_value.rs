@@ -26,6 +26,10 @@ pub enum FieldValue<'a> {
     Decimal(String),
     /// Microseconds since 1970.
     Timestamp(i64),
+    /// A date and time without a zone, in microseconds since 1970 on the same clocks.
+    LocalTime(i64),
+    /// The number of an enum value that the schema does not name.
+    UnknownEnum(i32),
     Text(Cow<'a, str>),
     Bytes(Cow<'a, [u8]>),
     List(Vec<FieldValue<'a>>),
@@ -64,6 +68,16 @@ impl<'a> FieldValue<'a> {
         }
     }
 
+    /// What the clocks showed, if it is a time without a zone, with that type or as text.
+    #[must_use]
+    pub fn as_local_time(&self) -> Option<i64> {
+        match self {
+            Self::LocalTime(micros) => Some(*micros),
+            Self::Text(text) => value_text::parse_local_time(text),
+            _ => None,
+        }
+    }
+
     /// Converts the value to JSON, for people.
     #[must_use]
     pub fn to_json(&self) -> Json {
@@ -79,6 +93,10 @@ impl<'a> FieldValue<'a> {
             Self::Float64(value) => Json::from(*value),
             Self::Decimal(digits) => Json::from(digits.as_str()),
             Self::Timestamp(micros) => Json::from(value_text::format_micros(*micros)),
+            Self::LocalTime(micros) => {
+                Json::from(value_text::format_micros(*micros).trim_end_matches('Z'))
+            }
+            Self::UnknownEnum(number) => Json::from(*number),
             Self::Text(text) => Json::from(text.as_ref()),
             Self::Bytes(bytes) => Json::from(value_text::encode_bytes(bytes)),
             Self::List(items) => items.iter().map(Self::to_json).collect(),

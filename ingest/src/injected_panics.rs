@@ -27,7 +27,7 @@ fn decoder() -> RecordDecoder {
     let view = ViewFields {
         view: "stats".to_owned(),
         keys: vec![("id".to_owned(), ScalarType::Int64)],
-        features: vec![("count".to_owned(), "int64".parse().unwrap())],
+        features: vec![crate::ViewFeature::new("count", "int64".parse().unwrap())],
     };
     RecordDecoder::new(&SourceSettings::default(), view, &ViewMapping::default()).unwrap()
 }
@@ -65,7 +65,7 @@ fn record_that_makes_its_decoder_panic_is_refused_and_the_next_one_is_written() 
 
 #[test]
 fn check_of_a_mapping_reports_a_schema_that_makes_its_parser_panic() {
-    let report = decoder().check(Some(&registered_trigger()), &[]);
+    let report = decoder().check(Some(&registered_trigger()), &[], EventTime::MAX);
     let warnings = report.warnings.join("\n");
     assert!(warnings.contains("injected panic"), "{report:?}");
 }

@@ -72,6 +72,8 @@ fn restore_numbers(value: FieldValue<'_>) -> FieldValue<'static> {
         FieldValue::Float64(value) => FieldValue::Float64(value),
         FieldValue::Decimal(digits) => FieldValue::Decimal(digits),
         FieldValue::Timestamp(micros) => FieldValue::Timestamp(micros),
+        FieldValue::LocalTime(micros) => FieldValue::LocalTime(micros),
+        FieldValue::UnknownEnum(number) => FieldValue::UnknownEnum(number),
         FieldValue::Text(text) => FieldValue::Text(Cow::Owned(text.into_owned())),
         FieldValue::Bytes(bytes) => FieldValue::Bytes(Cow::Owned(bytes.into_owned())),
         FieldValue::List(items) => {

@@ -27,6 +27,7 @@ mod explanation;
 mod mapping;
 mod mapping_report;
 mod observations;
+mod windows;
 
 pub mod registry;
 
@@ -64,6 +65,8 @@ pub struct SourceSettings {
     pub key_format: KeyFormat,
     /// Like `schema`, for keys.
     pub key_schema: Option<String>,
+    /// The IANA name of the zone of times without one. They are in UTC without it.
+    pub time_zone: Option<String>,
 }
 
 /// How a view takes its rows from records.
@@ -100,7 +103,31 @@ pub struct ViewFields {
     pub view: String,
     pub keys: Vec<(String, ScalarType)>,
     /// The features. The one with id *i* has index *i*.
-    pub features: Vec<(String, FeatureType)>,
+    pub features: Vec<ViewFeature>,
+}
+
+/// A feature of a view.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ViewFeature {
+    pub name: String,
+    pub ty: FeatureType,
+    /// Its names before it was renamed. Records may still have its field under one of them.
+    pub former_names: Vec<String>,
+    /// A deprecated feature may lose its field without a warning.
+    pub is_deprecated: bool,
+}
+
+impl ViewFeature {
+    /// A feature that is in use and was never renamed.
+    #[must_use]
+    pub fn new(name: &str, ty: FeatureType) -> Self {
+        Self {
+            name: name.to_owned(),
+            ty,
+            former_names: Vec::new(),
+            is_deprecated: false,
+        }
+    }
 }
 
 /// One Kafka record.

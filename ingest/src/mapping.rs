@@ -1,11 +1,12 @@
 //! Takes join keys, features and the event time of a row from the fields that a view's mapping names.
 
 use crate::{
-    ViewFields, ViewMapping,
+    SourceSettings, ViewFields, ViewMapping,
     contents::RecordError,
     convert::{ConversionRules, convert},
     field_value::FieldValue,
 };
+use jiff::tz::TimeZone;
 use proto::{
     cell_list::{CellList, CellListBuilder},
     conversion::value_text::format_micros,
@@ -58,9 +59,19 @@ pub struct MappedFeature {
     pub name: String,
     pub ty: FeatureType,
     pub path: RecordPath,
+    /// The fields with the feature's former names, unless the mapping names one.
+    former_paths: Vec<RecordPath>,
     /// Whether the mapping names the field.
     pub is_explicitly_mapped: bool,
+    pub is_deprecated: bool,
     pub rules: ConversionRules,
+}
+
+impl MappedFeature {
+    /// The fields that may have the feature. The first one that a record has counts.
+    pub fn paths(&self) -> impl Iterator<Item = &RecordPath> {
+        std::iter::once(&self.path).chain(&self.former_paths)
+    }
 }
 
 /// The event time and its field.
@@ -91,7 +102,7 @@ pub struct RecordFields<'v, 'a> {
 }
 
 impl RecordPath {
-    fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let in_key = match text.strip_prefix(RECORD_KEY) {
             Some("") => Some(Vec::new()),
             Some(rest) => rest.strip_prefix('.').map(|path| path.split('.').collect()),
@@ -137,6 +148,12 @@ impl<'v, 'a> RecordFields<'v, 'a> {
             self.value
         })
     }
+
+    /// Finds the field of a feature.
+    #[must_use]
+    pub fn find_feature(&self, feature: &MappedFeature) -> Option<&'v FieldValue<'a>> {
+        feature.paths().find_map(|path| self.find(path))
+    }
 }
 
 impl CompiledMapping {
@@ -144,7 +161,7 @@ impl CompiledMapping {
     pub fn new(
         view: &ViewFields,
         mapping: &ViewMapping,
-        key_format: KeyFormat,
+        settings: &SourceSettings,
     ) -> Result<Self, RequestError> {
         if mapping.missing == MissingHandling::Null && mapping.nulls == NullHandling::Absent {
             let message = "missing: null makes a missing field null, and nulls: absent ignores nulls; remove one";
@@ -156,7 +173,7 @@ impl CompiledMapping {
         }
         let key_names = view.keys.iter().map(|(name, _)| name.as_str());
         check_names(&view.view, "keys", "join key", &mapping.keys, key_names)?;
-        let features = view.features.iter().map(|(name, _)| name.as_str());
+        let features = view.features.iter().map(|feature| feature.name.as_str());
         check_names(
             &view.view,
             "features",
@@ -164,12 +181,26 @@ impl CompiledMapping {
             &mapping.features,
             features,
         )?;
-        let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| match fields
-            .get(name)
-            .map_or(name, String::as_str)
-        {
-            RECORD_KEY if key_format == KeyFormat::KafkaStreamsWindow => split_unit("$key.key", ty),
-            field => split_unit(field, ty),
+        let zone = settings.time_zone.as_deref().map(TimeZone::get).transpose();
+        let zone = zone.map_err(|error| {
+            RequestError::for_field(
+                ErrorReason::InvalidDefinition,
+                "time_zone",
+                error.to_string(),
+            )
+        })?;
+        let rules_with = |unit| ConversionRules {
+            unit,
+            zone: zone.clone(),
+            may_have_base64_decimals: false,
+        };
+        let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| {
+            let field = match fields.get(name).map_or(name, String::as_str) {
+                RECORD_KEY if settings.key_format == KeyFormat::KafkaStreamsWindow => "$key.key",
+                field => field,
+            };
+            let (path, unit) = split_unit(field, ty);
+            (RecordPath::new(path), rules_with(unit))
         };
         let keys = view.keys.iter().map(|(name, ty)| {
             let (path, rules) = path_of(&mapping.keys, name, FeatureType::Scalar(*ty));
@@ -180,14 +211,21 @@ impl CompiledMapping {
                 rules,
             }
         });
-        let features = (0..).zip(&view.features).map(|(id, (name, ty))| {
-            let (path, rules) = path_of(&mapping.features, name, *ty);
+        let features = (0..).zip(&view.features).map(|(id, feature)| {
+            let (path, rules) = path_of(&mapping.features, &feature.name, feature.ty);
+            let is_explicitly_mapped = mapping.features.contains_key(&feature.name);
+            let former_names = feature
+                .former_names
+                .iter()
+                .filter(|_| !is_explicitly_mapped);
             MappedFeature {
                 id: FeatureId(id),
-                name: name.clone(),
-                ty: *ty,
+                name: feature.name.clone(),
+                ty: feature.ty,
                 path,
-                is_explicitly_mapped: mapping.features.contains_key(name),
+                former_paths: former_names.map(|name| RecordPath::new(name)).collect(),
+                is_explicitly_mapped,
+                is_deprecated: feature.is_deprecated,
                 rules,
             }
         });
@@ -196,10 +234,7 @@ impl CompiledMapping {
             features: features.collect(),
             event_time: mapping.event_time.as_ref().map(|time| MappedEventTime {
                 path: RecordPath::new(&time.field),
-                rules: ConversionRules {
-                    unit: time.unit,
-                    ..Default::default()
-                },
+                rules: rules_with(time.unit),
             }),
             filters: (mapping.filters.iter())
                 .map(|(field, filter)| (RecordPath::new(field), filter.values().to_vec()))
@@ -297,7 +332,7 @@ impl CompiledMapping {
                 let message = format!("join key {name}: {error}");
                 RequestError::for_field(ErrorReason::WrongType, field, message)
             };
-            let typed = convert(value, FeatureType::Scalar(key.ty), key.rules);
+            let typed = convert(value, FeatureType::Scalar(key.ty), &key.rules);
             let typed = typed.map_err(|error| wrong_type(error.0))?;
             entity_key
                 .push(key.ty, &typed)
@@ -319,7 +354,7 @@ impl CompiledMapping {
         cells.discard_row();
         let mut has_field = false;
         for feature in &self.features {
-            let value = match (fields.find(&feature.path), self.missing) {
+            let value = match (fields.find_feature(feature), self.missing) {
                 (Some(value), _) => value,
                 (None, MissingHandling::Null) => &FieldValue::Null,
                 (None, MissingHandling::Keep) => continue,
@@ -329,10 +364,6 @@ impl CompiledMapping {
             if is_placeholder(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
                 continue;
             }
-            let rules = ConversionRules {
-                may_have_base64_decimals,
-                ..feature.rules
-            };
             // The most common values are stored as they are.
             match (feature.ty, value) {
                 (_, FieldValue::Null) => cells.push(feature.id, None),
@@ -348,8 +379,12 @@ impl CompiledMapping {
                     cells.push(feature.id, Some(text.as_bytes()));
                 }
                 _ => {
+                    let rules = ConversionRules {
+                        may_have_base64_decimals,
+                        ..feature.rules.clone()
+                    };
                     cells
-                        .push_encoded(feature.id, |out| encode_cell(feature, value, rules, out))?;
+                        .push_encoded(feature.id, |out| encode_cell(feature, value, &rules, out))?;
                 }
             }
         }
@@ -391,7 +426,7 @@ impl CompiledMapping {
                 "the record has no {field}, which is the event time"
             ))
         })?;
-        match convert(value, TIMESTAMP, event_time.rules) {
+        match convert(value, TIMESTAMP, &event_time.rules) {
             Ok(TypedValue::Timestamp(micros)) => {
                 let event_time = check_event_time(micros, field, now);
                 event_time
@@ -429,32 +464,27 @@ fn check_names<'a>(
 
 /// Splits a field such as `seen_at:ms`, whose numbers are times in this unit. Other types than
 /// timestamps have no unit, and their fields can have a colon in their name.
-fn split_unit(field: &str, ty: FeatureType) -> (RecordPath, ConversionRules) {
-    let is_time = matches!(
-        ty,
-        FeatureType::Scalar(ScalarType::Timestamp) | FeatureType::List(ScalarType::Timestamp)
-    );
+fn split_unit(field: &str, ty: FeatureType) -> (&str, Option<TimeUnit>) {
     let with_unit = field.rsplit_once(':').and_then(|(path, symbol)| {
         let unit = TimeUnit::ALL
             .into_iter()
             .find(|unit| unit.symbol() == symbol);
-        Some((path, unit.filter(|_| is_time)?))
+        Some((path, Some(unit.filter(|_| has_times(ty))?)))
     });
-    let (path, unit) = match with_unit {
-        Some((path, unit)) => (path, Some(unit)),
-        None => (field, None),
-    };
-    let rules = ConversionRules {
-        unit,
-        ..Default::default()
-    };
-    (RecordPath::new(path), rules)
+    with_unit.unwrap_or((field, None))
+}
+
+pub const fn has_times(ty: FeatureType) -> bool {
+    matches!(
+        ty,
+        FeatureType::Scalar(ScalarType::Timestamp) | FeatureType::List(ScalarType::Timestamp)
+    )
 }
 
 fn encode_cell(
     feature: &MappedFeature,
     value: &FieldValue<'_>,
-    rules: ConversionRules,
+    rules: &ConversionRules,
     buffer: &mut Vec<u8>,
 ) -> Result<(), RequestError> {
     let MappedFeature { name, ty, path, .. } = feature;

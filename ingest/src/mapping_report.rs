@@ -9,10 +9,12 @@ use crate::{
     mapping::{MappedFeature, RecordPath},
     record_schema::RecordSchema,
     registry::RegisteredSchema,
+    windows::warn_about_windows,
 };
 use proto::{
     name::EVENT_TIME,
     source::{RecordFormat, TombstoneHandling},
+    time::EventTime,
     types::{FeatureType, ScalarType},
 };
 use std::collections::BTreeSet;
@@ -52,15 +54,16 @@ struct CheckedSchema<'a> {
 
 impl RecordDecoder {
     /// Compares the mapping with the newest registered schema of the topic, if there is one, and with
-    /// a sample of its records.
+    /// a sample of its records, at the time `now`.
     #[must_use]
     pub fn check(
         &self,
         registered: Option<&RegisteredSchema>,
         sample: &[RecordExplanation],
+        now: EventTime,
     ) -> MappingReport {
         let report =
-            proto::panic_guard::catch_decoder_panic(|| self.build_report(registered, sample));
+            proto::panic_guard::catch_decoder_panic(|| self.build_report(registered, sample, now));
         report.unwrap_or_else(|panic| MappingReport {
             format: "unknown".to_owned(),
             fields: Vec::new(),
@@ -74,6 +77,7 @@ impl RecordDecoder {
         &self,
         registered: Option<&RegisteredSchema>,
         sample: &[RecordExplanation],
+        now: EventTime,
     ) -> MappingReport {
         let mut parsed = registered.map(RecordSchema::from_registered);
         if let Some(RecordSchema::Protobuf(schema)) = &mut parsed {
@@ -95,6 +99,8 @@ impl RecordDecoder {
             warnings.extend(self.warn_about_long_values());
         }
         warnings.extend(self.warn_about_missing_fields(sample));
+        warnings.extend(self.warn_about_local_times(sample));
+        warnings.extend(warn_about_windows(sample, now));
         if self.key_check() == KeyCheck::Different && self.tombstones == TombstoneHandling::Delete {
             warnings.push(OTHER_KEY_WARNING.to_owned());
         }
@@ -134,10 +140,10 @@ impl RecordDecoder {
         let timestamp = FeatureType::Scalar(ScalarType::Timestamp);
         let keys = self.mapping.keys.iter().map(|key| {
             let ty = FeatureType::Scalar(key.ty);
-            check_field(&key.name, ty, &key.path, key.rules, schema)
+            check_field(&key.name, ty, &key.path, &key.rules, schema)
         });
         let event_time = match &self.mapping.event_time {
-            Some(time) => check_field(EVENT_TIME, timestamp, &time.path, time.rules, schema),
+            Some(time) => check_field(EVENT_TIME, timestamp, &time.path, &time.rules, schema),
             None => FieldReport {
                 name: EVENT_TIME.to_owned(),
                 ty: timestamp.to_string(),
@@ -148,7 +154,10 @@ impl RecordDecoder {
         };
         let features = self.mapping.features.iter().map(|feature| {
             let MappedFeature { name, ty, path, .. } = feature;
-            let mut report = check_field(name, *ty, path, feature.rules, schema);
+            let is_in_schema =
+                |path: &&RecordPath| schema.is_some_and(|schema| schema.find(path).is_some());
+            let path = feature.paths().find(is_in_schema).unwrap_or(path);
+            let mut report = check_field(name, *ty, path, &feature.rules, schema);
             if report.field_type.is_none() && !feature.is_explicitly_mapped {
                 // Other writers can set the feature.
                 report.problem = report.problem.map(|_| {
@@ -166,7 +175,7 @@ impl RecordDecoder {
     fn warn_about_missing_fields(&self, sample: &[RecordExplanation]) -> Vec<String> {
         let rows: Vec<_> = sample
             .iter()
-            .filter_map(|record| record.found_features.as_ref())
+            .filter_map(|record| Some(&record.row.as_ref()?.found_features))
             .collect();
         let is_missing = |feature: &&MappedFeature| {
             let is_found = rows.iter().any(|found| found.contains(&feature.id));
@@ -182,6 +191,21 @@ impl RecordDecoder {
         };
         let missing = self.mapping.features.iter().filter(is_missing);
         missing.map(to_warning).collect()
+    }
+
+    fn warn_about_local_times(&self, sample: &[RecordExplanation]) -> Option<String> {
+        let rows = sample.iter().filter_map(|record| record.row.as_ref());
+        let fields: BTreeSet<&str> = rows
+            .flat_map(|row| &row.local_time_fields)
+            .map(String::as_str)
+            .collect();
+        (!self.has_time_zone && !fields.is_empty()).then(|| {
+            format!(
+                "the times in {} have no zone, and would be read as UTC; set time_zone in the source to UTC or to the zone of \
+                 the producer",
+                Vec::from_iter(fields).join(", ")
+            )
+        })
     }
 
     /// PostgreSQL stores long values apart from their row.
@@ -223,7 +247,7 @@ fn check_field(
     name: &str,
     ty: FeatureType,
     path: &RecordPath,
-    rules: ConversionRules,
+    rules: &ConversionRules,
     schema: Option<&CheckedSchema<'_>>,
 ) -> FieldReport {
     let schema = schema.filter(|_| !path.is_in_key);

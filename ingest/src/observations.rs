@@ -1,7 +1,7 @@
 //! What the records of a topic have shown so far, which no single record says: whether the Kafka key is
 //! the view's join key, and which fields their schemas have lost.
 
-use crate::mapping::{CompiledMapping, RecordFields};
+use crate::mapping::{CompiledMapping, MappedFeature, RecordFields, RecordPath};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 
 /// Whether the Kafka key of a topic's records is the join key of a view. Only then does a tombstone name
@@ -23,8 +23,8 @@ pub struct TopicObservations {
     pub has_change_events: AtomicBool,
     /// Whether a tombstone was skipped because the keys differ.
     pub has_skipped_tombstone: AtomicBool,
-    /// For each feature, whether the mapping names its field or an earlier schema had it.
-    is_expected: Vec<AtomicBool>,
+    /// For each feature, whether a schema had its field.
+    is_seen: Vec<AtomicBool>,
     /// For each feature, whether the last schema lacked its field.
     is_missing: Vec<AtomicBool>,
     /// Whether the last schema had all fields, so that a record with all features shows nothing new.
@@ -38,10 +38,7 @@ impl TopicObservations {
             key_check: AtomicU8::default(),
             has_change_events: AtomicBool::default(),
             has_skipped_tombstone: AtomicBool::default(),
-            is_expected: features
-                .clone()
-                .map(|it| it.is_explicitly_mapped.into())
-                .collect(),
+            is_seen: features.clone().map(|_| AtomicBool::default()).collect(),
             is_missing: features.map(|_| AtomicBool::default()).collect(),
             has_all_fields: AtomicBool::default(),
         }
@@ -72,11 +69,13 @@ impl TopicObservations {
         let mut has_all_fields = true;
         for (index, feature) in mapping.features.iter().enumerate() {
             // The rest of a path may name an entry of a map, which only some records have.
-            let first_name = feature.path.names.first();
-            let has_field = feature.path.is_in_key
-                || first_name.is_none_or(|name| fields.value.field(name).is_some());
+            let is_found = |path: &RecordPath| {
+                let first_name = path.names.first();
+                path.is_in_key || first_name.is_none_or(|name| fields.value.field(name).is_some())
+            };
+            let has_field = feature.paths().any(is_found);
             if has_field {
-                self.is_expected[index].store(true, Relaxed);
+                self.is_seen[index].store(true, Relaxed);
             }
             self.is_missing[index].store(!has_field, Relaxed);
             has_all_fields &= has_field;
@@ -84,13 +83,33 @@ impl TopicObservations {
         self.has_all_fields.store(has_all_fields, Relaxed);
     }
 
-    /// The indexes of the features whose fields have left the schema.
-    pub fn lost_features(&self) -> impl Iterator<Item = usize> {
-        let states = self.is_expected.iter().zip(&self.is_missing).enumerate();
-        states
-            .filter(|(_, (is_expected, is_missing))| {
-                is_missing.load(Relaxed) && is_expected.load(Relaxed)
-            })
-            .map(|(index, _)| index)
+    pub fn seen_features(&self) -> Vec<u64> {
+        let to_word = |flags: &[AtomicBool]| {
+            flags
+                .iter()
+                .rfold(0, |word, flag| word << 1 | u64::from(flag.load(Relaxed)))
+        };
+        self.is_seen.chunks(64).map(to_word).collect()
+    }
+
+    pub fn record_seen_features(&self, words: &[u64]) {
+        for (flags, word) in self.is_seen.chunks(64).zip(words) {
+            for (bit, flag) in flags.iter().enumerate() {
+                flag.fetch_or(word >> bit & 1 == 1, Relaxed);
+            }
+        }
+    }
+
+    /// The features in use whose fields the last schema lacked, although the mapping names them or an
+    /// earlier schema had them.
+    pub fn lost_features<'m>(
+        &self,
+        mapping: &'m CompiledMapping,
+    ) -> impl Iterator<Item = &'m MappedFeature> {
+        mapping.features.iter().filter(|feature| {
+            let index = usize::from(feature.id.0);
+            let is_expected = feature.is_explicitly_mapped || self.is_seen[index].load(Relaxed);
+            self.is_missing[index].load(Relaxed) && is_expected && !feature.is_deprecated
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! Reads records in Protocol Buffers, as their schema says.
 
+mod editions;
 mod google_types;
 
 use crate::{
@@ -64,9 +65,9 @@ impl ProtobufSchema {
         imports: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, String> {
         let imports = imports.into_iter().chain([(ROOT_FILE, text)]);
-        let files = imports.map(|(name, text)| (name.to_owned(), text.to_owned()));
+        let files = imports.map(|(name, text)| Ok((name.to_owned(), editions::to_proto3(text)?)));
         let mut compiler = Compiler::with_file_resolver(SchemaFileResolver {
-            files: files.collect(),
+            files: files.collect::<Result<_, String>>()?,
             google: GoogleFileResolver::new(),
         });
         compiler
@@ -165,7 +166,7 @@ impl ProtobufSchema {
             Value::Bytes(bytes) => FieldValue::Bytes(Cow::Owned(bytes.into())),
             Value::EnumNumber(number) => {
                 let value = kind.as_enum().and_then(|kind| kind.get_value(number));
-                value.map_or(FieldValue::Integer(number.into()), |value| {
+                value.map_or(FieldValue::UnknownEnum(number), |value| {
                     FieldValue::Text(Cow::Owned(value.name().to_owned()))
                 })
             }
@@ -308,6 +309,11 @@ impl FileResolver for SchemaFileResolver {
         let text = self.files.get(name).map(String::as_str);
         match text.or(built_in.map(|(_, text)| *text)) {
             Some(text) => match decode_descriptor(name, text) {
+                Some(descriptor) if !["", "proto2", "proto3"].contains(&descriptor.syntax()) => {
+                    Err(Error::new(
+                        "a compiled schema must be in proto2 or proto3; register its text instead",
+                    ))
+                }
                 Some(descriptor) => Ok(File::from_file_descriptor_proto(descriptor)),
                 None => File::from_source(name, text),
             },

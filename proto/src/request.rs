@@ -169,6 +169,8 @@ pub struct WriteOutcome {
     pub superseded: u32,
     /// How many of the accepted rows are too old to be served. They do not count as superseded.
     pub expired: u32,
+    /// How many values of the accepted rows lost to newer ones, also in rows that changed others.
+    pub superseded_values: u32,
     /// The latest event time that superseded a row.
     pub superseded_by: Option<EventTime>,
     /// The rejected rows.
@@ -233,16 +235,21 @@ impl RowRejection {
 /// Set in the encoded number of rejections if the number of expired rows and the latest event time
 /// follow. Outcomes without either have the form that earlier releases read and wrote.
 const HAS_DETAILS: u32 = 1 << 31;
+/// Likewise, if the number of superseded values follows.
+const HAS_SUPERSEDED_VALUES: u32 = 1 << 30;
 
 impl WriteOutcome {
     /// The maximum size of an encoded outcome without rejections, in bytes.
-    pub const HEAD_BYTES: usize = 24;
+    pub const HEAD_BYTES: usize = 28;
 
     /// Appends the encoded outcome to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend(self.accepted.to_le_bytes());
         out.extend(self.superseded.to_le_bytes());
-        let count = self.rejected.len() as u32;
+        let mut count = self.rejected.len() as u32;
+        if self.superseded_values > 0 {
+            count |= HAS_SUPERSEDED_VALUES;
+        }
         if self.expired == 0 && self.superseded_by.is_none() {
             out.extend(count.to_le_bytes());
         } else {
@@ -250,6 +257,9 @@ impl WriteOutcome {
             out.extend(self.expired.to_le_bytes());
             let superseded_by = self.superseded_by.map_or(u64::MAX, EventTime::micros);
             out.extend(superseded_by.to_le_bytes());
+        }
+        if self.superseded_values > 0 {
+            out.extend(self.superseded_values.to_le_bytes());
         }
         for rejection in &self.rejected {
             rejection.encode(out);
@@ -271,13 +281,18 @@ impl WriteOutcome {
             let micros = i64::try_from(reader.u64()?).ok();
             superseded_by = micros.and_then(EventTime::from_micros);
         }
-        let rejected = (0..count & !HAS_DETAILS)
+        let superseded_values = match count & HAS_SUPERSEDED_VALUES {
+            0 => 0,
+            _ => reader.u32()?,
+        };
+        let rejected = (0..count & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES))
             .map(|_| decode_rejection(reader))
             .collect::<Result<_, _>>()?;
         Ok(Self {
             accepted,
             superseded,
             expired,
+            superseded_values,
             superseded_by,
             rejected,
         })
@@ -288,6 +303,9 @@ impl WriteOutcome {
         self.accepted += other.accepted;
         self.superseded += other.superseded;
         self.expired += other.expired;
+        self.superseded_values = self
+            .superseded_values
+            .saturating_add(other.superseded_values);
         self.superseded_by = self.superseded_by.max(other.superseded_by);
         self.rejected.extend(other.rejected);
     }
@@ -390,6 +408,7 @@ mod tests {
             accepted: 3,
             superseded: 1,
             expired: 2,
+            superseded_values: 4,
             superseded_by: Some(EventTime::saturating(5)),
             rejected: vec![RowRejection {
                 write: 0,

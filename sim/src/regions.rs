@@ -2,6 +2,7 @@
 //! directly between the regions, without a broker. All regions write the same rows. Simulated time
 //! is exact, so each claimed staleness can be compared with the true one.
 
+mod changelog;
 mod coverage;
 mod faults;
 mod operator;
@@ -22,6 +23,7 @@ use crate::{
         node::{self, multi_region_cluster_config, multi_region_node_config, run_in_region},
     },
 };
+use changelog::Changelog;
 use operator::MultiRegionOperator;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{
@@ -154,8 +156,16 @@ fn simulate(
     let machines: Vec<SimulatedMachine> = (0..HOST_COUNT as u64).map(machine).collect();
     let clocks: Vec<HostClock> = (0..HOST_COUNT).map(|_| HostClock::default()).collect();
     let inspector = residency::traffic_inspector();
-    add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector);
-    let workload = add_clients(scenario, &mut simulation);
+    let changelog = Changelog::new();
+    add_nodes(
+        scenario,
+        &mut simulation,
+        &machines,
+        &clocks,
+        &inspector,
+        &changelog,
+    );
+    let workload = add_clients(scenario, &mut simulation, &changelog);
     let schedule = scenario.schedule();
     let result = simulation.run(&schedule, |fault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
@@ -177,7 +187,7 @@ fn simulate(
     {
         return Err(failure);
     }
-    let coverage = MultiRegionCoverage::from_run(&workload, &lines);
+    let coverage = MultiRegionCoverage::from_run(&workload, changelog.coverage(), &lines);
     coverage.add_to_trace(&workload, &trace);
     Ok(MultiRegionOutcome {
         hash: trace.hash(),
@@ -204,6 +214,7 @@ fn add_nodes(
     machines: &[SimulatedMachine],
     clocks: &[HostClock],
     inspector: &TrafficInspector,
+    changelog: &Changelog,
 ) {
     let regions: Vec<(&str, u8)> = REGIONS
         .iter()
@@ -216,6 +227,7 @@ fn add_nodes(
         let mut node_components = build_components(scenario.seed, &host, &clocks[index], storage);
         node_components.network = inspector.network(&host);
         node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
+        node_components.topics = Arc::new(changelog.topics.clone());
         node_components.injected_bug = scenario
             .injected_bug
             .map_or(BugInjection::NONE, BugInjection::with);
@@ -233,6 +245,7 @@ fn add_nodes(
 fn add_clients(
     scenario: &MultiRegionScenario,
     simulation: &mut Simulation,
+    changelog: &Arc<Changelog>,
 ) -> Arc<ConflictWorkload> {
     let (start, started) = watch::channel(false);
     let (stop, stop_signal) = watch::channel(false);
@@ -251,8 +264,12 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
-    let residency_client: ConflictClient = Box::pin(residency::run_client(Arc::clone(&workload)));
-    let clients = workload.clients().into_iter().chain([residency_client]);
+    let other_clients: [ConflictClient; 3] = [
+        Box::pin(residency::run_client(Arc::clone(&workload))),
+        Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
+        Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
+    ];
+    let clients = workload.clients().into_iter().chain(other_clients);
     for (number, client) in clients.enumerate() {
         running_clients.set(running_clients.get() + 1);
         let (started, working) = (started.clone(), Rc::clone(&running_clients));
@@ -264,6 +281,7 @@ fn add_clients(
     let operator = MultiRegionOperator {
         load_end: scenario.fault_period().end + LOAD_AFTER_FAULTS,
         workload: Arc::clone(&workload),
+        changelog: Arc::clone(changelog),
         start_load: start,
         stop_load: stop,
         running_clients,

@@ -8,7 +8,7 @@ use rdkafka::{
     client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer as _},
     message::{Header, Headers as _, OwnedHeaders},
-    producer::{DeliveryFuture, FutureProducer, FutureRecord},
+    producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _},
 };
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, time::Duration};
@@ -27,6 +27,19 @@ pub struct DeadLetterRecord {
     pub key: String,
     pub value: String,
     pub headers: BTreeMap<String, String>,
+}
+
+/// A transaction whose records the broker has.
+pub struct OpenTransaction(FutureProducer);
+
+impl OpenTransaction {
+    pub fn commit(self) {
+        self.0.commit_transaction(TIMEOUT).unwrap();
+    }
+
+    pub fn abort(self) {
+        self.0.abort_transaction(TIMEOUT).unwrap();
+    }
 }
 
 impl UserTopic {
@@ -95,6 +108,28 @@ impl UserTopic {
 
     /// Sends a record of a file in `ingest/tests/records` to the first partition.
     pub fn send_recorded(&self, line: &Json) {
+        self.send_recorded_with(&self.producer, line);
+    }
+
+    /// Sends such records in a transaction, which stays open.
+    pub fn begin_transaction<'a>(
+        &self,
+        lines: impl IntoIterator<Item = &'a Json>,
+    ) -> OpenTransaction {
+        let mut config = self.config.clone();
+        config
+            .set("transactional.id", &self.name)
+            .set("transaction.timeout.ms", "600000");
+        let producer: FutureProducer = config.create().unwrap();
+        producer.init_transactions(TIMEOUT).unwrap();
+        producer.begin_transaction().unwrap();
+        lines
+            .into_iter()
+            .for_each(|line| self.send_recorded_with(&producer, line));
+        OpenTransaction(producer)
+    }
+
+    fn send_recorded_with(&self, producer: &FutureProducer, line: &Json) {
         let decode = |text: &Json| text.as_str().map(|text| STANDARD.decode(text).unwrap());
         let mut headers = OwnedHeaders::new();
         for (key, value) in line["headers"].as_object().unwrap() {
@@ -113,7 +148,7 @@ impl UserTopic {
             timestamp: line["timestamp_ms"].as_i64(),
             headers: Some(headers),
         };
-        let sent = self.producer.send_result(record);
+        let sent = producer.send_result(record);
         wait_for_deliveries(vec![sent.map_err(|(error, _)| error).unwrap()]);
     }
 
@@ -166,7 +201,10 @@ impl UserTopic {
         let consumer: BaseConsumer = config.create().unwrap();
         let mut list = TopicPartitionList::new();
         list.add_partition_range(&self.name, 0, partitions - 1);
-        let committed = consumer.committed_offsets(list, TIMEOUT).unwrap();
+        // A new broker has no coordinator for the group at first.
+        let committed = wait_for("the offsets of the group", || {
+            consumer.committed_offsets(list.clone(), TIMEOUT).ok()
+        });
         let offsets = committed.elements().into_iter();
         offsets
             .map(|partition| partition.offset().to_raw())

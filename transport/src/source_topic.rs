@@ -46,8 +46,12 @@ pub struct SourceTopicConfig {
 pub trait SourceTopic: Send + Sync {
     async fn describe(&self) -> Result<TopicDescription, SourceTopicError>;
 
-    /// The offset of the first record in a partition, and the one after the last.
+    /// The offset of the first record in a partition, and the one after the last that can be read.
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError>;
+
+    /// The offset after the last record of a partition that is being read, with those of open transactions,
+    /// as the brokers last reported it.
+    fn high_watermark(&self, partition: SourcePartition) -> Option<u64>;
 
     /// The offset of the first record of this time or later; the end of the partition if there is
     /// none.

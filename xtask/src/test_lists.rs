@@ -34,7 +34,9 @@ pub const LONG_TESTS: TestList = &[
         &[
             "dead_letters::",
             "failures::",
+            "flink::",
             "formats::",
+            "kafka_key_that_was_not_the_join_key",
             "producers::",
             "regions::",
         ],

@@ -9,12 +9,17 @@ use super::{
 use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
-use client::{definition, duration, request_id, value_text::format_micros};
+use client::{
+    calls::COMMAND_DEADLINE,
+    definition::{self, ClientEntity, ClientJoinKey},
+    duration, request_id,
+    value_text::format_micros,
+};
 use proto::request::RequestId;
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 use uuid::Uuid;
-use wire::v1::{EraseRequest, EraseResponse, ErasedRegion};
+use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ListRequest};
 
 /// The arguments of `atoll erase`.
 #[derive(Debug, Args)]
@@ -55,6 +60,7 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     }
     let columns = arguments.keys.iter();
     let columns = columns.map(|key| key_values::single_value_column(key, &keys));
+    let related = find_related_entities(context, &project, &entity, &keys).await?;
     let id = arguments
         .id
         .map(|id| RequestId::from_stored(*id.as_bytes()));
@@ -65,9 +71,10 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         request_id: request_id::to_bytes(id.unwrap_or_else(request_id::new_request_id)),
     };
     let receipt = context.gateways.erase(request, arguments.deadline).await?;
-    context
-        .output
-        .print_result(|| format_receipt(&receipt), || to_json(&receipt))?;
+    context.output.print_result(
+        || format_receipt(&receipt, &related),
+        || to_json(&receipt, &related),
+    )?;
     let unconfirmed_regions: Vec<&str> = unconfirmed(&receipt).collect();
     if !unconfirmed_regions.is_empty() {
         bail!(
@@ -78,6 +85,33 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         );
     }
     Ok(())
+}
+
+/// Finds the other entities that have all these join keys. An erasure does not reach their rows.
+async fn find_related_entities(
+    context: &CommandContext,
+    project: &str,
+    entity: &str,
+    keys: &[ClientJoinKey],
+) -> anyhow::Result<Vec<String>> {
+    let request = ListRequest {
+        project: project.to_owned(),
+        object: "entity".to_owned(),
+        at_revision: None,
+    };
+    let mut related = Vec::new();
+    for object in context
+        .gateways
+        .list(request, COMMAND_DEADLINE)
+        .await?
+        .objects
+    {
+        let other: ClientEntity = serde_json::from_str(&object.definition)?;
+        if other.name != entity && keys.iter().all(|key| other.keys.contains(key)) {
+            related.push(other.name);
+        }
+    }
+    Ok(related)
 }
 
 /// Returns the regions that have not confirmed.
@@ -91,7 +125,7 @@ fn format_request_id(receipt: &EraseResponse) -> String {
     Uuid::from_slice(&receipt.request_id).map_or_else(|_| String::new(), |id| id.to_string())
 }
 
-fn format_receipt(receipt: &EraseResponse) -> String {
+fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
     let EraseResponse {
         revision, views, ..
     } = receipt;
@@ -110,14 +144,18 @@ fn format_receipt(receipt: &EraseResponse) -> String {
         "removed from disks by",
         "removed from topics by",
     ];
+    let notes = related.iter().map(|entity| {
+        format!("not erased: the rows of entity {entity} with this key; find them with `atoll export`, and erase each\n")
+    });
     format!(
-        "erasure {} in {views} views, as defined at revision {revision}\n\n{}",
+        "erasure {} in {views} views, as defined at revision {revision}\n{}\n{}",
         format_request_id(receipt),
+        String::from_iter(notes),
         format_table(header, receipt.regions.iter().map(row))
     )
 }
 
-fn to_json(receipt: &EraseResponse) -> Json {
+fn to_json(receipt: &EraseResponse, related: &[String]) -> Json {
     let region = |region: &ErasedRegion| {
         json!({
             "region": region.region,
@@ -130,6 +168,7 @@ fn to_json(receipt: &EraseResponse) -> Json {
         "id": format_request_id(receipt),
         "revision": receipt.revision,
         "views": receipt.views,
+        "entities_not_erased": related,
         "complete": unconfirmed(receipt).next().is_none(),
         "regions": receipt.regions.iter().map(region).collect::<Vec<_>>(),
     })
@@ -158,12 +197,12 @@ mod tests {
             regions: vec![eu, us],
         };
         assert_eq!(unconfirmed(&receipt).collect::<Vec<_>>(), ["us"]);
-        let text = format_receipt(&receipt);
+        let text = format_receipt(&receipt, &[]);
         assert!(
             text.contains(&format_request_id(&receipt)) && text.contains("1970-01-02"),
             "{text}"
         );
-        let json = to_json(&receipt);
+        let json = to_json(&receipt, &[]);
         assert_eq!(json["complete"], false);
         assert_eq!(json["regions"][1]["unreadable_since"], Json::Null);
     }

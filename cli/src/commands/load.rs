@@ -17,8 +17,9 @@ use client::{
         load_run::{LoadOptions, LoadSummary, load as run_load},
         send::RetryLimits,
         source_row::BatchLimits,
-        state::{self, LoadIdentity},
+        state::{self, LoadIdentity, RowCounts},
     },
+    value_text::format_micros,
 };
 use proto::limits::{FEATURES_PER_VIEW, ROWS_PER_WRITE};
 use serde_json::{Value as Json, json};
@@ -309,10 +310,8 @@ fn print_summary(
             "accepted {}, superseded {}, rejected {} in {seconds:.1} s ({rate:.0} rows/s)",
             counts.accepted, counts.superseded, counts.rejected
         );
-        if counts.superseded > 0 && counts.superseded == counts.accepted {
-            text.push_str(
-                "\nthe view has newer values or deletions than each row of the file; to replace them, give the rows a later event time",
-            );
+        if let Some(note) = describe_lost_values(counts) {
+            text.push_str(&format!("\n{note}"));
         }
         if summary.resumed_rows > 0 {
             text.push_str(&format!(
@@ -348,6 +347,8 @@ fn print_summary(
         json!({
             "accepted": counts.accepted,
             "superseded": counts.superseded,
+            "superseded_values": counts.superseded_values,
+            "superseded_by": counts.superseded_by_us.map(format_micros),
             "expired": counts.expired,
             "rejected": counts.rejected,
             "resumed_after": summary.resumed_rows,
@@ -361,4 +362,21 @@ fn print_summary(
         })
     })?;
     Ok(())
+}
+
+/// Says how many values had no effect, and what to do about it.
+fn describe_lost_values(counts: RowCounts) -> Option<String> {
+    let lost = counts.superseded_values;
+    let effect = if counts.superseded + counts.expired == counts.accepted {
+        "the load changed nothing: "
+    } else {
+        ""
+    };
+    let time = counts.superseded_by_us.map_or_else(
+        || "a later event time".to_owned(),
+        |micros| format!("an event time after {}", format_micros(micros)),
+    );
+    (lost > 0).then(|| {
+        format!("{effect}{lost} values lost, because the view has newer values or deletions; to replace those, give the rows {time}")
+    })
 }

@@ -18,6 +18,9 @@ use client::{
 use gateway::registry::json;
 use wire::v1::{GetRequest, HistoryRequest, ListRequest, RegistryObject, RollbackRequest};
 
+/// How many changes of one revision the table of the history shows.
+const CHANGES_SHOWN: usize = 20;
+
 /// The arguments of `atoll registry`.
 #[derive(Debug, Args)]
 pub struct RegistryArguments {
@@ -162,7 +165,14 @@ async fn list(
     });
     context.output.print_records(
         || {
-            let header = ["object", "project", "name", "created at", "changed at", ""];
+            let header = [
+                "object",
+                "project",
+                "name",
+                "created in revision",
+                "changed in revision",
+                "summary",
+            ];
             format_table(header, rows)
         },
         response.objects.iter().map(json::object),
@@ -241,13 +251,25 @@ async fn history(context: &CommandContext, limit: u32) -> anyhow::Result<()> {
         .gateways
         .history(HistoryRequest { limit }, COMMAND_DEADLINE)
         .await?;
-    let rows = response.entries.iter().map(|entry| {
-        [
+    // Each change has a line, and the first one of an entry says who made them.
+    let rows = response.entries.iter().flat_map(|entry| {
+        let mut head = [
             entry.revision.to_string(),
             value_text::format_micros(entry.applied_at_us),
             entry.author.clone(),
-            entry.changes.join("; "),
-        ]
+        ];
+        let more = entry.changes.len().checked_sub(CHANGES_SHOWN + 1);
+        let more = more.map(|count| format!("and {} more, which --output json shows", count + 1));
+        let changes = entry
+            .changes
+            .iter()
+            .take(CHANGES_SHOWN)
+            .cloned()
+            .chain(more);
+        changes.map(move |change| {
+            let [revision, time, author] = std::mem::take(&mut head);
+            [revision, time, author, change]
+        })
     });
     context.output.print_records(
         || format_table(["revision", "applied at", "author", "changes"], rows),

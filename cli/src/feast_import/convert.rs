@@ -56,12 +56,22 @@ pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
     let entities = entities.filter(|entity| entity.project == project);
     let entities_by_name = entities.map(|entity| (entity.name.clone(), entity));
     let specs: BTreeMap<String, EntitySpec> = entities_by_name.collect();
-    for view in views.filter(|view| view.project == project) {
+    let views = views.filter(|view| view.project == project).collect();
+    for view in conversion
+        .names
+        .keep_distinct("feature view", views, |view| &view.name)
+    {
         conversion.convert_view(&view, &specs);
     }
     let services = registry.feature_services.into_iter();
     let services = services.filter_map(|service| service.spec);
-    for service in services.filter(|service| service.project == project) {
+    let services = services
+        .filter(|service| service.project == project)
+        .collect();
+    for service in conversion
+        .names
+        .keep_distinct("feature service", services, |service| &service.name)
+    {
         conversion.convert_service(&service);
     }
     ImportResult {
@@ -139,15 +149,15 @@ impl Conversion {
         definition.insert("entity".into(), entity.into());
         if let Some(ttl) = ttl(view.ttl.as_ref()) {
             definition.insert("ttl".into(), ttl.into());
+        } else if view.ttl.as_ref().is_some_and(|ttl| ttl.seconds > 0) {
+            self.names.note(format!(
+                "{object} has no ttl in Atoll, because its ttl is longer than 100 years"
+            ));
         }
         add_metadata(&mut definition, &view.owner, &view.description, &view.tags);
         definition.insert("features".into(), features.into());
         self.imported.insert(view.name.clone(), imported);
-        if self.views.insert(name.clone(), definition.into()).is_some() {
-            self.names.note(format!(
-                "two feature views have the name {name:?} after conversion; only the last one is in the file"
-            ));
-        }
+        self.views.insert(name, definition.into());
     }
 
     /// Converts the features whose type is supported. Returns them with their names in Feast.
@@ -157,7 +167,11 @@ impl Conversion {
         view: &ViewSpec,
     ) -> (Vec<Value>, BTreeSet<String>) {
         let (mut features, mut imported) = (Vec::new(), BTreeSet::new());
-        for field in &view.features {
+        let fields = view.features.iter().collect();
+        for field in self
+            .names
+            .keep_distinct(&format!("{object}: feature"), fields, |field| &field.name)
+        {
             let Some(ty) = feature_type(field) else {
                 self.names.note(format!(
                     "{object}: feature {:?} was not imported: its type, {}, is not supported",
@@ -305,15 +319,30 @@ impl Conversion {
                 part.view
             ));
         }
-        let mut references = Vec::new();
-        for part in &service.features {
-            references.extend(self.convert_references(&object, part));
-        }
-        if references.is_empty() {
-            self.names.note(format!(
-                "{object} was not imported: none of its features could be imported"
+        // With fewer columns, it would give its model other inputs under the same name.
+        let missing = service.features.iter().find_map(|part| {
+            let Some(imported) = self.imported.get(&part.view) else {
+                return Some(format!("{:?}", part.view));
+            };
+            let field = part
+                .features
+                .iter()
+                .find(|field| !imported.contains(&field.name))?;
+            Some(format!("{:?} of {:?}", field.name, part.view))
+        });
+        if let Some(missing) = missing {
+            return self.names.note(format!(
+                "{object} was not imported: it reads {missing}, which was not imported"
             ));
-            return;
+        }
+        let parts = service.features.iter();
+        let references: Vec<_> = parts
+            .flat_map(|part| self.convert_references(&object, part))
+            .collect();
+        if references.is_empty() {
+            return self
+                .names
+                .note(format!("{object} was not imported: it has no features"));
         }
         let name = self.names.convert("feature service", &service.name);
         let mut definition = Map::new();
@@ -327,33 +356,17 @@ impl Conversion {
     }
 
     fn convert_references(&mut self, object: &str, part: &Projection) -> Vec<String> {
-        let Some(imported) = self.imported.get(&part.view).cloned() else {
-            self.names.note(format!(
-                "{object}: {:?} was left out, because it was not imported",
-                part.view
-            ));
-            return Vec::new();
-        };
         if !part.alias.is_empty() && part.alias != part.view {
             self.names.note(format!(
                 "{object}: {:?} keeps its own name; aliases are not supported",
                 part.view
             ));
         }
-        let mut references = Vec::new();
-        for field in &part.features {
-            if imported.contains(&field.name) {
-                let view = self.names.convert("feature view", &part.view);
-                let feature = self.names.convert("feature", &field.name);
-                references.push(format!("{view}:{feature}"));
-            } else {
-                self.names.note(format!(
-                    "{object}: {:?} of {:?} was left out, because it was not imported",
-                    field.name, part.view
-                ));
-            }
-        }
-        references
+        let view = self.names.convert("feature view", &part.view);
+        let features = part.features.iter();
+        features
+            .map(|field| format!("{view}:{}", self.names.convert("feature", &field.name)))
+            .collect()
     }
 }
 
@@ -394,6 +407,29 @@ impl NameConverter {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
+    }
+
+    /// Leaves out the objects that would share a name in Atoll, and with it their values.
+    fn keep_distinct<T>(
+        &mut self,
+        kind: &str,
+        objects: Vec<T>,
+        name_of: impl Fn(&T) -> &String,
+    ) -> Vec<T> {
+        let mut counts = BTreeMap::<Name, usize>::new();
+        for object in &objects {
+            *counts
+                .entry(Name::from_foreign(name_of(object)))
+                .or_default() += 1;
+        }
+        let is_distinct = |object: &T| {
+            let (in_feast, name) = (name_of(object), Name::from_foreign(name_of(object)));
+            if counts[&name] > 1 {
+                self.note(format!("{kind} {in_feast:?} was not imported: another one also has the name {name} in Atoll; rename one"));
+            }
+            counts[&name] == 1
+        };
+        objects.into_iter().filter(is_distinct).collect()
     }
 
     /// Converts the name of an object. `kind` is used in the note if the name has to change.

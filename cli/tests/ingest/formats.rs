@@ -1,5 +1,6 @@
 //! Records of real producers, from a real broker and a real schema registry to a lookup.
 
+use super::processors::RecordedTopic;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -66,29 +67,40 @@ fn register(port: u16, format: &str) -> Vec<u8> {
         .find(|line| line["schema"]["subject"] == subject)
         .unwrap()["schema"];
     let body = json!({ "schema": schema["schema"], "schemaType": schema["schemaType"] });
+    with_schema_id(&record["value"], register_schema(port, &subject, &body))
+}
+
+fn register_schema(port: u16, subject: &str, body: &Json) -> u32 {
     let path = format!("{API}/subjects/{subject}/versions");
     let headers = "content-type: application/json\r\n";
     let (status, response) = http::post_with(port, &path, headers, &body.to_string()).unwrap();
     assert_eq!(status, 200, "{response}");
-    let mut bytes = STANDARD.decode(record["value"].as_str().unwrap()).unwrap();
-    let id = u32::try_from(response["id"].as_u64().unwrap()).unwrap();
+    u32::try_from(response["id"].as_u64().unwrap()).unwrap()
+}
+
+/// Decodes a recorded key or value, and puts the id that its schema has now into its prefix.
+fn with_schema_id(base64: &Json, id: u32) -> Vec<u8> {
+    let mut bytes = STANDARD.decode(base64.as_str().unwrap()).unwrap();
     bytes[1..5].copy_from_slice(&id.to_be_bytes());
     bytes
 }
 
 pub fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
-    SingleNode::start_with(|mut command| {
-        command
-            .env(
-                "ATOLL_KAFKA__LAB__BROKERS",
-                format!("[\"{}\"]", broker.address()),
-            )
-            .env(
-                "ATOLL_SCHEMA_REGISTRY__LAB__URL",
-                format!("http://127.0.0.1:{registry_port}{API}"),
-            );
-        command
-    })
+    SingleNode::start_with(|command| with_brokers(command, broker, registry_port))
+}
+
+/// Gives a node the broker and the schema registry, both under the name `lab`.
+pub fn with_brokers(mut command: Command, broker: &KafkaBroker, registry_port: u16) -> Command {
+    command
+        .env(
+            "ATOLL_KAFKA__LAB__BROKERS",
+            format!("[\"{}\"]", broker.address()),
+        )
+        .env(
+            "ATOLL_SCHEMA_REGISTRY__LAB__URL",
+            format!("http://127.0.0.1:{registry_port}{API}"),
+        );
+    command
 }
 
 /// The values that Confluent's serializers were given.
@@ -182,6 +194,27 @@ fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry()
             && message.ends_with("check that the source names the registry of the topic"),
         "{message}"
     );
+}
+
+#[test]
+fn tombstones_of_flink_with_registered_keys_delete_their_rows() {
+    let port = free_ports();
+    let (Some(_registry), Some(broker)) = (start_registry(port), KafkaBroker::start("registered"))
+    else {
+        return;
+    };
+    let mut flink = RecordedTopic::create(&broker, "flink-avro-confluent");
+    for part in ["key", "value"] {
+        let body = json!({ "schema": flink.read_file(&format!("{part}.avsc")) });
+        let id = register_schema(port, &format!("flink-avro-confluent-{part}"), &body);
+        for record in flink.records.iter_mut().filter(|it| !it[part].is_null()) {
+            record[part] = STANDARD.encode(with_schema_id(&record[part], id)).into();
+        }
+    }
+    flink.send();
+    let node = start_node(&broker, port);
+    flink.apply(&node);
+    flink.check(&node);
 }
 
 #[test]

@@ -1,8 +1,15 @@
-//! Topics that Flink, Spark and Kafka Streams wrote, from a real broker to a lookup.
+//! Topics that Flink, Spark, Kafka Streams and Quix wrote, from a real broker to a lookup.
 
-use super::{formats::start_node, how_to::blocks};
+use super::{
+    formats::{ENTITY, start_node, wait_for_values, with_brokers},
+    how_to::blocks,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value as Json, json};
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 use test_harness::{
     broker::KafkaBroker, process::wait_for, single_node::SingleNode, topic::UserTopic,
 };
@@ -13,48 +20,82 @@ const PAGE: &str = concat!(
     "/../docs/how-to/read-from-stream-processors.md"
 );
 
-/// A recorded topic that was sent to the broker and feeds a view.
-struct FeedingTopic {
+/// The topics that need nothing but their records.
+const PLAIN_TOPICS: [&str; 13] = [
+    "flink-avro-integer-key",
+    "flink-busy-key",
+    "flink-debezium-json",
+    "flink-hop-window",
+    "flink-left-join",
+    "flink-types-avro",
+    "flink-types-json",
+    "flink-window-in-new-york",
+    "kafka-streams-count",
+    "quix-sliding-window",
+    "spark-avro-nulls",
+    "spark-json-omits-nulls",
+    "spark-windows-in-any-order",
+];
+
+/// A recorded topic in a broker.
+pub struct RecordedTopic {
     topic: UserTopic,
     /// The name of its project and of its source.
     name: String,
-    record_count: i64,
-    expected: Json,
+    folder: PathBuf,
+    pub records: Vec<Json>,
 }
 
-impl FeedingTopic {
-    fn start(broker: &KafkaBroker, node: &SingleNode, folder: &Path) -> Self {
-        let name = folder.file_name().unwrap().to_str().unwrap();
-        let read = |file| fs::read_to_string(folder.join(file)).unwrap();
-        let topic = UserTopic::create(broker, name, 1);
-        let records = read("records.jsonl");
-        for line in records.lines() {
-            topic.send_recorded(&serde_json::from_str(line).unwrap());
-        }
-        let mut definitions = folder.join("definitions.yaml");
-        if !definitions.exists() {
-            let mut on_page = blocks(PAGE, "yaml").into_iter();
-            let block = on_page.find(|block| block.contains(&format!("topic: {name},")));
-            definitions = node.write_file("page.yaml", &block.unwrap());
-        }
-        node.atoll(&["apply", "--yes", definitions.to_str().unwrap()])
-            .expect_success();
+impl RecordedTopic {
+    /// Creates the topic without its records.
+    pub fn create(broker: &KafkaBroker, name: &str) -> Self {
+        let folder = Path::new(RECORDED).join(name);
+        let records = fs::read_to_string(folder.join("records.jsonl")).unwrap();
         Self {
-            topic,
+            topic: UserTopic::create(broker, name, 1),
             name: name.replace('-', "_"),
-            record_count: records.lines().count() as i64,
-            expected: serde_json::from_str(&read("expected.json")).unwrap(),
+            records: records
+                .lines()
+                .map(|line| serde_json::from_str(line).unwrap())
+                .collect(),
+            folder,
         }
     }
 
+    pub fn read_file(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(name)).unwrap()
+    }
+
+    pub fn send(&self) {
+        self.records
+            .iter()
+            .for_each(|record| self.topic.send_recorded(record));
+    }
+
+    /// Applies its definitions, and returns the output.
+    pub fn apply(&self, node: &SingleNode) -> String {
+        let mut definitions = self.folder.join("definitions.yaml");
+        if !definitions.exists() {
+            let mut on_page = blocks(PAGE, "yaml").into_iter();
+            let block = on_page.find(|block| block.contains(&format!("project: {}\n", self.name)));
+            definitions = node.write_file("page.yaml", &block.unwrap());
+        }
+        let output = node.atoll(&["apply", "--yes", definitions.to_str().unwrap()]);
+        output.stderr.clone() + &output.expect_success()
+    }
+
     /// Waits until the source has written all records, and checks the values and statuses.
-    fn check(&self, node: &SingleNode) {
+    pub fn check(&self, node: &SingleNode) {
+        self.check_at(node, self.records.len() as i64);
+    }
+
+    fn check_at(&self, node: &SingleNode, end_offset: i64) {
         wait_for(&format!("the last offset of {}", self.name), || {
-            let offsets = self.topic.committed_offsets(&self.name, 1);
-            (offsets == [Some(self.record_count)]).then_some(())
+            (self.topic.committed_offsets(&self.name, 1) == [Some(end_offset)]).then_some(())
         });
+        let expected: Json = serde_json::from_str(&self.read_file("expected.json")).unwrap();
         let body = json!({
-            "project": self.name, "features": ["features:*"], "rows": self.expected["rows"],
+            "project": self.name, "features": ["features:*"], "rows": expected["rows"],
         });
         let response = node.post_ok("/v1/lookup", &body);
         let columns = response["features"].as_array().unwrap().iter();
@@ -68,8 +109,13 @@ impl FeedingTopic {
             (name.to_owned(), cells.cloned().collect())
         });
         let columns = Json::Object(columns.collect::<Map<_, _>>());
-        assert_eq!(columns, self.expected["features"], "{}", self.name);
+        assert_eq!(columns, expected["features"], "{}", self.name);
     }
+}
+
+fn read_status(node: &SingleNode, source: &str) -> Json {
+    let status = node.atoll(&["ingest", "status", source, "--output", "json"]);
+    serde_json::from_str(&status.expect_success()).unwrap()
 }
 
 #[test]
@@ -78,13 +124,15 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
         return;
     };
     let node = start_node(&broker, 1);
-    let folders = fs::read_dir(RECORDED).unwrap();
-    let topics: Vec<_> = folders
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_dir())
-        .map(|folder| FeedingTopic::start(&broker, &node, &folder))
-        .collect();
-    assert_eq!(topics.len(), 11);
+    let topics = PLAIN_TOPICS.map(|name| RecordedTopic::create(&broker, name));
+    for topic in &topics {
+        topic.send();
+        let output = topic.apply(&node);
+        assert!(
+            !output.contains("windows for one key") && !output.contains("older event time"),
+            "{output}"
+        );
+    }
     for topic in &topics {
         topic.check(&node);
     }
@@ -94,8 +142,7 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
         .find(|it| it.name == "flink_left_join")
         .unwrap();
     let count_records = || {
-        let status = node.atoll(&["ingest", "status", &join.name, "--output", "json"]);
-        let status: Json = serde_json::from_str(&status.expect_success()).unwrap();
+        let status = read_status(&node, &join.name);
         assert_eq!(status["refused"], 0, "{status}");
         status["written"].as_i64().unwrap() + status["deleted"].as_i64().unwrap()
     };
@@ -108,7 +155,103 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
     ])
     .expect_success();
     wait_for("the replay", || {
-        (count_records() == 2 * join.record_count).then_some(())
+        (count_records() == 2 * join.records.len() as i64).then_some(())
     });
     join.check(&node);
+}
+
+#[test]
+fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
+    let Some(broker) = KafkaBroker::start("transactions") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let flink = RecordedTopic::create(&broker, "flink-exactly-once");
+    flink.apply(&node);
+    let records_of = |end: &'static str| {
+        flink
+            .records
+            .iter()
+            .filter(move |it| it["transaction"] == end)
+    };
+    flink.topic.begin_transaction(records_of("commit")).commit();
+    let open = flink.topic.begin_transaction(records_of("abort"));
+    let wait_for_lag = |records: u64| {
+        wait_for(&format!("a lag of {records}"), || {
+            let status = read_status(&node, &flink.name);
+            let has_age = status["lag_seconds"].as_f64().unwrap() > 0.0;
+            (status["written"] == 3 && status["lag_records"] == records && has_age == (records > 0))
+                .then_some(())
+        });
+    };
+    wait_for_lag(2);
+    open.abort();
+    wait_for_lag(0);
+    // Each transaction ends with a marker.
+    flink.check_at(&node, 7);
+    let output = node
+        .atoll(&["ingest", "peek", &flink.name, "--limit", "2"])
+        .expect_success();
+    assert!(output.contains("u2"), "{output}");
+}
+
+#[test]
+fn plan_warns_of_records_whose_order_the_view_would_get_wrong() {
+    let Some(broker) = KafkaBroker::start("order") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let hopping = RecordedTopic::create(&broker, "kafka-streams-hopping");
+    hopping.send();
+    let output = hopping.apply(&node);
+    assert!(output.contains("several windows for one key"), "{output}");
+
+    // An older order takes the first place.
+    let best = [("2026-11-20T10:00:00Z", 5), ("2026-11-20T09:00:00Z", 8)];
+    UserTopic::create(&broker, "best", 1)
+        .send(best.map(|(at, cents)| (0, json!({ "id": 1, "at": at, "cents": cents }))));
+    for (event_time, has_warning) in [(", event_time: { field: at }", true), ("", false)] {
+        let file = node.write_file("best.yaml", &format!(
+            "{ENTITY}sources: [{{ name: best, topic: best, brokers: lab }}]\n\
+             views: [{{ name: best, entity: thing, from: {{ source: best{event_time} }}, features: [{{ name: cents, type: int64 }}] }}]"
+        ));
+        let output = node
+            .atoll(&["plan", file.to_str().unwrap()])
+            .expect_success();
+        assert_eq!(output.contains("older event time"), has_warning, "{output}");
+    }
+}
+
+#[test]
+fn kafka_key_that_was_not_the_join_key_is_remembered_through_restarts() {
+    let Some(broker) = KafkaBroker::start("keys") else {
+        return;
+    };
+    let mut node = start_node(&broker, 1);
+    let topic = UserTopic::create(&broker, "orders", 1);
+    let send = |order: &str, value: Option<Json>| {
+        let value = value.map(|value| STANDARD.encode(value.to_string()));
+        topic.send_recorded(
+            &json!({ "key": STANDARD.encode(order), "value": value, "headers": {} }),
+        );
+    };
+    node.apply(&format!(
+        "{ENTITY}sources: [{{ name: orders, topic: orders, brokers: lab }}]\n\
+         views: [{{ name: orders, entity: thing, from: {{ source: orders }}, features: [{{ name: cents, type: int64 }}] }}]"
+    ));
+    send("1", Some(json!({ "id": 2, "cents": 5 })));
+    wait_for_values(&node, "orders", 2, &json!({ "cents": 5 }));
+    for _ in 0..2 {
+        wait_for("the reader", || {
+            (read_status(&node, "orders")["lag_records"] == 0).then_some(())
+        });
+        node.terminate();
+        node.restart_with(|command| with_brokers(command, &broker, 1));
+    }
+    send("2", Some(json!({ "id": 2, "cents": 6 })));
+    send("2", None);
+    wait_for("the tombstone to be skipped", || {
+        (read_status(&node, "orders")["skipped"] == 1).then_some(())
+    });
+    assert_eq!(node.row("orders", 2)["cents"][0], 6);
 }

@@ -1,7 +1,7 @@
 //! New versions, rollbacks and renamed features while a model reads the view.
 
 use serde_json::{Value as Json, json};
-use test_harness::single_node::SingleNode;
+use test_harness::single_node::{SingleNode, check_rejection};
 
 const FIRST: &str = "
 project: lab
@@ -119,4 +119,99 @@ fn file_without_a_project_serves_several_and_one_with_a_project_only_that() {
         let body = json!({ "project": project, "service": "live", "rows": { "id": [1] } });
         node.post_ok("/v1/lookup", &body);
     }
+}
+
+#[test]
+fn renamed_feature_keeps_its_values_for_old_and_new_readers_and_writers() {
+    let node = SingleNode::start();
+    node.apply(FIRST);
+    node.post_ok("/v1/write", &write_body("stock", 5));
+    node.apply(&FIRST.replace("name: units", "name: pieces, renamed_from: units"));
+    assert_eq!(node.row("stock", 1)["pieces"][0], 5);
+
+    node.write("stock", json!([{ "id": 1, "pieces": 6 }]));
+    assert_eq!(read_live(&node), 6);
+    node.post_ok("/v1/write", &write_body("stock", 7));
+    assert_eq!(node.row("stock", 1)["pieces"][0], 7);
+    let file = node.write_file("old.csv", "id,units\n1,8\n");
+    node.atoll(&[
+        "load",
+        "--project",
+        "lab",
+        "--view",
+        "stock",
+        "--file",
+        file.to_str().unwrap(),
+    ])
+    .expect_success();
+    for select in [
+        json!({ "service": "live" }),
+        json!({ "features": ["stock:units"] }),
+    ] {
+        let mut body = select;
+        (body["project"], body["rows"]) = (json!("lab"), json!({ "id": [1] }));
+        let column = &node.post_ok("/v1/lookup", &body)["features"][0];
+        assert_eq!(
+            (&column["name"], &column["values"]),
+            (&json!("stock:units"), &json!([8]))
+        );
+    }
+    let both = json!({ "project": "lab", "view": "stock", "rows": [{ "id": 1, "units": 1, "pieces": 2 }] });
+    check_rejection(
+        &node.post("/v1/write", &both).1,
+        0,
+        "INVALID_REQUEST",
+        "units",
+    );
+}
+
+#[test]
+fn load_counts_the_values_that_lost_and_says_why_it_changed_nothing() {
+    let node = SingleNode::start();
+    node.apply(&FIRST.replace(
+        "{ name: units,",
+        "{ name: sold, type: int64 }, { name: units,",
+    ));
+    node.write(
+        "stock",
+        json!([{ "id": 1, "units": 5, "event_time": "2026-11-20T10:00:00Z" }]),
+    );
+    let load = |name, time: &str| {
+        let file = node.write_file(name, &format!("id,units,sold,event_time\n1,3,4,{time}\n"));
+        node.atoll(&[
+            "load",
+            "--project",
+            "lab",
+            "--view",
+            "stock",
+            "--file",
+            file.to_str().unwrap(),
+        ])
+        .expect_success()
+    };
+    let output = load("partly.csv", "2026-11-19T10:00:00Z");
+    assert!(
+        output.contains("superseded 0") && output.contains("\n1 values lost"),
+        "{output}"
+    );
+    let output = load("older.csv", "2026-11-18T10:00:00Z");
+    assert!(
+        output.contains("the load changed nothing: 2 values lost")
+            && output.contains("after 2026-11-20T10:00:00Z"),
+        "{output}"
+    );
+}
+
+#[test]
+fn receipt_of_an_erasure_names_the_entities_that_still_have_the_key() {
+    let node = SingleNode::start();
+    let pair = "entities: [{ name: thing_shop, keys: [{ name: id, type: int64 }, { name: shop, type: string }] }, ";
+    node.apply(&FIRST.replace("entities: [", pair));
+    let receipt = node
+        .atoll(&["erase", "--project", "lab", "--entity", "thing", "id=1"])
+        .expect_success();
+    assert!(
+        receipt.contains("not erased: the rows of entity thing_shop"),
+        "{receipt}"
+    );
 }

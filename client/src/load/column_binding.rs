@@ -423,10 +423,9 @@ impl ColumnBinding {
 
     fn field_named(&self, name: &str) -> Option<RowField> {
         let key = self.keys.iter().position(|key| key.name == name);
-        let feature = self
-            .features
-            .iter()
-            .position(|feature| feature.name == name);
+        let feature = self.features.iter().position(|feature| {
+            feature.name == name || feature.renamed_from.iter().any(|it| it.as_str() == name)
+        });
         key.map(RowField::Key).or(feature.map(RowField::Feature))
     }
 

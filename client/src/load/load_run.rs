@@ -87,12 +87,7 @@ impl LoadSummary {
     #[must_use]
     pub fn combine(self, next: &Self) -> Self {
         Self {
-            counts: RowCounts {
-                accepted: self.counts.accepted + next.counts.accepted,
-                superseded: self.counts.superseded + next.counts.superseded,
-                expired: self.counts.expired + next.counts.expired,
-                rejected: self.counts.rejected + next.counts.rejected,
-            },
+            counts: self.counts + next.counts,
             resumed_rows: self.resumed_rows + next.resumed_rows,
             completed_rows: self.completed_rows + next.completed_rows,
             elapsed: self.elapsed + next.elapsed,
@@ -368,6 +363,8 @@ impl LoadRun {
         let counts = RowCounts {
             accepted,
             superseded: response.superseded.min(accepted),
+            superseded_values: response.superseded_values,
+            superseded_by_us: response.superseded_by_us,
             expired: response.expired.min(accepted),
             rejected: batch.row_errors.len() as u64 + rejected_by_cluster,
         };

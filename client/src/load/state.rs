@@ -80,10 +80,31 @@ pub struct RowCounts {
     pub accepted: u64,
     /// Accepted rows that had no effect, because a newer event was stored already.
     pub superseded: u64,
+    /// Values that lost to newer ones, also in rows that changed other values.
+    #[serde(default)]
+    pub superseded_values: u64,
+    /// The latest event time that superseded a row, in microseconds since 1970.
+    #[serde(default)]
+    pub superseded_by_us: Option<i64>,
     /// Accepted rows that are too old to be served.
     pub expired: u64,
     /// Rows that were rejected.
     pub rejected: u64,
+}
+
+impl std::ops::Add for RowCounts {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            accepted: self.accepted + other.accepted,
+            superseded: self.superseded + other.superseded,
+            superseded_values: self.superseded_values + other.superseded_values,
+            superseded_by_us: self.superseded_by_us.max(other.superseded_by_us),
+            expired: self.expired + other.expired,
+            rejected: self.rejected + other.rejected,
+        }
+    }
 }
 
 /// The state file cannot be used.
@@ -164,10 +185,7 @@ impl LoadState {
     /// Records the outcome of a batch. Then `done` advances over all batches that are answered
     /// without a gap.
     pub fn record_answered(&mut self, last_row: u64, counts: RowCounts) {
-        self.counts.accepted += counts.accepted;
-        self.counts.superseded += counts.superseded;
-        self.counts.expired += counts.expired;
-        self.counts.rejected += counts.rejected;
+        self.counts = self.counts + counts;
         if let Some(batch) = self.batches.iter_mut().find(|batch| batch.last == last_row) {
             batch.answered = true;
         }

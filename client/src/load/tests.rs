@@ -147,6 +147,8 @@ impl LoadTest {
 
 fn counts(accepted: u64, rejected: u64) -> RowCounts {
     RowCounts {
+        superseded_values: 0,
+        superseded_by_us: None,
         accepted,
         superseded: 0,
         expired: 0,

@@ -128,6 +128,7 @@ def test_plan_shows_changes_and_apply_makes_them(client: atoll.Client, tmp_path:
     (tmp_path / "lab.yaml").write_text(text)
     client.write("sales", {"code": "x", "units": 1})
     plan = client.plan(tmp_path)
+    assert str(plan).startswith(f"project {plan.project}\n")
     assert "stock" in str(plan) and plan.errors == [] and not plan.breaks_readers
     applied = client.apply(tmp_path, expect_revision=plan.revision)
     assert applied.revision > plan.revision

@@ -3,10 +3,11 @@
 //! A partition belongs to a shard of the region, and the shard's primary reads it (decision 0120).
 
 use gateway::write::writer::ReaderToken;
+use ingest::ViewFeature;
 use proto::{
     id::{RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
     name::Name,
-    types::{FeatureType, ScalarType},
+    types::ScalarType,
 };
 use raft::{
     placement::{
@@ -40,7 +41,7 @@ pub struct FedView {
     pub schema: SchemaVersion,
     pub keys: Vec<(String, ScalarType)>,
     /// The features, in the order of their ids.
-    pub features: Vec<(String, FeatureType)>,
+    pub features: Vec<ViewFeature>,
     pub mapping: ViewSourceDefinition,
 }
 
@@ -54,7 +55,12 @@ impl FedView {
             schema: view.view.schema,
             keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
             features: features
-                .map(|feature| (feature.name.to_string(), feature.ty()))
+                .map(|feature| ViewFeature {
+                    name: feature.name.to_string(),
+                    ty: feature.ty(),
+                    former_names: feature.former_names().map(Name::to_string).collect(),
+                    is_deprecated: feature.deprecated,
+                })
                 .collect(),
             mapping: mapping.clone(),
         }
@@ -219,6 +225,7 @@ mod tests {
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
         SourceCheckpoint {
             key_checks: Default::default(),
+            seen_features: Default::default(),
             topic: topic(topic_id),
             next_offset: 70,
             replay: 0,

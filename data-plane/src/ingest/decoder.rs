@@ -25,7 +25,10 @@ use proto::{
     time::EventTime,
     version::{ChangelogPosition, OrderBy},
 };
-use raft::registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
+use raft::{
+    placement::source::SourceCheckpoint,
+    registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -110,10 +113,24 @@ impl SourceDecoder {
         found.map_or(KeyCheck::Unknown, |found| found.decoder.key_check())
     }
 
+    /// See [`SourceCheckpoint::seen_features`].
+    #[must_use]
+    pub fn seen_features(&self) -> BTreeMap<ViewId, Vec<u64>> {
+        let views = self.views.read();
+        let seen = views
+            .iter()
+            .map(|view| (view.view, view.decoder.seen_features()));
+        seen.filter(|(_, words)| words.iter().any(|word| *word != 0))
+            .collect()
+    }
+
     /// Adds what the records before a checkpoint have shown.
-    pub fn record_key_checks(&self, checks: &BTreeMap<String, bool>) {
+    pub fn record_checkpoint(&self, checkpoint: &SourceCheckpoint) {
         for view in self.views.read().iter() {
-            match checks.get(&view.key_check_id) {
+            if let Some(words) = checkpoint.seen_features.get(&view.view) {
+                view.decoder.record_seen_features(words);
+            }
+            match checkpoint.key_checks.get(&view.key_check_id) {
                 Some(true) => view.decoder.record_key_check(KeyCheck::Same),
                 Some(false) => view.decoder.record_key_check(KeyCheck::Different),
                 None => {}
@@ -316,6 +333,7 @@ pub fn new_record_decoder(
         schema: options.schema.clone(),
         key_format: options.key_format,
         key_schema: options.key_schema.clone(),
+        time_zone: options.time_zone.clone(),
     };
     let fields = ViewFields {
         view: view.label.clone(),

@@ -48,7 +48,7 @@ impl DelayedDeletions {
     }
 
     /// Takes the deletions that no row follows out of a batch. Puts those in front of it that have waited
-    /// long enough, or whose key it changes.
+    /// long enough, or whose key it writes.
     pub fn exchange(
         &mut self,
         records: &[TopicRecord],
@@ -62,17 +62,16 @@ impl DelayedDeletions {
         let first_delayed_offset = records
             .last()
             .map_or(0, |last| last.offset.saturating_sub(DELAY_OFFSETS));
-        let (mut changed_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
+        let (mut written_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
         let mut new_records = Vec::new();
         for changes in batch
             .changes
             .chunk_by(|one, next| one.record == next.record)
             .rev()
         {
-            let (index, key_count) = (changes[0].record, changed_keys.len());
-            changed_keys.extend(changes.iter().map(RecordChange::hash));
-            if changed_keys.len() == key_count + changes.len()
-                && changes.iter().all(is_deletion)
+            let index = changes[0].record;
+            let can_wait = |change| is_deletion(change) && !written_keys.contains(&change.hash());
+            if changes.iter().all(can_wait)
                 && records[index].offset >= first_delayed_offset
                 && !batch.refusals.contains_key(&index)
             {
@@ -82,6 +81,8 @@ impl DelayedDeletions {
                     changes: changes.to_vec(),
                     until_micros: now_micros + DELAY_MICROS,
                 });
+            } else {
+                written_keys.extend(changes.iter().map(RecordChange::hash));
             }
         }
         batch
@@ -93,7 +94,7 @@ impl DelayedDeletions {
                 || delayed
                     .changes
                     .iter()
-                    .any(|change| changed_keys.contains(&change.hash()))
+                    .any(|change| written_keys.contains(&change.hash()))
         };
         let mut released_changes = Vec::new();
         for delayed in self.0.extract_if(.., is_due) {

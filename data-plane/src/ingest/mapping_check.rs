@@ -183,8 +183,35 @@ impl DecodedSample {
         (are_all_too_old && stored_view.view.order_by == OrderBy::EventTime).then(|| {
             format!(
                 "all {} recent rows are already expired by the view's ttl or max_late; check from.event_time, and \
-                 that its producer writes times with their zone or in UTC",
+                 the source's time_zone",
                 are_too_old.len()
+            )
+        })
+    }
+
+    /// Returns a warning if rows would lose to the ones before them. That is right for late events, and
+    /// wrong for the updates of a table, so the user has to say which they are.
+    fn warn_about_late_rows(&self, view: &FedView, catalog: &Catalog) -> Option<String> {
+        let field = &view.mapping.event_time.as_ref()?.field;
+        let (mut newest_by_key, mut count) = (BTreeMap::new(), 0);
+        for explanation in self.explanations[&view.label]
+            .iter()
+            .filter(|it| !it.is_window())
+        {
+            match &explanation.outcome {
+                IngestOutcome::Write(row) => {
+                    let newest = newest_by_key.entry(row.key.as_bytes()).or_default();
+                    count += usize::from(row.event_time < *newest);
+                    *newest = row.event_time.max(*newest);
+                }
+                IngestOutcome::Delete { key, .. } => drop(newest_by_key.remove(key.as_bytes())),
+                _ => {}
+            }
+        }
+        (count > 0 && catalog.view(view.id)?.view.order_by == OrderBy::EventTime).then(|| {
+            format!(
+                "{count} recent rows have an older event time in {field} than an earlier row of their key, and would lose to it; \
+                 if the last row of a key must win, as in a Top-N, remove from.event_time"
             )
         })
     }
@@ -249,11 +276,12 @@ fn check_mapping(
     }
     let records = sample.as_ref();
     let records = records.map_or(&[][..], |sample| &sample.explanations[&view.label]);
+    let now = sample.as_ref().map_or(EventTime::MAX, |sample| sample.now);
     let MappingReport {
         format,
         fields,
         mut warnings,
-    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref), records);
+    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref), records, now);
     if let Err(error) = schema {
         warnings.push(format!(
             "the fields were not compared with a schema: {error}"
@@ -263,6 +291,7 @@ fn check_mapping(
         Ok(sample) => {
             warnings.extend(sample.warn_about_refusals(&view.label));
             warnings.extend(sample.warn_about_old_rows(view, catalog));
+            warnings.extend(sample.warn_about_late_rows(view, catalog));
         }
         Err(reason) => warnings.push(format!("no records were checked: {reason}")),
     }

@@ -189,7 +189,7 @@ impl SourceOperator {
         let state = self.regional.latest().sources.get(&source.id).cloned();
         let state = state.unwrap_or_default();
         for checkpoint in state.checkpoints.values() {
-            decoder.record_key_checks(&checkpoint.key_checks);
+            decoder.record_checkpoint(checkpoint);
         }
         let records = read_sample(&*topic, Some(&state), limit).await;
         let records = records.map_err(|error| unavailable(error.0))?;

@@ -3,15 +3,19 @@
 use super::{
     assignment::PartitionAssignment,
     batch::{RecordResult, UnservedRows},
+    decoder::SourceDecoder,
 };
 use parking_lot::Mutex;
 use proto::{
-    id::{SourceId, SourcePartition},
+    id::{SourceId, SourcePartition, ViewId},
     time::EventTime,
 };
 use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
+
+/// A transaction that is open for this long is reported. It is the default timeout of Kafka's producers.
+const LONG_TRANSACTION_MILLIS: u64 = 60_000;
 
 /// The sources that this node reads. Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -77,13 +81,15 @@ pub struct SourceProgress {
 
 /// What the records have shown, besides their results.
 #[derive(Debug, Default)]
-pub struct SourceObservations {
-    pub unserved: UnservedRows,
-    pub newest_event: Option<EventTime>,
+struct SourceObservations {
+    unserved: UnservedRows,
+    newest_event: Option<EventTime>,
     /// What the views miss of records that are not refused.
-    pub warnings: Vec<String>,
+    warnings: Vec<String>,
     /// See [`SourceCheckpoint::key_checks`].
-    pub key_checks: BTreeMap<String, bool>,
+    key_checks: BTreeMap<String, bool>,
+    /// See [`SourceCheckpoint::seen_features`].
+    seen_features: BTreeMap<ViewId, Vec<u64>>,
 }
 
 /// The last record that a node sent to the dead-letter topic.
@@ -127,7 +133,19 @@ struct PartitionProgress {
     writes_since_millis: Option<u64>,
     /// Since when there have been records that the reader does not have.
     behind_since_millis: Option<u64>,
+    /// The transaction at which the partition ends for readers.
+    open_transaction: Option<OpenTransaction>,
     problem: Option<PartitionProblem>,
+}
+
+/// A transaction that is neither committed nor aborted. No record after its first one can be read.
+#[derive(Debug, Clone, Copy)]
+struct OpenTransaction {
+    first_offset: u64,
+    /// The offset after the last record that the brokers have.
+    high_watermark: u64,
+    /// When it was first seen.
+    since_millis: u64,
 }
 
 /// Why a partition makes no progress, or why one of its records was refused.
@@ -202,6 +220,7 @@ impl SourceProgress {
                     reached_end: None,
                     writes_since_millis: None,
                     behind_since_millis: None,
+                    open_transaction: None,
                     problem: None,
                 });
         }
@@ -264,12 +283,19 @@ impl SourceProgress {
         }
     }
 
-    /// Adds the rows and events of a batch, and replaces what the decoder knows.
-    pub fn observe(&self, mut batch: SourceObservations) {
+    /// Adds the rows and the newest event of a batch, and replaces what the decoder knows.
+    pub fn observe(
+        &self,
+        decoder: &SourceDecoder,
+        unserved: UnservedRows,
+        newest_event: Option<EventTime>,
+    ) {
         let mut observations = self.observations.lock();
-        batch.unserved += observations.unserved;
-        batch.newest_event = batch.newest_event.max(observations.newest_event);
-        *observations = batch;
+        observations.unserved += unserved;
+        observations.newest_event = observations.newest_event.max(newest_event);
+        observations.warnings = decoder.warnings();
+        observations.key_checks = decoder.key_checks();
+        observations.seen_features = decoder.seen_features();
     }
 
     /// Records why a partition makes no progress. Returns whether that is news.
@@ -305,11 +331,12 @@ impl SourceProgress {
         }
     }
 
-    /// Records the end of a partition; `None` if it is not known.
+    /// Records the end of a partition, and its high watermark of a moment before; `None` if one is not known.
     pub fn set_end_offset(
         &self,
         partition: SourcePartition,
         end_offset: Option<u64>,
+        high_watermark: Option<u64>,
         now_millis: u64,
     ) {
         let mut partitions = self.partitions.lock();
@@ -317,6 +344,17 @@ impl SourceProgress {
             return;
         };
         progress.end_offset = end_offset.or(progress.end_offset);
+        if let Some((first_offset, high_watermark)) = end_offset.zip(high_watermark) {
+            let known = progress
+                .open_transaction
+                .filter(|open| open.first_offset == first_offset);
+            progress.open_transaction =
+                (high_watermark > first_offset).then_some(OpenTransaction {
+                    first_offset,
+                    high_watermark,
+                    since_millis: known.map_or(now_millis, |open| open.since_millis),
+                });
+        }
         let is_behind = end_offset.is_none_or(|end_offset| {
             !progress.is_at_end || end_offset > *progress.reached_end.get_or_insert(end_offset)
         });
@@ -368,8 +406,8 @@ impl SourceProgress {
     }
 
     fn unsaved_checkpoints(&self, source: SourceId) -> Vec<CheckpointUpdate> {
-        let key_checks = self.observations.lock().key_checks.clone();
         let partitions = self.partitions.lock();
+        let observations = self.observations.lock();
         let unsaved = partitions.iter().filter(|(_, progress)| !progress.is_saved);
         let updates = unsaved.filter_map(|(number, progress)| {
             let PartitionAssignment {
@@ -386,7 +424,8 @@ impl SourceProgress {
                     next_offset: progress.next_offset?,
                     replay: *replay,
                     known_partitions: progress.known_partitions,
-                    key_checks: key_checks.clone(),
+                    key_checks: observations.key_checks.clone(),
+                    seen_features: observations.seen_features.clone(),
                 },
             })
         });
@@ -418,8 +457,8 @@ impl SourceProgress {
             records: RecordResult::ALL.into_iter().map(count).collect(),
             error: error.map(|error| error.message),
             problems: partitions
-                .into_values()
-                .filter_map(|progress| progress.problem)
+                .iter()
+                .filter_map(|(number, progress)| progress.find_problem(*number, now_millis))
                 .chain(self.gap.lock().clone())
                 .collect(),
             last_refusal: self.last_refusal.lock().clone(),
@@ -429,17 +468,36 @@ impl SourceProgress {
 
 impl PartitionProgress {
     fn lag_records(&self) -> Option<u64> {
+        let uncommitted = self
+            .open_transaction
+            .map_or(0, |open| open.high_watermark - open.first_offset);
         if self.is_at_end && self.behind_since_millis.is_none() {
-            return Some(0);
+            return Some(uncommitted);
         }
-        Some(self.end_offset?.saturating_sub(self.next_offset?))
+        Some(self.end_offset?.saturating_sub(self.next_offset?) + uncommitted)
+    }
+
+    fn find_problem(
+        &self,
+        partition: SourcePartition,
+        now_millis: u64,
+    ) -> Option<PartitionProblem> {
+        self.problem.clone().or_else(|| {
+            let open = self.open_transaction?;
+            (now_millis >= open.since_millis + LONG_TRANSACTION_MILLIS).then(|| PartitionProblem {
+                partition,
+                offset: open.first_offset,
+                message: "the records from here on wait for a transaction that is still open; check the producer and its checkpoints".to_owned(),
+            })
+        })
     }
 
     /// The age of the oldest record that is not written. While the reader does not have that record,
     /// this is the time since the record was noticed.
     fn lag_seconds(&self, now_millis: u64) -> f64 {
         let since = self.writes_since_millis.or(self.behind_since_millis);
-        seconds_since(since, now_millis)
+        let uncommitted_since = self.open_transaction.map(|open| open.since_millis);
+        seconds_since(since, now_millis).max(seconds_since(uncommitted_since, now_millis))
     }
 }
 
@@ -478,9 +536,9 @@ mod tests {
         progress.advance(PARTITION, &assignment, 5, &[]);
         progress.reach_end(PARTITION, &assignment);
         // Offset 5 is the marker of a transaction.
-        progress.set_end_offset(PARTITION, Some(6), 1_000);
+        progress.set_end_offset(PARTITION, Some(6), Some(6), 1_000);
         assert_eq!(lag(9_000), (Some(0), 0.0));
-        progress.set_end_offset(PARTITION, Some(8), 10_000);
+        progress.set_end_offset(PARTITION, Some(8), Some(8), 10_000);
         assert_eq!(lag(12_000), (Some(3), 2.0));
         progress.begin_batch(PARTITION, &assignment, Some(8_000));
         assert_eq!(lag(12_000), (Some(3), 4.0));
@@ -491,8 +549,17 @@ mod tests {
         progress.set_error("the brokers do not answer", 15_000);
         assert_eq!(lag(16_000), (Some(0), 2.0));
         progress.clear_error();
+        progress.set_end_offset(PARTITION, Some(8), Some(10), 16_000);
+        progress.set_end_offset(PARTITION, Some(8), Some(11), 16_500);
+        assert_eq!(lag(17_000), (Some(3), 1.0));
+        assert_eq!(progress.report(17_000).problems, []);
+        assert!(
+            progress.report(76_000).problems[0]
+                .message
+                .contains("transaction")
+        );
         progress.pause();
-        progress.set_end_offset(PARTITION, Some(9), 17_000);
+        progress.set_end_offset(PARTITION, Some(9), Some(9), 17_000);
         assert_eq!(lag(18_000), (Some(1), 1.0));
     }
 }

@@ -12,7 +12,7 @@ use super::{
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
     delayed_deletions::{DelayedDeletions, DeletionExchange},
-    progress::{LastRefusal, PartitionProblem, SourceObservations, SourceProgress},
+    progress::{LastRefusal, PartitionProblem, SourceProgress},
 };
 use bytes::Bytes;
 use gateway::{
@@ -325,12 +325,8 @@ impl PartitionReader {
             .last()
             .map_or(batch.offset, |last| last.offset + 1);
         position.offset = StartPosition::Offset(next_offset);
-        self.progress.observe(SourceObservations {
-            unserved: batch.unserved,
-            newest_event: batch.newest_event,
-            warnings: self.decoder.warnings(),
-            key_checks: self.decoder.key_checks(),
-        });
+        self.progress
+            .observe(&self.decoder, batch.unserved, batch.newest_event);
         let results = results
             .into_iter()
             .enumerate()

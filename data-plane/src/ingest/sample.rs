@@ -106,6 +106,7 @@ mod tests {
         let identity = topic.describe().await.unwrap().identity;
         let checkpoint = |next_offset| SourceCheckpoint {
             key_checks: Default::default(),
+            seen_features: Default::default(),
             topic: identity.clone(),
             next_offset,
             replay: 0,

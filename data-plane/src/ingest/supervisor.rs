@@ -6,6 +6,7 @@ use super::{
     assignment::{
         PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_position,
     },
+    batch::UnservedRows,
     decoder::SourceDecoder,
     progress::SourceProgress,
     reader::{PartitionReader, ReaderExit},
@@ -178,9 +179,12 @@ impl SourceSupervisor {
         let now = self.service.environment.clock.now().wall_millis();
         self.progress.measure_rate(now);
         for partition in self.progress.partitions() {
+            // In this order, records that arrive in between are not taken for those of a transaction.
+            let high_watermark = self.topic.high_watermark(partition);
             let offsets = self.topic.offsets(partition).await.ok();
             let end_offset = offsets.map(|offsets| offsets.end);
-            self.progress.set_end_offset(partition, end_offset, now);
+            self.progress
+                .set_end_offset(partition, end_offset, high_watermark, now);
         }
         let offsets = self.progress.consumer_offsets();
         if !offsets.is_empty() {
@@ -241,8 +245,11 @@ impl SourceSupervisor {
         };
         let checkpoints = state.checkpoints.values();
         for checkpoint in checkpoints.filter(|it| it.topic == assignment.topic) {
-            self.decoder.record_key_checks(&checkpoint.key_checks);
+            self.decoder.record_checkpoint(checkpoint);
         }
+        // The reader saves a checkpoint before its first batch.
+        self.progress
+            .observe(&self.decoder, UnservedRows::default(), None);
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
             plan: Arc::clone(&self.plan),

@@ -176,24 +176,30 @@ struct AdmittedRow {
 
 /// The effect of an admitted row on lookups.
 enum RowEffect {
-    /// Lookups reflect the row.
-    Served,
+    /// Lookups reflect the row, except for this number of its values, which lost to newer ones.
+    Served { lost_values: u32 },
     /// The row changed nothing, or is a deletion that left newer values. The stored data has this
     /// event time.
-    Superseded(Option<EventTime>),
+    Superseded {
+        by: Option<EventTime>,
+        lost_values: u32,
+    },
     /// The row is older than the view's TTL or its expiry watermark.
     Expired,
 }
+
+const SERVED: RowEffect = RowEffect::Served { lost_values: 0 };
 
 impl AdmittedRow {
     fn add_to(self, prepared: &mut PreparedPart) {
         let outcome = &mut prepared.outcome;
         outcome.accepted += 1;
         match self.effect {
-            RowEffect::Served => {}
-            RowEffect::Superseded(event_time) => {
+            RowEffect::Served { lost_values } => outcome.superseded_values += lost_values,
+            RowEffect::Superseded { by, lost_values } => {
                 outcome.superseded += 1;
-                outcome.superseded_by = outcome.superseded_by.max(event_time);
+                outcome.superseded_values += lost_values;
+                outcome.superseded_by = outcome.superseded_by.max(by);
             }
             RowEffect::Expired => outcome.expired += 1,
         }
@@ -248,23 +254,37 @@ fn admit_row(
         max_write_time =
             check_event_time(event_time, view, context.catalog, context.min_write_time)?;
     }
-    let (records, effect) = match encode_new_row(row, view, version, current_rows)? {
-        Some(record) => (smallvec![record], RowEffect::Served),
+    let mut served_time = row
+        .event_time
+        .filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
+    let (records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
+        Some(record) => (smallvec![record], SERVED),
         None => {
             let sent = to_row(row, view, version, context.value_region)?;
             let current = read_merged_row(row, view, &sent, current_rows)?;
             let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
             match order_by_offset(row, order, version, sent, current.as_ref()) {
-                Some(sent) if !is_purged => encode_records(row, view, sent, current, current_rows)?,
-                Some(_) | None => (SmallVec::new(), RowEffect::Superseded(None)),
+                Some(sent) if !is_purged => {
+                    // A row that follows a deletion may have got a later event time.
+                    served_time = served_time.and(sent.version()).map(|it| it.event_time);
+                    encode_records(row, view, sent, current, current_rows)?
+                }
+                Some(_) | None => {
+                    let lost_values = row.change.cells().map_or(0, |cells| cells.count().into());
+                    (
+                        SmallVec::new(),
+                        RowEffect::Superseded {
+                            by: None,
+                            lost_values,
+                        },
+                    )
+                }
             }
         }
     };
-    let effect = if is_expired(row, view, order, context) {
-        RowEffect::Expired
-    } else {
-        effect
-    };
+    if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
+        effect = RowEffect::Expired;
+    }
     Ok(AdmittedRow {
         row: PreparedRow { records, order },
         effect,
@@ -306,18 +326,6 @@ fn order_by_offset(
             Some(sent)
         }
     }
-}
-
-/// Whether the values of a row are too old to be served.
-fn is_expired(
-    row: &WriteRow,
-    view: &CatalogView,
-    order: WriteOrder,
-    context: &ValidationContext<'_>,
-) -> bool {
-    let event_time = row.event_time.filter(|_| row.change.cells().is_some());
-    order == WriteOrder::EventTime
-        && event_time.is_some_and(|time| is_too_old(time, view, context.min_write_time))
 }
 
 fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchema, RequestError> {
@@ -453,19 +461,24 @@ fn encode_records(
     let Some(current) = current else {
         return Ok((
             smallvec![to_record(&sent, RecordKind::ImageAndDelta)?],
-            RowEffect::Served,
+            SERVED,
         ));
     };
     let mut merged = merge(current.clone(), sent.clone(), schema);
     merged.drop_expired(view.view.expiry_watermark);
+    let lost_values = count_lost_values(&sent, &merged);
+    let superseded = || RowEffect::Superseded {
+        by: latest_event_time(&merged, &sent),
+        lost_values,
+    };
     if merged == current {
-        let effect = RowEffect::Superseded(latest_event_time(&current, &sent));
+        let effect = superseded();
         return Ok((smallvec![to_record(&sent, RecordKind::Delta)?], effect));
     }
     let effect = if matches!(row.change, RowChange::Delete) && merged.has_cells() {
-        RowEffect::Superseded(latest_event_time(&merged, &sent))
+        superseded()
     } else {
-        RowEffect::Served
+        RowEffect::Served { lost_values }
     };
     merged.collect_deletion(
         current_rows.tombstone_watermark(),
@@ -484,6 +497,21 @@ fn encode_records(
         ],
         effect,
     ))
+}
+
+/// The number of cells of `sent` that are not in `merged`.
+fn count_lost_values(sent: &Row, merged: &Row) -> u32 {
+    let is_lost = |(index, cell): &(usize, &Option<Cell>)| match (
+        cell,
+        merged.cells.get(*index).and_then(Option::as_ref),
+    ) {
+        (None, _) => false,
+        (Some(Cell::Regional(sent)), Some(Cell::Regional(merged))) => {
+            !sent.iter().any(|value| merged.contains(value))
+        }
+        (Some(cell), merged) => merged != Some(cell),
+    };
+    sent.cells.iter().enumerate().filter(is_lost).count() as u32
 }
 
 /// The latest event time of what `stored` has for the features of `sent`. A deletion concerns all

@@ -49,7 +49,12 @@ impl GatewayCatalog {
         let projects = names.map(|name| {
             Ok((
                 name.clone(),
-                new_project(&**catalog.project(name.as_str())?, &entities, &views),
+                new_project(
+                    registry,
+                    &**catalog.project(name.as_str())?,
+                    &entities,
+                    &views,
+                ),
             ))
         });
         Ok(Self {
@@ -120,16 +125,22 @@ fn new_view(
             .zip(feature_ids())
             .map(|(feature, id)| (feature.name.clone(), id))
             .collect(),
+        feature_ids_by_former_name: (view.features.iter().zip(feature_ids()))
+            .flat_map(|(feature, id)| feature.former_names().map(move |name| (name.clone(), id)))
+            .collect(),
     }
 }
 
 fn new_project(
+    registry: &registry::Registry,
     source_project: &CatalogProject,
     entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
     views: &BTreeMap<ViewId, Arc<GatewayView>>,
 ) -> GatewayProject {
     let collect_versions = |versions: &BTreeMap<u16, ViewId>| {
-        versions.values().map(|id| Arc::clone(&views[id])).collect()
+        let mut versions: Vec<_> = versions.values().map(|id| Arc::clone(&views[id])).collect();
+        versions.sort_by_key(|view| registry.views[&view.id].precedence());
+        versions
     };
     let new_columns = |service: &registry::catalog::CatalogService| {
         let columns = service.columns.iter().map(|column| GatewayServiceColumn {

@@ -81,6 +81,7 @@ pub fn build_response(
     response.unknown.sort_unstable();
     response.accepted = total.accepted.into();
     response.superseded = total.superseded.into();
+    response.superseded_values = total.superseded_values.into();
     response.expired = total.expired.into();
     response.superseded_by_us = total
         .superseded_by

@@ -2,7 +2,7 @@
 
 use super::schema::{AvroSchema, AvroType, TypeIndex};
 use crate::{
-    connect::{date_from, timestamp_from},
+    connect::{date_from, local_time_from, timestamp_from},
     field_value::{FieldValue, decimal_digits},
 };
 use std::borrow::Cow;
@@ -127,6 +127,7 @@ impl<'a> DatumReader<'a> {
                 FieldValue::Record(values)
             }
             AvroType::Time(unit) => timestamp_from(*unit, self.read_long()?),
+            AvroType::LocalTime(unit) => local_time_from(*unit, self.read_long()?),
             AvroType::Date => date_from(self.read_long()?),
             AvroType::Decimal { scale, size } => {
                 let unscaled = match size {

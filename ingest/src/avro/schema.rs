@@ -44,6 +44,8 @@ pub(super) enum AvroType {
     Record(Vec<(String, TypeIndex)>),
     /// A number of this unit since 1970.
     Time(TimeUnit),
+    /// The same without a zone.
+    LocalTime(TimeUnit),
     /// The number of days since 1970.
     Date,
     /// A decimal number; `size` if it has a fixed number of bytes.
@@ -147,6 +149,7 @@ impl AvroSchema {
             AvroType::Union(_) => "union".to_owned(),
             AvroType::Record(_) => "record".to_owned(),
             AvroType::Time(unit) => format!("timestamp in {}", unit.as_str()),
+            AvroType::LocalTime(unit) => format!("local timestamp in {}", unit.as_str()),
             AvroType::Date => "date".to_owned(),
             AvroType::Decimal { scale, .. } => format!("decimal with scale {scale}"),
             AvroType::Serialized(ty) => self.type_name(*ty),
@@ -183,7 +186,9 @@ impl AvroSchema {
                 FieldShape::decimal_samples(1)
             }
             AvroType::Map(_) | AvroType::Record(_) => vec![FieldValue::Record(Vec::new())],
-            AvroType::Time(_) | AvroType::Date => vec![FieldValue::Timestamp(0)],
+            AvroType::Time(_) | AvroType::LocalTime(_) | AvroType::Date => {
+                vec![FieldValue::Timestamp(0)]
+            }
             AvroType::Decimal { scale, .. } => FieldShape::decimal_samples(*scale),
             AvroType::Serialized(ty) => self.samples(*ty),
         }
@@ -354,7 +359,6 @@ fn primitive_type(name: &str) -> Option<AvroType> {
 /// Gives a type the meaning of its annotations, if they fit it. Others are ignored, as Avro demands.
 fn with_meaning(ty: AvroType, json: &Json) -> AvroType {
     let logical = json["logicalType"].as_str().unwrap_or_default();
-    let logical = logical.strip_prefix("local-").unwrap_or(logical);
     let connect = json["connect.name"].as_str().and_then(find_semantic_type);
     let size = match ty {
         AvroType::Fixed(size) => Some(size),
@@ -364,7 +368,15 @@ fn with_meaning(ty: AvroType, json: &Json) -> AvroType {
         (AvroType::Long, "timestamp-millis", _) => AvroType::Time(TimeUnit::Milliseconds),
         (AvroType::Long, "timestamp-micros", _) => AvroType::Time(TimeUnit::Microseconds),
         (AvroType::Long, "timestamp-nanos", _) => AvroType::Time(TimeUnit::Nanoseconds),
+        (AvroType::Long, "local-timestamp-millis", _) => {
+            AvroType::LocalTime(TimeUnit::Milliseconds)
+        }
+        (AvroType::Long, "local-timestamp-micros", _) => {
+            AvroType::LocalTime(TimeUnit::Microseconds)
+        }
+        (AvroType::Long, "local-timestamp-nanos", _) => AvroType::LocalTime(TimeUnit::Nanoseconds),
         (AvroType::Long, _, Some(SemanticType::Time(unit))) => AvroType::Time(unit),
+        (AvroType::Long, _, Some(SemanticType::LocalTime(unit))) => AvroType::LocalTime(unit),
         (AvroType::Int, "date", _) | (AvroType::Int, _, Some(SemanticType::Date)) => AvroType::Date,
         (AvroType::Bytes | AvroType::Fixed(_), "decimal", _) => AvroType::Decimal {
             scale: json["scale"].as_i64().unwrap_or(0),

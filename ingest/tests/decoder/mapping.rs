@@ -339,7 +339,9 @@ fn report(mapping: &ViewMapping, schema: &RegisteredSchema) -> Vec<(String, Stri
         view("customer_id", ACTIVITY),
         mapping,
     );
-    let report = decoder.unwrap().check(Some(schema), &[]);
+    let report = decoder
+        .unwrap()
+        .check(Some(schema), &[], crate::recording::NOW);
     let fields = report.fields.into_iter().map(|field| {
         let problem = match field.problem {
             None => "ok".to_owned(),
@@ -439,7 +441,7 @@ fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     };
     let report = ingest::RecordDecoder::new(&settings, fields, &mapping)
         .unwrap()
-        .check(Some(&schema), &[]);
+        .check(Some(&schema), &[], crate::recording::NOW);
     assert_eq!(report.format, "Avro, schema 1");
     assert!(
         report.fields.iter().all(|field| field.problem.is_none()),
@@ -468,7 +470,7 @@ fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
     let mut topic = RecordedTopic::new(&recording, &settings, fields, &mapping);
     let sample = ["snapshot", "insert", "delete", "tombstone"]
         .map(|name| topic.explain(recording.record(name)));
-    let report = decoder.check(None, &sample);
+    let report = decoder.check(None, &sample, crate::recording::NOW);
     let format = "; recent records: Debezium's change event in JSON";
     assert!(report.format.ends_with(format), "{report:?}");
     let [long_values, missing] = report.warnings.as_slice() else {
@@ -479,5 +481,10 @@ fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
         missing,
         "none of 2 recent records has the field stok; check from.features.left"
     );
-    assert!(decoder.check(None, &sample[3..]).warnings.is_empty());
+    assert!(
+        decoder
+            .check(None, &sample[3..], crate::recording::NOW)
+            .warnings
+            .is_empty()
+    );
 }

@@ -1,8 +1,10 @@
 //! Records whose meaning a reader could guess wrong: keys of tombstones, fields that are left out or
 //! renamed, and several types of events in one topic.
 
-use crate::recording::{Base64, RecordedRecord, RecordedTopic, Recording, mapping, view};
-use ingest::{IngestOutcome, RecordDecoder, SkipReason, SourceSettings, ViewMapping};
+use crate::recording::{Base64, NOW, RecordedRecord, RecordedTopic, Recording, mapping, view};
+use ingest::{
+    EventTimeField, IngestOutcome, RecordDecoder, SkipReason, SourceSettings, ViewMapping,
+};
 use proto::source::{KeyFormat, MissingHandling, RecordFormat};
 use serde_json::{Value as Json, json};
 use std::sync::LazyLock;
@@ -214,4 +216,163 @@ fn protobuf_may_import_the_common_types_of_google() {
     let mut topic = stock(&settings, &mapping(&[], &[("units", "value.units")]));
     let result = send(&mut topic, [0x08, 1, 0x12, 2, 0x10, 40]);
     assert_eq!(result["write"]["units"], 40, "{result}");
+}
+
+#[test]
+fn field_that_left_the_schema_is_reported_by_the_next_decoder_too() {
+    let schema = |name: &str| {
+        with_schema(&format!(
+            "syntax = 'proto3'; message Stock {{ int64 sku = 1; int64 {name} = 2; double price = 3; }}"
+        ))
+    };
+    let value = [0x08, 1, 0x10, 40];
+    let mut before = stock(&schema("units"), &ViewMapping::default());
+    send(&mut before, value);
+    let mut after = stock(&schema("pieces"), &ViewMapping::default());
+    send(&mut after, value);
+    assert!(after.warnings().is_empty(), "another writer may set it");
+    after
+        .decoder
+        .record_seen_features(&before.decoder.seen_features());
+    assert!(after.warnings()[0].contains("feature units is not updated"));
+}
+
+#[test]
+fn renamed_feature_is_read_from_the_field_with_either_name() {
+    let mut fields = view("sku", STOCK);
+    fields.features[0].former_names = vec!["pieces".to_owned()];
+    let mut topic = RecordedTopic::new(
+        &NO_SCHEMAS,
+        &SourceSettings::default(),
+        fields,
+        &ViewMapping::default(),
+    );
+    assert_eq!(
+        send(&mut topic, r#"{"sku": 1, "pieces": 3}"#)["write"]["units"],
+        3
+    );
+    assert_eq!(
+        send(&mut topic, r#"{"sku": 1, "units": 4, "pieces": 3}"#)["write"]["units"],
+        4
+    );
+}
+
+#[test]
+fn enum_value_without_a_name_is_refused_for_that_reason() {
+    let settings = with_schema(
+        "syntax = 'proto3'; message Stock { int64 sku = 1; enum Size { S = 0; } Size units = 2; }",
+    );
+    let result = send(
+        &mut stock(&settings, &ViewMapping::default()),
+        [0x08, 1, 0x10, 7],
+    );
+    assert_advice(&result, "no name for the value 7");
+}
+
+fn dated_by(field: &str) -> ViewMapping {
+    let field = field.to_owned();
+    ViewMapping {
+        event_time: Some(EventTimeField { field, unit: None }),
+        ..ViewMapping::default()
+    }
+}
+
+#[test]
+fn times_without_a_zone_are_in_that_of_the_source() {
+    let in_berlin = |settings| SourceSettings {
+        time_zone: Some("Europe/Berlin".to_owned()),
+        ..settings
+    };
+    let mut topic = stock(&in_berlin(SourceSettings::default()), &dated_by("at"));
+    let mut read = |at: &str| {
+        send(
+            &mut topic,
+            json!({ "sku": 1, "units": 2, "at": at }).to_string(),
+        )
+    };
+    for (at, expected) in [
+        ("2026-11-20 11:00:00", TIME),
+        ("2026-07-01T12:00:00.5", "2026-07-01T10:00:00.5Z"),
+        ("2026-11-20T10:00:00Z", TIME),
+        ("2026-11-20 05:00:00-05", TIME),
+        ("2026-11-20", "2026-11-20T00:00:00Z"),
+    ] {
+        assert_eq!(read(at)["write"]["event_time"], expected, "{at}");
+    }
+    assert_advice(
+        &read("2026-10-25 02:30:00"),
+        "occurs twice in Europe/Berlin",
+    );
+    assert_advice(
+        &read("2026-03-29 02:30:00"),
+        "does not exist in Europe/Berlin",
+    );
+
+    // Article 1, 2 units, and 1,795,172,400,000 ms, which is 11 o'clock of that day.
+    let value = [2, 4, 0x80, 0xee, 0xe7, 0x89, 0xbf, 0x68];
+    for (logical_type, expected) in [
+        ("local-timestamp-millis", TIME),
+        ("timestamp-millis", "2026-11-20T11:00:00Z"),
+    ] {
+        let schema = json!({ "type": "record", "name": "stock", "fields": [
+            { "name": "sku", "type": "long" }, { "name": "units", "type": "long" },
+            { "name": "at", "type": { "type": "long", "logicalType": logical_type } },
+        ] });
+        let mut topic = stock(
+            &in_berlin(with_schema(&schema.to_string())),
+            &dated_by("at"),
+        );
+        assert_eq!(send(&mut topic, value)["write"]["event_time"], expected);
+    }
+}
+
+/// The warnings of `atoll plan` for records of one article with these values of a field.
+fn plan_warnings(
+    settings: &SourceSettings,
+    mapping: &ViewMapping,
+    field: &str,
+    values: &[&str],
+) -> String {
+    let mut topic = stock(settings, mapping);
+    let records = values
+        .iter()
+        .map(|value| json!({ "sku": 1, "units": 2, field: value }).to_string());
+    let sample: Vec<_> = records
+        .map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes()))))
+        .collect();
+    topic.decoder.check(None, &sample, NOW).warnings.join("\n")
+}
+
+#[test]
+fn plan_warns_of_times_without_a_zone_until_the_source_names_one() {
+    let warn = |zone: Option<&str>, at| {
+        let settings = SourceSettings {
+            time_zone: zone.map(str::to_owned),
+            ..SourceSettings::default()
+        };
+        plan_warnings(&settings, &dated_by("at"), "at", &[at])
+    };
+    assert!(warn(None, "2026-11-20 11:00:00").contains("the times in at have no zone"));
+    assert_eq!(warn(Some("UTC"), "2026-11-20 11:00:00"), "");
+    assert_eq!(warn(None, TIME), "");
+}
+
+#[test]
+fn plan_warns_of_several_windows_unless_they_are_closed_and_ordered_by_their_time() {
+    let warn = |mapping: &ViewMapping, ends: &[&str]| {
+        plan_warnings(&SourceSettings::default(), mapping, "window_end", ends)
+    };
+    let (later, open, by_end) = (
+        "2026-11-20T10:02:00Z",
+        "2027-06-01T00:00:00Z",
+        dated_by("window_end"),
+    );
+    assert!(
+        warn(&ViewMapping::default(), &[later, TIME])
+            .contains("take from.event_time from window_end")
+    );
+    assert_eq!(warn(&ViewMapping::default(), &[TIME, TIME]), "");
+    assert_eq!(warn(&by_end, &[later, TIME]), "");
+    assert!(warn(&by_end, &[TIME, later, TIME]).contains("several open windows"));
+    assert!(warn(&by_end, &[TIME, open]).contains("several open windows"));
 }

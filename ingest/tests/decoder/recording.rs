@@ -3,7 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ingest::{
     IngestOutcome, RecordDecoder, RecordExplanation, SchemaReference, SourceRecord, SourceSettings,
-    ViewFields, ViewMapping,
+    ViewFeature, ViewFields, ViewMapping,
     registry::{RegisteredSchema, SchemaKind},
 };
 use proto::{time::EventTime, types::ScalarType};
@@ -103,7 +103,7 @@ impl Recording {
 /// A topic that feeds a view with recorded records.
 pub struct RecordedTopic<'a> {
     recording: &'a Recording,
-    decoder: RecordDecoder,
+    pub decoder: RecordDecoder,
 }
 
 impl<'a> RecordedTopic<'a> {
@@ -158,7 +158,7 @@ pub fn view(key: &str, features: &[(&str, &str)]) -> ViewFields {
         view: "activity".to_owned(),
         keys: vec![(key.to_owned(), ScalarType::Int64)],
         features: features
-            .map(|(name, ty)| ((*name).to_owned(), ty.parse().unwrap()))
+            .map(|(name, ty)| ViewFeature::new(name, ty.parse().unwrap()))
             .collect(),
     }
 }

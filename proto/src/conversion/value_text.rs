@@ -10,8 +10,14 @@ use base64::{
     alphabet::STANDARD,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use jiff::{SignedDuration, civil::DateTime};
+use jiff::{
+    SignedDuration,
+    civil::DateTime,
+    tz::{AmbiguousOffset, TimeZone},
+};
 use std::str::FromStr;
+
+const DATE_BYTES: usize = "2026-11-20".len();
 
 /// Encodes with padding, and decodes with or without it.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -131,9 +137,22 @@ fn parse_nanoseconds(text: &str) -> Option<i128> {
 /// Parses a time of a file or record as microseconds since 1970. As in Parquet, a time without a zone
 /// is in UTC, and a date is its first moment.
 pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
+    parse_local_time(text).map_or_else(|| parse_instant(text), Ok)
+}
+
+/// Parses a date with a time of day and without a zone, as if it were in UTC. `None` for other texts.
+#[must_use]
+pub fn parse_local_time(text: &str) -> Option<i64> {
+    let time_of_day = text.get(DATE_BYTES + 1..)?;
+    let is_local = |byte: u8| byte.is_ascii_digit() || b":.,".contains(&byte);
+    let text = time_of_day.bytes().all(is_local).then_some(text)?;
+    parse_micros(&format!("{text}Z")).ok()
+}
+
+fn parse_instant(text: &str) -> Result<i64, InvalidValueError> {
     parse_micros(text).or_else(|error| {
         let complete = match text.rsplit_once(' ') {
-            _ if text.len() == "2026-11-20".len() => format!("{text}T00:00:00Z"),
+            _ if text.len() == DATE_BYTES => format!("{text}T00:00:00Z"),
             // Snowflake and BigQuery write a blank before the zone.
             Some((time, "UTC" | "Z")) => format!("{time}Z"),
             Some((time, zone)) if zone.starts_with(['+', '-']) => format!("{time}{zone}"),
@@ -141,6 +160,25 @@ pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
         };
         parse_micros(&complete).map_err(|_| error)
     })
+}
+
+/// Converts what the clocks of a zone show, in microseconds since 1970, to the time in UTC. Refuses a
+/// time that they skip or repeat.
+pub fn convert_local_time(micros: i64, zone: &TimeZone) -> Result<i64, InvalidValueError> {
+    let offset =
+        to_date_time(micros).map(|time| (time, zone.to_ambiguous_timestamp(time).offset()));
+    let (time, problem) = match offset {
+        None => return Ok(micros),
+        Some((_, AmbiguousOffset::Unambiguous { offset })) => {
+            return Ok(micros - i64::from(offset.seconds()) * 1_000_000);
+        }
+        Some((time, AmbiguousOffset::Gap { .. })) => (time, "does not exist"),
+        Some((time, AmbiguousOffset::Fold { .. })) => (time, "occurs twice"),
+    };
+    let zone = zone.iana_name().unwrap_or_default();
+    Err(InvalidValueError(format!(
+        "{time} {problem} in {zone}, because its clocks change; let the producer write UTC or the offset"
+    )))
 }
 
 /// Formats a time as RFC 3339 in UTC, with as many digits as it needs; `None` outside of the years

@@ -4,7 +4,7 @@
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
 //! Decision 0120 explains why that suffices.
 
-use proto::id::{Epoch, Incarnation, SourceId, SourcePartition};
+use proto::id::{Epoch, Incarnation, SourceId, SourcePartition, ViewId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -66,6 +66,10 @@ pub struct SourceCheckpoint {
     /// are hashes of the view and of the settings that decide this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub key_checks: BTreeMap<String, bool>,
+    /// For each view, the features whose fields the records' schemas had, as a bit set. A field that
+    /// leaves the schema is therefore noticed after a restart too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub seen_features: BTreeMap<ViewId, Vec<u64>>,
 }
 
 /// Identifies a topic. If a topic is deleted and created again, it has another id, and its offsets

@@ -3,7 +3,7 @@
 
 use super::{
     reference::{FeatureReference, ViewReference},
-    state::{Registry, Service, ServiceColumn, View, feature_id},
+    state::{Feature, Registry, Service, ServiceColumn, View, feature_id},
 };
 use proto::{
     id::{FeatureId, ProjectId, ViewId},
@@ -12,7 +12,7 @@ use proto::{
     suggestion,
     types::FeatureType,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 impl Registry {
     /// Returns the columns that a reference selects now. `*` selects all features that are not
@@ -23,20 +23,24 @@ impl Registry {
         reference: &FeatureReference,
     ) -> Result<Vec<ServiceColumn>, RequestError> {
         let view = self.find_view(project, reference)?;
+        let column = |id, feature: &Feature, name: &Name| ServiceColumn {
+            view: view.id,
+            feature: id,
+            name: feature
+                .names
+                .iter()
+                .position(|other| other == name)
+                .unwrap_or(0),
+        };
         let Some(name) = &reference.feature else {
             let current = view.features.iter().enumerate();
             let current = current.filter(|(_, feature)| !feature.deprecated);
-            let column = |(index, _)| ServiceColumn {
-                view: view.id,
-                feature: feature_id(index),
-            };
-            return Ok(current.map(column).collect());
+            return Ok(current
+                .map(|(index, it)| column(feature_id(index), it, &it.name))
+                .collect());
         };
-        if let Some((feature, _)) = view.feature(name.as_str()) {
-            return Ok(vec![ServiceColumn {
-                view: view.id,
-                feature,
-            }]);
+        if let Some((id, feature)) = view.feature(name) {
+            return Ok(vec![column(id, feature, name)]);
         }
         let names = view.features.iter().map(|feature| feature.name.as_str());
         let message = format!(
@@ -100,7 +104,7 @@ impl Registry {
                     name: view.name.clone(),
                     version: Some(view.version),
                 },
-                feature: Some(view.features[usize::from(column.feature.0)].name.clone()),
+                feature: Some(self.feature_name(*column).clone()),
             }
         };
         columns.iter().map(reference).collect()
@@ -141,11 +145,27 @@ impl Registry {
         self.views[&column.view].features[usize::from(column.feature.0)].ty()
     }
 
+    /// The types of a service's columns whose features were widened since, by the names of the columns.
+    pub(super) fn narrower_column_types(&self, service: &Service) -> BTreeMap<String, FeatureType> {
+        let columns = service.columns.iter().zip(&service.types);
+        let narrower = columns.filter(|(column, ty)| self.type_of_column(**column) != **ty);
+        narrower
+            .map(|(column, ty)| (self.column_name(*column), *ty))
+            .collect()
+    }
+
     /// The name of a service's column in responses: `view:feature`.
     #[must_use]
     pub fn column_name(&self, column: ServiceColumn) -> String {
-        let view = &self.views[&column.view];
-        let feature: &Name = &view.features[usize::from(column.feature.0)].name;
-        format!("{}:{feature}", view.name)
+        format!(
+            "{}:{}",
+            self.views[&column.view].name,
+            self.feature_name(column)
+        )
+    }
+
+    fn feature_name(&self, column: ServiceColumn) -> &Name {
+        let feature = &self.views[&column.view].features[usize::from(column.feature.0)];
+        feature.names.get(column.name).unwrap_or(&feature.name)
     }
 }

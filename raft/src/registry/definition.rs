@@ -13,7 +13,7 @@ use super::{
 };
 use proto::{
     limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY},
-    name::Name,
+    name::{Name, one_or_many},
     schema::Combine,
     shard::EntityDistribution,
     types::{FeatureType, ScalarType},
@@ -22,15 +22,16 @@ use proto::{
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// One definition file, or one YAML document of a file: objects of one project.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("required" = []))]
-pub struct DefinitionFile {
+#[schemars(extend("required" = []), bound = "")]
+pub struct DefinitionFile<Project = Name> {
     /// The name of the project. A new project is created. It may be left out if the call names it.
     #[schemars(schema_with = "schema::name")]
-    pub project: Name,
+    pub project: Project,
     /// The entities: the kinds of object that features describe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entities: Vec<EntityDefinition>,
@@ -151,6 +152,11 @@ pub struct FeatureDefinition {
     /// The name of the feature.
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
+    /// Its former name, or a list of them. The feature keeps its values, and readers and writers may
+    /// go on using a former name.
+    #[serde(default, with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::former_names")]
+    pub renamed_from: Vec<Name>,
     /// The type, such as `int64`, `list<string>` or `vector<float32, 64>`.
     #[serde(rename = "type")]
     #[schemars(schema_with = "schema::feature_type")]
@@ -194,6 +200,11 @@ pub struct ServiceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::columns")]
     pub columns: Option<Vec<FeatureReference>>,
+    /// The types of the columns whose features were widened after the service was created. Only
+    /// `atoll registry export` writes it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "schema::column_types")]
+    pub types: BTreeMap<String, FeatureType>,
     /// Whether this file may add columns at the end of a service that exists. By default, the
     /// columns of a service never change, so that a model gets what it was trained on. `atoll import
     /// feast` sets it, because services in Feast grow under one name.

@@ -77,6 +77,7 @@ impl Registry {
             schema,
             key_format,
             key_schema,
+            time_zone,
             start,
         } = &source.settings;
         SourceDefinition {
@@ -89,6 +90,7 @@ impl Registry {
             schema: schema.clone(),
             key_format: unless_default(key_format, &defaults.key_format),
             key_schema: key_schema.clone(),
+            time_zone: time_zone.clone(),
             start: unless_default(start, &defaults.start),
         }
     }
@@ -125,6 +127,7 @@ impl Registry {
             features: service.references.clone(),
             columns: (!self.is_expansion_current(service))
                 .then(|| self.column_references(&service.columns)),
+            types: self.narrower_column_types(service),
             add_columns: false,
             owner,
             description,
@@ -185,6 +188,7 @@ fn entity_definition(entity: &Entity) -> EntityDefinition {
 fn feature_definition(feature: &Feature) -> FeatureDefinition {
     FeatureDefinition {
         name: feature.name.clone(),
+        renamed_from: feature.former_names().cloned().collect(),
         ty: feature.ty(),
         default: feature.default.clone(),
         default_for_null: feature.default_for_null.then_some(true),

@@ -45,6 +45,7 @@ impl Registry {
             draft.registry.add_column_types();
             draft.handle_omitted();
             draft.check_view_sources();
+            draft.report_default_versions();
         }
         draft.finish()
     }

@@ -8,6 +8,7 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use serde_json::json;
 
 pub(super) const MAX_LABEL_BYTES: usize = 256;
+pub(super) const MAX_FORMER_NAMES: usize = 16;
 pub(super) const MAX_TAGS: usize = 32;
 /// The limit of Kafka for the name of a topic.
 pub(super) const TOPIC_BYTES: usize = 249;
@@ -38,6 +39,15 @@ pub(super) fn shard_by(generator: &mut SchemaGenerator) -> Schema {
     let mut names = list(&name(generator), 1, KEYS_PER_ENTITY);
     names.insert("uniqueItems".into(), json!(true));
     or_null(&names)
+}
+
+pub(super) fn former_names(generator: &mut SchemaGenerator) -> Schema {
+    let name = name(generator);
+    json_schema!({ "anyOf": [name, list(&name, 0, MAX_FORMER_NAMES)] })
+}
+
+pub(super) fn column_types(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": "object", "additionalProperties": feature_type(generator) })
 }
 
 pub(super) fn copies(_: &mut SchemaGenerator) -> Schema {

@@ -56,6 +56,9 @@ pub struct SourceDefinition {
     /// Like `schema`, for keys that name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_schema: Option<String>,
+    /// The zone of times that have none, such as `America/New_York`; `UTC` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// Where to start in a topic that was never read: `earliest` (default), `latest` or a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::source_start")]
@@ -233,6 +236,9 @@ pub struct SourceOptions {
     /// The text of the schema for keys that name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_schema: Option<String>,
+    /// The IANA name of the zone of times that have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     pub start: SourceStart,
 }
 
@@ -269,6 +275,6 @@ pub fn schema_file_name(definition_file: &str, path: &str) -> String {
         .to_string()
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -16,7 +16,7 @@ use super::{
     reference::FeatureReference,
     region::{ClusterSettings, Region, RegionState},
     restore::RestoreProgress,
-    source::{Source, ViewSource},
+    source::{Source, ViewSource, is_default},
 };
 use crate::state_machine::IdempotencyKey;
 use proto::{
@@ -227,6 +227,9 @@ impl Default for ViewOptions {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Feature {
     pub name: Name,
+    /// All its names in the order of their first use, with the present one. Empty if it has only that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<Name>,
     /// The types, each with the schema version from which it applies. The first entry is the
     /// version that added the feature.
     pub types: Vec<(SchemaVersion, FeatureType)>,
@@ -269,6 +272,9 @@ pub struct ServiceColumn {
     /// The view version that the column is read from.
     pub view: ViewId,
     pub feature: FeatureId,
+    /// The index in [`Feature::names`] of the name that the column has, whatever the feature is called now.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub name: usize,
 }
 
 /// One recorded change.
@@ -317,6 +323,17 @@ pub enum PreviousObject {
 }
 
 impl Feature {
+    /// The names that it had, and that still lead to it.
+    pub fn former_names(&self) -> impl Iterator<Item = &Name> {
+        self.names.iter().filter(|name| **name != self.name)
+    }
+
+    /// Whether this is its present name or a former one.
+    #[must_use]
+    pub fn has_name(&self, name: &Name) -> bool {
+        self.name == *name || self.names.contains(name)
+    }
+
     /// The newest type.
     #[must_use]
     pub fn ty(&self) -> FeatureType {
@@ -344,13 +361,21 @@ impl View {
         format!("{}@{}", self.name, self.version)
     }
 
-    /// Finds a feature by name.
+    /// Of the versions of a view, a name alone means the one for which this is greatest: the newest
+    /// that is not deprecated as a whole, as a rollback leaves one.
     #[must_use]
-    pub fn feature(&self, name: &str) -> Option<(FeatureId, &Feature)> {
+    pub fn precedence(&self) -> (bool, u16) {
+        let is_in_use = self.features.iter().any(|feature| !feature.deprecated);
+        (is_in_use, self.version)
+    }
+
+    /// Finds a feature by its present name or a former one.
+    #[must_use]
+    pub fn feature(&self, name: &Name) -> Option<(FeatureId, &Feature)> {
         let index = self
             .features
             .iter()
-            .position(|feature| feature.name.as_str() == name)?;
+            .position(|feature| feature.has_name(name))?;
         Some((feature_id(index), &self.features[index]))
     }
 
@@ -415,8 +440,7 @@ impl Registry {
             .find(|entity| entity.project == project && entity.name.as_str() == name)
     }
 
-    /// Finds a view by name and version; without a version, the newest that is not deprecated as a whole,
-    /// if there is one.
+    /// Finds a view by name and version; without a version, by [`View::precedence`].
     #[must_use]
     pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
         let named = self
@@ -425,10 +449,7 @@ impl Registry {
             .filter(|view| view.project == project && view.name.as_str() == name);
         match version {
             Some(version) => { named }.find(|view| view.version == version),
-            None => named.max_by_key(|view| {
-                let is_in_use = view.features.iter().any(|feature| !feature.deprecated);
-                (is_in_use, view.version)
-            }),
+            None => named.max_by_key(|view| view.precedence()),
         }
     }
 

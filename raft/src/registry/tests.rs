@@ -3,8 +3,10 @@
 
 mod access;
 mod definitions;
+mod export;
 mod history;
 mod quota;
+mod renames;
 mod repeated_requests;
 mod replay;
 mod restore;

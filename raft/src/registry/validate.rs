@@ -9,7 +9,7 @@ use super::{
     },
     literal::Literal,
     reference::FeatureReference,
-    schema::{MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
+    schema::{MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
 };
 use proto::{
@@ -30,6 +30,9 @@ const SCHEMA_BYTES: usize = 256 << 10;
 const DEFAULT_BYTES: usize = 64 << 10;
 /// The bytes that a row needs besides the fixed parts of its columns: header, key, versions.
 const ROW_OVERHEAD_BYTES: usize = 4 << 10;
+
+/// What to do instead of a view without an entity.
+pub(super) const GLOBAL_FEATURES_ADVICE: &str = "for features that are the same for everybody, define an entity with one key, and always use the same value of it";
 
 /// One step of the path to an error in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,7 +197,7 @@ impl DefinitionValidator {
         if entity.keys.is_empty() || entity.keys.len() > KEYS_PER_ENTITY {
             self.add_error_at(
                 "keys",
-                format!("an entity has 1 to {KEYS_PER_ENTITY} join keys"),
+                format!("an entity has 1 to {KEYS_PER_ENTITY} join keys; {GLOBAL_FEATURES_ADVICE}"),
             );
         }
         self.check_unique(
@@ -245,6 +248,11 @@ impl DefinitionValidator {
                 ),
             );
         }
+        if let Some(zone) = &source.time_zone
+            && jiff::tz::TimeZone::get(zone).is_err()
+        {
+            self.add_error_at("time_zone", format!("there is no time zone {zone:?}; write its IANA name, such as UTC or America/New_York"));
+        }
         for (field, schema) in [
             ("schema", &source.schema),
             ("key_schema", &source.key_schema),
@@ -291,6 +299,15 @@ impl DefinitionValidator {
             "feature",
             view.features.iter().map(|feature| feature.name.to_string()),
         );
+        let mut names: BTreeSet<&Name> =
+            view.features.iter().map(|feature| &feature.name).collect();
+        let mut former_names = view
+            .features
+            .iter()
+            .flat_map(|feature| &feature.renamed_from);
+        if let Some(name) = former_names.find(|name| !names.insert(name)) {
+            self.add_error_at("features", format!("{name} is in renamed_from, and stays a name of that feature; do not use it a second time"));
+        }
         let fixed = fixed_bytes(
             view.features
                 .iter()
@@ -353,6 +370,12 @@ impl DefinitionValidator {
             );
         }
         self.validate_description(&feature.description);
+        if feature.renamed_from.len() > MAX_FORMER_NAMES {
+            self.add_error_at(
+                "renamed_from",
+                format!("a feature has at most {MAX_FORMER_NAMES} former names"),
+            );
+        }
         if feature.default_for_null == Some(true)
             && matches!(feature.default, None | Some(Literal::Null))
         {

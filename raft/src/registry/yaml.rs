@@ -4,9 +4,8 @@
 //! Only this module knows YAML. It validates each file on its own, but not against the registry.
 
 use super::{
-    definition::{DefinitionFile, EntityDefinition, ServiceDefinition, ViewDefinition},
-    source::SourceDefinition,
-    validate::{self, FieldPath, PathSegment},
+    definition::{DefinitionFile, ViewDefinition},
+    validate::{self, FieldPath, GLOBAL_FEATURES_ADVICE, PathSegment},
 };
 use proto::{
     name::Name,
@@ -77,26 +76,19 @@ pub fn parse_yaml_for(
     guard(name, || parse_documents(name, text, project))
 }
 
-/// A [`DefinitionFile`] that may leave out its project.
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct PortableFile {
-    project: Option<Name>,
-    entities: Vec<EntityDefinition>,
-    sources: Vec<SourceDefinition>,
-    views: Vec<ViewDefinition>,
-    services: Vec<ServiceDefinition>,
-}
+/// A file that may leave out its project.
+type PortableFile = DefinitionFile<Option<Name>>;
 
 impl PortableFile {
-    fn with_default_project(self, project: &Name) -> DefinitionFile {
-        DefinitionFile {
-            project: self.project.unwrap_or_else(|| project.clone()),
+    /// Returns `None` if neither the file nor the call names a project.
+    fn with_default_project(self, project: Option<&Name>) -> Option<DefinitionFile> {
+        Some(DefinitionFile {
+            project: self.project.or_else(|| project.cloned())?,
             entities: self.entities,
             sources: self.sources,
             views: self.views,
             services: self.services,
-        }
+        })
     }
 }
 
@@ -133,17 +125,8 @@ fn parse_documents(
         );
         return Err(error(START, String::new(), message));
     }
-    let files: Result<Vec<DefinitionFile>, _> = match project {
-        None => serde_saphyr::from_multiple_with_options(text, options()),
-        Some(project) => serde_saphyr::from_multiple_with_options(text, options()).map(
-            |files: Vec<PortableFile>| {
-                files
-                    .into_iter()
-                    .map(|file| file.with_default_project(project))
-                    .collect()
-            },
-        ),
-    };
+    let files: Result<Vec<PortableFile>, _> =
+        serde_saphyr::from_multiple_with_options(text, options());
     let files = files.map_err(|yaml_error| {
         let position = yaml_error
             .location()
@@ -159,6 +142,18 @@ fn parse_documents(
             }
         }
     })?;
+    let files = files.into_iter().enumerate().map(|(document, file)| {
+        file.with_default_project(project).ok_or_else(|| {
+            let message =
+                "field project is missing here; begin with project: NAME, or pass --project";
+            error(
+                locate(text, document, &[]),
+                String::new(),
+                message.to_owned(),
+            )
+        })
+    });
+    let files = files.collect::<Result<Vec<_>, _>>()?;
     if files.is_empty() {
         return Err(error(
             START,
@@ -222,6 +217,9 @@ fn describe_error(error: &Error) -> String {
             let hint = suggestion::suggest_names(variant, expected.iter().copied(), "values here");
             return format!("{variant:?} is not allowed here; {hint}");
         }
+        Error::SerdeMissingField { field, .. } if *field == "entity" => {
+            return format!("field entity is missing here; add it; {GLOBAL_FEATURES_ADVICE}");
+        }
         Error::SerdeMissingField { field, .. } => {
             return format!("field {field} is missing here; add it, or correct its indentation");
         }
@@ -251,7 +249,16 @@ fn describe_foreign_file(text: &str) -> Option<String> {
         }
         YamlNode::Map(fields) => {
             let names = fields.keys().map(String::as_str);
+            let has_list = |name| {
+                matches!(
+                    fields.get(name).map(|it| &it.value),
+                    Some(YamlNode::List(_))
+                )
+            };
             suggestion::find_similar_name("project", names).is_none()
+                && !["entities", "sources", "views", "services"]
+                    .into_iter()
+                    .any(has_list)
         }
         YamlNode::List(_) | YamlNode::Leaf => true,
     };
@@ -299,7 +306,7 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
 /// `service feed`.
 #[must_use]
 pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
-    let files: Vec<DefinitionFile> =
+    let files: Vec<PortableFile> =
         serde_saphyr::from_multiple_with_options(text, options()).ok()?;
     for (document, file) in files.iter().enumerate() {
         let path_of = |list: &'static str, index: Option<usize>| {

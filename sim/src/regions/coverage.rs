@@ -1,6 +1,6 @@
 //! Counts how often runs of several regions reach the states that tests require.
 
-use super::region_of_host;
+use super::{changelog::ChangelogCoverage, region_of_host};
 use crate::{
     conflicts::{ConflictWorkload, REGIONS, TokenReadOutcome},
     faults::Host,
@@ -32,12 +32,20 @@ pub struct MultiRegionCoverage {
     pub promotions: usize,
     /// The number of state changes of region links.
     pub link_state_changes: usize,
+    /// The number of replays of the topic.
+    pub replays: usize,
+    /// The number of reads that had to find a key of the topic.
+    pub live_reads: usize,
 }
 
 impl MultiRegionCoverage {
     /// Counts the outcomes of clients and the log lines of the nodes.
     #[must_use]
-    pub(super) fn from_run(workload: &ConflictWorkload, lines: &[NodeLogLine]) -> Self {
+    pub(super) fn from_run(
+        workload: &ConflictWorkload,
+        changelog: ChangelogCoverage,
+        lines: &[NodeLogLine],
+    ) -> Self {
         let outcomes = workload.probe_outcomes(HistoryTime(0), HistoryTime(u64::MAX));
         let count_token_reads = |outcome| {
             outcomes
@@ -59,6 +67,8 @@ impl MultiRegionCoverage {
             unknown_staleness: outcomes.len() - claims,
             promotions: count_promotions(lines),
             link_state_changes: lines.iter().filter(is_state_change).count(),
+            replays: changelog.replays,
+            live_reads: changelog.live_reads,
         }
     }
 
@@ -75,7 +85,7 @@ impl MultiRegionCoverage {
     }
 
     /// The counts with their names.
-    const fn counts(&self) -> [(usize, &'static str); 7] {
+    const fn counts(&self) -> [(usize, &'static str); 9] {
         [
             (self.acknowledged_rows, "rows"),
             (self.honoured_tokens, "tokens honoured"),
@@ -84,6 +94,8 @@ impl MultiRegionCoverage {
             (self.unknown_staleness, "unknown staleness"),
             (self.promotions, "promotions"),
             (self.link_state_changes, "link state changes"),
+            (self.replays, "replays"),
+            (self.live_reads, "live reads"),
         ]
     }
 
@@ -108,6 +120,8 @@ impl MultiRegionCoverage {
             unknown,
             promotions,
             link_state_changes,
+            replays,
+            live_reads,
         ] = counts[..]
         else {
             return None;
@@ -120,6 +134,8 @@ impl MultiRegionCoverage {
             unknown_staleness: unknown,
             promotions,
             link_state_changes,
+            replays,
+            live_reads,
         })
     }
 }
@@ -147,6 +163,8 @@ impl AddAssign for MultiRegionCoverage {
         self.unknown_staleness += other.unknown_staleness;
         self.promotions += other.promotions;
         self.link_state_changes += other.link_state_changes;
+        self.replays += other.replays;
+        self.live_reads += other.live_reads;
     }
 }
 
@@ -171,6 +189,8 @@ mod tests {
             unknown_staleness: 5,
             promotions: 6,
             link_state_changes: 0,
+            replays: 7,
+            live_reads: 8,
         };
         assert_eq!(
             MultiRegionCoverage::parse(&format!("seed 7, trace ab: {coverage}")),

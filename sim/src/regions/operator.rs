@@ -3,7 +3,9 @@
 //! correct rows.
 
 use super::{
-    FORMATION_TIME, HOST_COUNT, REGION_SIZES, gateway_address, hosts_in_region, residency,
+    FORMATION_TIME, HOST_COUNT, REGION_SIZES,
+    changelog::{self, Changelog},
+    gateway_address, hosts_in_region, residency,
 };
 use crate::{
     conflicts::{ConflictWorkload, DEFINITIONS, PROJECT, REGIONS},
@@ -29,7 +31,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long it may take until a consistency check can compare all replicas.
 const CONSISTENCY_CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for all checks after the load.
-pub const CHECKS_TIMEOUT: Duration = Duration::from_secs(240);
+pub const CHECKS_TIMEOUT: Duration = Duration::from_secs(300);
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,6 +43,7 @@ pub struct MultiRegionOperator {
     pub load_end: Duration,
     /// The workload, which also collects the violations.
     pub workload: Arc<ConflictWorkload>,
+    pub changelog: Arc<Changelog>,
     /// Starts the load.
     pub start_load: watch::Sender<bool>,
     /// Stops the load.
@@ -55,7 +58,7 @@ impl MultiRegionOperator {
     pub async fn run(self) -> Result<(), BoxError> {
         let start = Instant::now();
         let form_regions = async {
-            for definitions in [DEFINITIONS, residency::DEFINITIONS] {
+            for definitions in [DEFINITIONS, residency::DEFINITIONS, changelog::DEFINITIONS] {
                 shared_history::apply_definitions(&gateway_address(Host(0)), definitions.into())
                     .await?;
             }
@@ -79,9 +82,16 @@ impl MultiRegionOperator {
         timeout(CLIENTS_TIMEOUT, finish_clients)
             .await
             .map_err(|_| format!("{} clients did not finish", self.running_clients.get()))?;
+        // If the rows of the topic do not become right in time, the last check reports them.
+        let read_topic = retry(async || Ok(self.changelog.verify(&self.workload).await?));
+        let _ = timeout(CATCH_UP_TIMEOUT, read_topic).await;
         let load_ended_at = Instant::now();
         wait_until_current_since(load_ended_at).await?;
-        self.check_final_state().await
+        self.check_final_state().await?;
+        if let Err(error) = self.changelog.verify(&self.workload).await {
+            self.workload.report_violation(error.to_string());
+        }
+        Ok(())
     }
 
     /// Checks the final data. Adds violations to those that the clients reported to the workload.
@@ -127,7 +137,7 @@ async fn retry<T>(work: impl AsyncFn() -> Result<T, BoxError>) -> T {
 
 /// Checks that a node's gateway knows all views of the workload.
 async fn check_views_defined(host: Host) -> Result<(), BoxError> {
-    let names = ["state:a", "counts:n", "probes:value"].map(str::to_owned);
+    let names = ["state:a", "counts:n", "probes:value", "changelog:number"].map(str::to_owned);
     let request = LookupRequest {
         project: PROJECT.into(),
         select: Some(Select::Features(Features {

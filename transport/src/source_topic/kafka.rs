@@ -8,7 +8,7 @@ use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
     SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
     dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
-    native::{describe_topic, read_headers},
+    native::{describe_topic, read_headers, read_high_watermark},
 };
 use crate::region_log::kafka::{BrokerConfig, LastError};
 use async_trait::async_trait;
@@ -181,6 +181,14 @@ impl SourceTopic for KafkaTopic {
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
         self.run(move |clients| clients.watermarks(partition)).await
+    }
+
+    fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
+        read_high_watermark(
+            self.0.consumer().client(),
+            &self.0.name,
+            partition_number(partition),
+        )
     }
 
     async fn offset_at(

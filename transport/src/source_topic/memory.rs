@@ -71,8 +71,13 @@ impl MemoryTopics {
 
     /// Creates an empty topic. It replaces one of the same name.
     pub fn create(&self, name: &str, partitions: u32) {
+        self.create_with_id(name, partitions, Uuid::now_v7().as_u128());
+    }
+
+    /// Like [`Self::create`], for a simulation, whose runs must be equal.
+    pub fn create_with_id(&self, name: &str, partitions: u32, id: u128) {
         let topic = MemoryTopic {
-            id: Uuid::now_v7(),
+            id: Uuid::from_u128(id),
             partitions: (0..partitions)
                 .map(|_| MemoryPartition::default())
                 .collect(),
@@ -171,6 +176,12 @@ impl SourceTopic for OpenMemoryTopic {
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
         self.topics
             .with_partition(&self.name, partition, |partition| partition.offsets())
+    }
+
+    fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
+        self.topics
+            .with_partition(&self.name, partition, |partition| partition.offsets().end)
+            .ok()
     }
 
     async fn offset_at(

@@ -1,4 +1,5 @@
-//! What only the C interface of librdkafka provides: the id of a topic, and the headers of any record.
+//! What only the C interface of librdkafka provides: the id of a topic, the high watermark of a
+//! partition, and the headers of any record.
 //!
 //! The id tells a topic from one that was deleted and created again under the same name. Offsets of
 //! the old topic would skip records of the new one without an error.
@@ -114,6 +115,30 @@ unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> Result<(String, usize),
         let id = c::rd_kafka_TopicDescription_topic_id(topic);
         Ok((to_text(c::rd_kafka_Uuid_base64str(id)), partitions))
     }
+}
+
+/// The high watermark in the last response to a fetch. A request for it would return the start of the
+/// oldest open transaction instead, because the consumer reads only committed records.
+#[expect(unsafe_code, reason = "calls C functions with raw pointers")]
+pub(super) fn read_high_watermark<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+    partition: i32,
+) -> Option<u64> {
+    let name = CString::new(topic).ok()?;
+    let (mut low, mut high) = (-1, -1);
+    // SAFETY: all pointers are valid during the call, and the library keeps none. After an error, it has
+    // not changed `high`.
+    unsafe {
+        c::rd_kafka_get_watermark_offsets(
+            client.native_ptr(),
+            name.as_ptr(),
+            partition,
+            &raw mut low,
+            &raw mut high,
+        );
+    }
+    u64::try_from(high).ok()
 }
 
 /// Copies the headers of a record. The iterator of `rdkafka` 0.39 panics on some records, and a record

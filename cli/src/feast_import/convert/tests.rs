@@ -199,13 +199,25 @@ fn notes_list_everything_that_was_not_imported() {
         "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients can use both",
         "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
         "feature view \"global\" was not imported: it has no entity, but every row needs a key",
-        "feature service \"model\": \"Clicks\" keeps its own name; aliases are not supported",
-        "feature service \"model\": \"map\" of \"Clicks\" was left out, because it was not imported",
-        "feature service \"model\": \"global\" was left out, because it was not imported",
+        "feature service \"model\" was not imported: it reads \"map\" of \"Clicks\", which was not imported",
     ];
     assert_eq!(imported.notes, expected);
-    let json = serde_json::to_value(&imported.definitions).unwrap();
-    assert_eq!(json["services"][0]["features"], json!(["clicks:a"]));
+    assert!(imported.definitions.services.is_empty());
+}
+
+#[test]
+fn views_with_one_name_in_atoll_are_both_left_out() {
+    let mut registry = unsupported_objects();
+    let mut twin = registry.feature_views[0].clone();
+    twin.spec.as_mut().unwrap().name = "clicks".into();
+    registry.feature_views.push(twin);
+    let imported = convert(registry, "shop");
+    assert!(imported.definitions.is_empty());
+    let notes = imported
+        .notes
+        .iter()
+        .filter(|note| note.contains("also has the name clicks"));
+    assert_eq!(notes.count(), 2, "{:?}", imported.notes);
 }
 
 /// In alphabetical order, because the order in which `feast apply` writes views is arbitrary.
@@ -216,9 +228,7 @@ const NOTES: &[&str] = &[
     "feature \"Count\" has the name \"count\" in Atoll; Feast's clients can use both",
     "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients can use both",
     "feature service \"model\" was not imported: it reads \"pairs\" with a join key map or under several names",
-    "feature service \"nothing\" was not imported: none of its features could be imported",
-    "feature service \"nothing\": \"everywhere\" was left out, because it was not imported",
-    "feature service \"nothing\": \"only_maps\" was left out, because it was not imported",
+    "feature service \"nothing\" was not imported: it reads \"everywhere\", which was not imported",
     "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
     "feature view \"Clicks\": feature \"colours\" was not imported: its type, set, is not supported",
     "feature view \"Clicks\": feature \"profile\" was not imported: its type, map, is not supported",

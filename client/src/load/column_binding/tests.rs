@@ -6,6 +6,7 @@ use proto::version::OrderBy;
 
 fn view_schema() -> ViewSchema {
     let feature = |name: &str, ty: &str| ClientFeature {
+        renamed_from: Vec::new(),
         name: name.to_owned(),
         ty: ty.parse().unwrap(),
     };

@@ -1261,8 +1261,10 @@ type WriteResponse struct {
 	// The latest event time that superseded a row. A row with a later one takes effect. Absent if no
 	// row was superseded.
 	SupersededByUs *int64 `protobuf:"fixed64,12,opt,name=superseded_by_us,json=supersededByUs,proto3,oneof" json:"superseded_by_us,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// How many values of the accepted rows lost to newer ones, also in rows that changed other values.
+	SupersededValues uint64 `protobuf:"varint,13,opt,name=superseded_values,json=supersededValues,proto3" json:"superseded_values,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *WriteResponse) Reset() {
@@ -1375,6 +1377,13 @@ func (x *WriteResponse) GetExpired() uint64 {
 func (x *WriteResponse) GetSupersededByUs() int64 {
 	if x != nil && x.SupersededByUs != nil {
 		return *x.SupersededByUs
+	}
+	return 0
+}
+
+func (x *WriteResponse) GetSupersededValues() uint64 {
+	if x != nil {
+		return x.SupersededValues
 	}
 	return 0
 }
@@ -2259,7 +2268,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06writes\x18\x03 \x03(\v2\x19.atoll.client.v1.ViewRowsR\x06writes\x12&\n" +
 	"\x03ack\x18\x04 \x01(\x0e2\x14.atoll.client.v1.AckR\x03ack\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12!\n" +
-	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\"\xa3\x03\n" +
+	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\"\xd0\x03\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2276,7 +2285,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\fforwarded_to\x18\n" +
 	" \x03(\tR\vforwardedTo\x12\x18\n" +
 	"\aexpired\x18\v \x01(\x04R\aexpired\x12-\n" +
-	"\x10superseded_by_us\x18\f \x01(\x10H\x00R\x0esupersededByUs\x88\x01\x01B\x13\n" +
+	"\x10superseded_by_us\x18\f \x01(\x10H\x00R\x0esupersededByUs\x88\x01\x01\x12+\n" +
+	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValuesB\x13\n" +
 	"\x11_superseded_by_us\"}\n" +
 	"\vRejectedRow\x12\x14\n" +
 	"\x05write\x18\x01 \x01(\rR\x05write\x12\x10\n" +

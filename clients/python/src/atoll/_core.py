@@ -200,6 +200,7 @@ class Core:
         request = messages.PlanRequest(files=read_definitions(paths), project=self.project, prune=prune)
         response = yield from _name_places(paths, self._caller.call(PLAN, request, timeout))
         return Plan(
+            project=self.project,
             revision=response.base_revision,
             changes=new_changes(response.changes),
             errors=[name_places(paths, error.message) for error in response.errors],

@@ -115,7 +115,7 @@ class ViewSchema:
 
     Attributes:
         keys: The type of each join key.
-        features: The type of each feature.
+        features: The type of each feature, also by the names that it had.
         combined: The features that have a value for each region (`combine: sum`, `min` or `max`).
     """
 
@@ -137,6 +137,9 @@ class ViewSchema:
             return {item["name"]: FeatureType.parse(item["type"]) for item in items}
 
         features = json.loads(view)["features"]
+        for item in list(features):
+            former = item.get("renamed_from", [])
+            features += [item | {"name": old} for old in ([former] if isinstance(former, str) else former)]
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
         return cls(name, types(json.loads(entity)["keys"]), types(features), combined)
 

@@ -255,7 +255,7 @@ class WriteRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -268,6 +268,7 @@ class WriteResponse(_message.Message):
     FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_BY_US_FIELD_NUMBER: _ClassVar[int]
+    SUPERSEDED_VALUES_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     accepted: int
     superseded: int
@@ -280,7 +281,8 @@ class WriteResponse(_message.Message):
     forwarded_to: _containers.RepeatedScalarFieldContainer[str]
     expired: int
     superseded_by_us: int
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ...) -> None: ...
+    superseded_values: int
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")

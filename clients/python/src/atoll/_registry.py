@@ -56,6 +56,7 @@ class Plan:
     """What `apply` would change.
 
     Attributes:
+        project: The project that the files would change.
         revision: The revision that the files were compared with. Give it to `apply` as
             `expect_revision` to apply exactly this plan.
         changes: The differences; empty if there are none.
@@ -64,6 +65,7 @@ class Plan:
         breaks_readers: Whether `apply` needs `break_readers=True`.
     """
 
+    project: str
     revision: int
     changes: list[Change]
     errors: list[str]
@@ -72,7 +74,8 @@ class Plan:
 
     def __str__(self) -> str:
         lines = [change.summary for change in self.changes] + [f"error: {error}" for error in self.errors]
-        return "\n".join(lines) or "no changes"
+        lines += [f"not in the files: {item}" for item in self.unlisted]
+        return "\n".join([f"project {self.project}", *lines]) if lines else "no changes"
 
 
 @dataclass(frozen=True)

@@ -211,6 +211,10 @@ fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
     assert_eq!(read(2, 1, vec![0], 20), (vec![0, 2], None));
     assert_eq!(read(3, 1, vec![], 30), (vec![], Some(3)));
     assert_eq!(read(4, 2, vec![0], 2_000_000), (vec![3, 4], None));
+    // A second deletion of the key does not end the wait.
+    assert_eq!(read(5, 1, vec![], 2_000_010), (vec![], Some(5)));
+    assert_eq!(read(6, 1, vec![], 2_000_020), (vec![], Some(5)));
+    assert_eq!(read(7, 1, vec![0], 2_000_030), (vec![5, 6, 7], None));
 }
 
 #[test]

@@ -209,6 +209,7 @@ fn responses_round_trip() {
         sequence: Sequence(8),
         hlc: Hlc(77),
         outcome: WriteOutcome {
+            superseded_values: 0,
             accepted: 3,
             superseded: 1,
             expired: 1,

@@ -55,7 +55,10 @@ impl DataFrame {
     ) -> Result<(), FeastError> {
         let mut assigned = Map::new();
         for (given_name, column) in std::mem::take(&mut self.columns) {
-            let name = Name::from_foreign(&given_name);
+            let mut name = Name::from_foreign(&given_name);
+            if let Some(renamed) = view.feature_ids_by_former_name.get(&name) {
+                name = view.features[usize::from(renamed.0)].name.clone();
+            }
             let keys = || view.entity.keys.iter().map(|key| key.name.as_str());
             let is_known = name.as_str() == EVENT_TIME
                 || view.feature_ids_by_name.contains_key(&name)

@@ -111,7 +111,12 @@ fn service_features(
             view: Arc::clone(&column.view),
             feature: feature.clone(),
             view_name: column.view.name.to_string(),
-            feature_name: feature.to_string(),
+            feature_name: column
+                .label
+                .rsplit(':')
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
         }
     };
     Ok(columns.iter().map(column).collect())
@@ -153,7 +158,7 @@ fn referenced_feature(
         )
     })?;
     let feature = Name::from_foreign(feature_name);
-    if !view.feature_ids_by_name.contains_key(&feature) {
+    if view.find_feature(feature.as_str()).is_none() {
         return Err(FeastError::Other {
             status: StatusCode::NOT_FOUND,
             message: format!(

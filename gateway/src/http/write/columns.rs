@@ -208,6 +208,15 @@ impl<'a> ViewRowsBuilder<'a> {
                 cells: vec![0; row_count],
             }
         });
+        if column.cells[row] != 0 {
+            let message =
+                format!("feature {name} is given twice, perhaps under a former name; remove one");
+            return Err(RequestError::for_field(
+                ErrorReason::InvalidRequest,
+                name,
+                message,
+            ));
+        }
         if matches!(value, TypedValue::Null) {
             column.cells[row] = 2;
             return Ok(());
@@ -221,25 +230,19 @@ impl<'a> ViewRowsBuilder<'a> {
     }
 
     fn find_feature(&self, name: &str) -> Result<FeatureId, RequestError> {
-        let has_name = |key: &Name| key.as_str() == name;
-        self.view
-            .feature_ids_by_name
-            .iter()
-            .find(|(key, _)| has_name(key))
-            .map(|(_, id)| *id)
-            .ok_or_else(|| {
-                let keys = self.view.entity.keys.iter().map(|key| key.name.as_str());
-                let names = self
-                    .view
-                    .feature_ids_by_name
-                    .keys()
-                    .map(Name::as_str)
-                    .chain(keys)
-                    .chain([EVENT_TIME]);
-                let hint = suggestion::suggest_names(name, names, "fields of a row");
-                let message = format!("view {} has no feature {name:?}; {hint}", self.view.name);
-                RequestError::for_field(ErrorReason::UnknownFeature, name, message)
-            })
+        self.view.find_feature(name).ok_or_else(|| {
+            let keys = self.view.entity.keys.iter().map(|key| key.name.as_str());
+            let names = self
+                .view
+                .feature_ids_by_name
+                .keys()
+                .map(Name::as_str)
+                .chain(keys)
+                .chain([EVENT_TIME]);
+            let hint = suggestion::suggest_names(name, names, "fields of a row");
+            let message = format!("view {} has no feature {name:?}; {hint}", self.view.name);
+            RequestError::for_field(ErrorReason::UnknownFeature, name, message)
+        })
     }
 
     pub fn finish(self, view: String) -> Result<packed::ViewRows, ApiError> {

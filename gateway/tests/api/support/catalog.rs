@@ -107,6 +107,7 @@ pub fn view(
         ttl: None,
         residency: ResidencyId(0),
         schema: Arc::new(schema),
+        feature_ids_by_former_name: Default::default(),
         feature_ids_by_name: features
             .iter()
             .zip(0..)

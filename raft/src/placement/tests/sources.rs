@@ -58,6 +58,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
         fence: (INCARNATION, epoch),
         checkpoint: SourceCheckpoint {
             key_checks: Default::default(),
+            seen_features: Default::default(),
             topic: TopicIdentity::default(),
             next_offset,
             replay: 0,

@@ -8,7 +8,7 @@ use super::super::{
     validate,
 };
 use proto::{
-    id::ProjectId,
+    id::{FeatureId, ProjectId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
 };
@@ -23,6 +23,8 @@ pub(super) struct PlanDraft {
     pub(super) omitted_objects: OmittedObjects,
     /// The projects that the files name.
     pub(super) projects: BTreeSet<ProjectId>,
+    /// The features that stay although the files define their views without them. `*` leaves them out.
+    pub(super) omitted_features: BTreeSet<(ViewId, FeatureId)>,
     /// The objects that the files define.
     defined_objects: BTreeSet<(ProjectId, String)>,
 }
@@ -41,6 +43,7 @@ impl PlanDraft {
             plan,
             omitted_objects,
             projects: BTreeSet::new(),
+            omitted_features: BTreeSet::new(),
             defined_objects: BTreeSet::new(),
         }
     }

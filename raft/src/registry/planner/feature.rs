@@ -1,11 +1,12 @@
-//! Features of an existing view. A file can add, widen and deprecate them, but not remove them. New
+//! Features of an existing view. A file can add, rename, widen and deprecate them, but not remove them. New
 //! ones stand at the end of the view, wherever the file lists them.
 
 use super::super::{
     definition::{FeatureDefinition, ViewDefinition},
     literal::Literal,
     plan::{DefinitionAction, OmittedObjects},
-    state::{Feature, View},
+    schema::MAX_FORMER_NAMES,
+    state::{Feature, View, feature_id},
     validate,
 };
 use super::draft::PlanDraft;
@@ -14,6 +15,7 @@ use proto::{
     limits::FEATURES_PER_VIEW,
     name::Name,
     reason::ErrorReason,
+    suggestion::suggest_names,
     types::FeatureType,
 };
 
@@ -33,12 +35,14 @@ impl PlanDraft {
         };
         let old_features = view.features.clone();
         for feature in &definition.features {
-            match old_features
-                .iter()
-                .position(|present| present.name == feature.name)
-            {
-                Some(index) => self.alter_feature(view, index, feature, next_schema, object),
-                None => self.add_feature(view, feature, next_schema, object),
+            match self.find_feature(&old_features, definition, feature) {
+                Ok(Some(index)) => self.alter_feature(view, index, feature, next_schema, object),
+                Ok(None) => self.add_feature(view, feature, next_schema, object),
+                Err(reason) => self.refuse(
+                    ErrorReason::InvalidDefinition,
+                    object,
+                    format!("{object}: {reason}"),
+                ),
             }
         }
         self.deprecate_omitted_features(view, definition, object);
@@ -57,6 +61,100 @@ impl PlanDraft {
                 validate::row_too_large_message(fixed)
             };
             self.refuse(ErrorReason::InvalidDefinition, object, reason);
+        }
+    }
+
+    /// Finds the index of the feature that a definition is about; `None` for a new one.
+    fn find_feature(
+        &self,
+        present: &[Feature],
+        view: &ViewDefinition,
+        definition: &FeatureDefinition,
+    ) -> Result<Option<usize>, String> {
+        let name = &definition.name;
+        let mut found = present
+            .iter()
+            .enumerate()
+            .filter(|(_, feature)| defines(definition, feature));
+        match (found.next(), found.next()) {
+            (Some((_, one)), Some((_, other))) => Err(format!(
+                "{} and {} are two features with values of their own, so both cannot become {name}; remove renamed_from",
+                one.name, other.name
+            )),
+            (Some((index, feature)), None) => {
+                let is_meant =
+                    feature.name == *name || definition.renamed_from.contains(&feature.name);
+                (is_meant || self.omitted_objects == OmittedObjects::Deprecate).then_some(Some(index)).ok_or_else(|| {
+                    format!(
+                        "{name} leads to the values of feature {0}; to rename that, add renamed_from: {0}, and otherwise choose another name",
+                        feature.name
+                    )
+                })
+            }
+            (None, _) => {
+                // Another project may never have had the former name. Then the file omits no feature.
+                let omitted = present
+                    .iter()
+                    .filter(|feature| !feature.deprecated && !is_listed(view, feature));
+                let mut omitted = omitted.map(|feature| feature.name.as_str()).peekable();
+                match definition
+                    .renamed_from
+                    .first()
+                    .filter(|_| omitted.peek().is_some())
+                {
+                    Some(former) => Err(format!(
+                        "{name} is renamed from {former}, which is no feature; {}",
+                        suggest_names(former.as_str(), omitted, "features that the file omits")
+                    )),
+                    None => Ok(None),
+                }
+            }
+        }
+    }
+
+    fn rename_feature(
+        &mut self,
+        view: &View,
+        feature: &mut Feature,
+        definition: &FeatureDefinition,
+        object: &str,
+    ) {
+        let label = feature_label(object, &feature.name);
+        let former_names =
+            |feature: &Feature| Vec::from_iter(feature.former_names().map(Name::as_str)).join(", ");
+        let (old_name, old_former_names) = (feature.name.to_string(), former_names(feature));
+        for name in definition.renamed_from.iter().chain([&definition.name]) {
+            if !feature.has_name(name) {
+                if feature.names.is_empty() {
+                    feature.names.push(feature.name.clone());
+                }
+                feature.names.push(name.clone());
+            }
+        }
+        if feature.name == definition.name {
+            self.add_setting_change(
+                view.project,
+                &label,
+                "renamed_from",
+                old_former_names,
+                former_names(feature),
+            );
+        } else {
+            let read_by = self.readers_of(view, feature);
+            feature.name = definition.name.clone();
+            let change = self.add_change(view.project, DefinitionAction::Alter, label);
+            (change.field, change.read_by) = ("name".to_owned(), read_by);
+            (change.from, change.to) = (Some(old_name), Some(feature.name.to_string()));
+        }
+        if feature.former_names().count() > MAX_FORMER_NAMES {
+            self.require_new_version(
+                view,
+                object,
+                format!(
+                    "{} has more than {MAX_FORMER_NAMES} former names",
+                    feature.name
+                ),
+            );
         }
     }
 
@@ -88,6 +186,7 @@ impl PlanDraft {
         object: &str,
     ) {
         let mut feature = view.features[index].clone();
+        self.rename_feature(view, &mut feature, definition, object);
         let label = feature_label(object, &feature.name);
         let combine = self.resolve_fixed_setting(
             definition.combine.as_ref(),
@@ -181,7 +280,7 @@ impl PlanDraft {
 
     /// The services that read a feature before the plan.
     fn readers_of(&self, view: &View, feature: &Feature) -> Vec<String> {
-        let found = view.feature(feature.name.as_str());
+        let found = view.feature(&feature.name);
         found.map_or_else(Vec::new, |(id, _)| {
             self.original_registry.readers_of_feature(view.id, id)
         })
@@ -215,8 +314,7 @@ impl PlanDraft {
     ) {
         for index in 0..view.features.len() {
             let mut feature = view.features[index].clone();
-            let mut defined_features = definition.features.iter();
-            if defined_features.any(|defined| defined.name == feature.name) {
+            if is_listed(definition, &feature) {
                 continue;
             }
             let label = feature_label(object, &feature.name);
@@ -224,6 +322,7 @@ impl PlanDraft {
                 self.deprecate(view, &mut feature, true, label);
                 view.features[index] = feature;
             } else if !feature.deprecated {
+                self.omitted_features.insert((view.id, feature_id(index)));
                 let readers = self.readers_of(view, &feature).join(", ");
                 self.plan.unlisted.push(match readers.is_empty() {
                     true => label,
@@ -236,8 +335,13 @@ impl PlanDraft {
 
 /// Creates a feature from its definition.
 pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion) -> Feature {
+    let mut names = definition.renamed_from.clone();
+    if !names.is_empty() {
+        names.push(definition.name.clone());
+    }
     Feature {
         name: definition.name.clone(),
+        names,
         types: vec![(schema, definition.ty)],
         combine: definition.combine.unwrap_or_default(),
         default: definition
@@ -248,6 +352,21 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
         deprecated: definition.deprecated.unwrap_or_default(),
         description: definition.description.clone().unwrap_or_default(),
     }
+}
+
+/// Whether a definition has one of a feature's names.
+fn defines(definition: &FeatureDefinition, feature: &Feature) -> bool {
+    feature.has_name(&definition.name)
+        || definition
+            .renamed_from
+            .iter()
+            .any(|name| feature.has_name(name))
+}
+
+fn is_listed(view: &ViewDefinition, feature: &Feature) -> bool {
+    view.features
+        .iter()
+        .any(|definition| defines(definition, feature))
 }
 
 fn feature_label(view_object: &str, name: &Name) -> String {

@@ -16,6 +16,7 @@ use proto::{
     id::{ProjectId, ServiceId},
     limits::FEATURES_PER_LOOKUP,
     reason::{ErrorReason, RequestError},
+    types::FeatureType,
 };
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -84,6 +85,7 @@ impl PlanDraft {
         columns: Vec<ServiceColumn>,
         object: String,
     ) {
+        let types = self.resolve_column_types(definition, &columns, &object);
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
         let names = self.column_names(&columns).join(", ");
@@ -96,11 +98,41 @@ impl PlanDraft {
             name: definition.name.clone(),
             references,
             columns,
-            types: Vec::new(),
+            types,
             info: new_object_info(object_info_input(definition)),
             revisions: Default::default(),
         };
         self.registry.services.insert(id, Arc::new(service));
+    }
+
+    /// The types of a new service's columns: those of their features, unless an export names narrower ones.
+    fn resolve_column_types(
+        &mut self,
+        definition: &ServiceDefinition,
+        columns: &[ServiceColumn],
+        object: &str,
+    ) -> Vec<FeatureType> {
+        let mut named = definition.types.clone();
+        let types = columns.iter().map(|column| {
+            let (name, ty) = (
+                self.registry.column_name(*column),
+                self.registry.type_of_column(*column),
+            );
+            match named.get(&name) {
+                Some(narrower) if *narrower == ty || narrower.widens_to(ty) => {
+                    named.remove(&name).unwrap_or(ty)
+                }
+                _ => ty,
+            }
+        });
+        let types = types.collect();
+        if let Some((name, ty)) = named.first_key_value() {
+            let message = format!(
+                "{object} has no column {name} that can be served as {ty}; remove it from types"
+            );
+            self.refuse(ErrorReason::InvalidDefinition, object, message);
+        }
+        types
     }
 
     fn switch_service(
@@ -235,6 +267,13 @@ impl PlanDraft {
                 ..error
             })?;
             for column in selected {
+                if reference.feature.is_none()
+                    && self
+                        .omitted_features
+                        .contains(&(column.view, column.feature))
+                {
+                    continue;
+                }
                 let name = self.registry.column_name(column);
                 if let Some(earlier) = references_by_name.insert(name.clone(), reference) {
                     let message = format!(

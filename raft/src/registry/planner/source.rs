@@ -172,6 +172,7 @@ impl PlanDraft {
                 defaults.key_format,
             ),
             key_schema: resolve_text(&definition.key_schema, &present.key_schema),
+            time_zone: resolve_text(&definition.time_zone, &present.time_zone),
             start: self.resolve_setting(definition.start.as_ref(), &present.start, defaults.start),
         }
     }
@@ -269,7 +270,7 @@ impl PlanDraft {
 }
 
 /// The settings of a source as text, in a fixed order.
-fn describe_options(options: &SourceOptions) -> [(&'static str, String); 8] {
+fn describe_options(options: &SourceOptions) -> [(&'static str, String); 9] {
     let key_format = serde_json::json!(options.key_format);
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     [
@@ -283,6 +284,7 @@ fn describe_options(options: &SourceOptions) -> [(&'static str, String); 8] {
             key_format.as_str().unwrap_or_default().to_owned(),
         ),
         ("key_schema", text(&options.key_schema)),
+        ("time_zone", text(&options.time_zone)),
         ("start", options.start.to_string()),
     ]
 }

@@ -1,6 +1,6 @@
 //! Feature views: which changes a version accepts, and which need a new version.
 //!
-//! A version accepts new features, wider types, defaults, deprecations, another TTL, and
+//! A version accepts new and renamed features, wider types, defaults, deprecations, another TTL, and
 //! information for people. All other changes (entity, order_by, residency, removal of features, other
 //! types) would alter the meaning of stored rows or the columns of running readers.
 
@@ -8,7 +8,7 @@ use super::super::{
     definition::{DefinitionFile, ViewDefinition, ViewResidency},
     duration::DurationLimit,
     plan::{DefinitionAction, OmittedObjects},
-    state::{ALL_REGIONS, Entity, View, ViewOptions},
+    state::{ALL_REGIONS, Entity, Registry, View, ViewOptions},
 };
 use super::{draft::PlanDraft, feature::new_feature, source::describe_view_source};
 use proto::{
@@ -18,7 +18,10 @@ use proto::{
     suggestion,
     time::EventTime,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl PlanDraft {
     pub(super) fn plan_views(&mut self, file: &DefinitionFile) {
@@ -36,14 +39,14 @@ impl PlanDraft {
                 self.refuse_entity(project, &definition.entity, &object);
                 continue;
             };
-            if let Some(feature_definition) = definition
-                .features
-                .iter()
-                .find(|f| entity.keys.iter().any(|k| k.name == f.name))
+            let features = definition.features.iter();
+            let mut names =
+                features.flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]));
+            if let Some(name) = names.find(|name| entity.keys.iter().any(|key| key.name == **name))
             {
                 let message = format!(
-                    "feature {} has the name of a join key of {}; rename it",
-                    feature_definition.name, entity.name
+                    "feature {name} has the name of a join key of {}; rename it",
+                    entity.name
                 );
                 self.refuse(ErrorReason::InvalidDefinition, &object, message);
                 continue;
@@ -69,6 +72,24 @@ impl PlanDraft {
                     );
                 }
                 Some(present) => self.alter_view(&present, definition, &entity, residency, &object),
+            }
+        }
+    }
+
+    /// Adds a change for each view whose name without a version means another version after the plan.
+    pub(super) fn report_default_versions(&mut self) {
+        let after = default_versions(&self.registry);
+        for (name, old) in default_versions(&self.original_registry) {
+            if let Some(new) = after.get(&name).filter(|new| new.version != old.version) {
+                let read_by = self.original_registry.readers(old.id);
+                let change = self.add_change(
+                    old.project,
+                    DefinitionAction::Alter,
+                    format!("view {}", old.name),
+                );
+                (change.field, change.read_by) =
+                    ("without a version, the name means".to_owned(), read_by);
+                (change.from, change.to) = (Some(old.label()), Some(new.label()));
             }
         }
     }
@@ -362,4 +383,17 @@ impl PlanDraft {
         self.registry.residencies.insert(id, set);
         Ok(Some(id))
     }
+}
+
+/// The version that each name of a view means.
+fn default_versions(registry: &Registry) -> BTreeMap<(ProjectId, Name), Arc<View>> {
+    let mut views: Vec<_> = registry.views.values().cloned().collect();
+    views.sort_by_key(|view| view.precedence());
+    let mut versions = BTreeMap::new();
+    versions.extend(
+        views
+            .into_iter()
+            .map(|view| ((view.project, view.name.clone()), view)),
+    );
+    versions
 }

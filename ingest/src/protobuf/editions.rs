@@ -1,0 +1,175 @@
+//! Rewrites a schema in an edition of Protocol Buffers to proto3, which the compiler library knows.
+//!
+//! For a reader, editions differ in one way: a field has presence unless a feature says otherwise. So such
+//! fields become `optional`. Other features, defaults and reserved names do not change how bytes are read.
+
+/// Returns the text in proto3 if it names an edition, and otherwise as it is.
+pub(super) fn to_proto3(text: &str) -> Result<String, String> {
+    let tokens = split_tokens(text);
+    if !tokens.starts_with(&["edition", "="]) {
+        return Ok(text.to_owned());
+    }
+    if tokens
+        .windows(3)
+        .any(|it| it[0].ends_with("message_encoding") && it[2] == "DELIMITED")
+    {
+        return Err(
+            "messages with message_encoding = DELIMITED cannot be read; use LENGTH_PREFIXED"
+                .to_owned(),
+        );
+    }
+    let statements = split_statements(&tokens);
+    let mut file_options = statements.iter().filter(|it| it[0] == "option");
+    let has_presence = file_options
+        .find_map(|it| find_presence(it))
+        .unwrap_or(true);
+    let (mut out, mut scopes) = (Vec::<&str>::new(), Vec::new());
+    for statement in statements {
+        match statement {
+            ["edition", "=", ..] if scopes.is_empty() => out.push("syntax = 'proto3';"),
+            ["reserved" | "extensions", ..] | ["import", "option", ..] => {}
+            ["option", name, ..] if *name != "allow_alias" => {}
+            ["export" | "local", kind @ ("message" | "enum"), name, "{"] => {
+                scopes.push(*kind);
+                out.extend([*kind, *name, "{"]);
+            }
+            [kind, .., "{"] => {
+                scopes.push(*kind);
+                out.extend(statement);
+            }
+            ["}"] => {
+                scopes.pop();
+                out.push("}");
+            }
+            [first, _, ..] => {
+                let is_singular = scopes.last() == Some(&"message")
+                    && *first != "repeated"
+                    && statement[1] != "<";
+                if is_singular && find_presence(statement).unwrap_or(has_presence) {
+                    out.push("optional");
+                }
+                out.extend(
+                    statement
+                        .iter()
+                        .take_while(|token| !["[", ";"].contains(token)),
+                );
+                out.push(";");
+            }
+            _ => {}
+        }
+    }
+    Ok(out.join(" "))
+}
+
+/// Whether the options in a statement give presence; `None` if they do not say.
+fn find_presence(statement: &[&str]) -> Option<bool> {
+    let mut settings = statement.windows(3);
+    let setting = settings.find(|it| {
+        ["features.field_presence", "field_presence"].contains(&it[0])
+            && ["EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"].contains(&it[2])
+    })?;
+    Some(setting[2] != "IMPLICIT")
+}
+
+/// Splits after each `;`, and after the braces of blocks. Those of an option's value are no block.
+fn split_statements<'t, 'a>(tokens: &'t [&'a str]) -> Vec<&'t [&'a str]> {
+    let (mut statements, mut start, mut depth) = (Vec::new(), 0, 0_usize);
+    for (index, token) in tokens.iter().enumerate() {
+        match *token {
+            "{" if depth > 0 || tokens[..index].last() == Some(&"=") => depth += 1,
+            "}" if depth > 0 => depth -= 1,
+            ";" | "{" | "}" if depth == 0 => {
+                statements.push(&tokens[start..=index]);
+                start = index + 1;
+            }
+            _ => {}
+        }
+    }
+    statements
+}
+
+/// Splits a schema into names, numbers, quoted texts and single signs, without its comments.
+fn split_tokens(mut rest: &str) -> Vec<&str> {
+    let is_in_word = |character: char| character.is_alphanumeric() || "_.-".contains(character);
+    let mut tokens = Vec::new();
+    while let Some(first) = rest.trim_start().chars().next() {
+        rest = rest.trim_start();
+        let mut is_escaped = false;
+        let ends_text = |character| {
+            let is_end = character == first && !is_escaped;
+            is_escaped = character == '\\' && !is_escaped;
+            is_end
+        };
+        let length = match first {
+            '/' if rest.starts_with("//") => rest.find('\n'),
+            '/' if rest.starts_with("/*") => rest[2..].find("*/").map(|end| end + "/**/".len()),
+            '"' | '\'' => rest[1..].find(ends_text).map(|end| end + 2),
+            _ if is_in_word(first) => rest.find(|character| !is_in_word(character)),
+            _ => Some(first.len_utf8()),
+        };
+        let token;
+        (token, rest) = rest.split_at(length.unwrap_or(rest.len()));
+        if !token.starts_with("//") && !token.starts_with("/*") {
+            tokens.push(token);
+        }
+    }
+    tokens
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::ProtobufSchema, *};
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    const OFFER: &str = r#"
+        // An offer; edition = "1999";
+        edition = "2023";
+        package shop;
+        option java_package = "com.shop;{";
+        message Offer {
+          reserved discount, 9;
+          int64 units = 1 [default = 5];
+          int64 views = 2 [features.field_presence = IMPLICIT, deprecated = true];
+          repeated int32 sizes = 3 [features = { repeated_field_encoding: EXPANDED }];
+          map<string, double> prices = 4;
+          oneof seller { string shop = 5; }
+          enum State { option allow_alias = true; NEW = 0; UNUSED = 0; SOLD = 1; }
+          State state = 6; /* } */
+        }"#;
+
+    fn read(text: &str, bytes: &[u8]) -> serde_json::Value {
+        let schema = ProtobufSchema::parse(text, []).unwrap();
+        schema
+            .read(bytes, schema.message(&[0]).unwrap())
+            .unwrap()
+            .to_json()
+    }
+
+    #[test]
+    fn unset_fields_are_null_unless_their_presence_is_implicit() {
+        let expected = json!({ "units": null, "views": 0, "sizes": [7], "prices": {}, "shop": null, "state": "SOLD" });
+        assert_eq!(read(OFFER, &[0x18, 7, 0x30, 1]), expected);
+        let implicit = OFFER.replace(
+            "package shop;",
+            "option features.field_presence = IMPLICIT;",
+        );
+        assert_eq!(read(&implicit, &[])["units"], 0);
+    }
+
+    #[test]
+    fn delimited_messages_are_refused() {
+        let text = OFFER.replace(
+            "package shop;",
+            "option features.message_encoding = DELIMITED;",
+        );
+        assert!(to_proto3(&text).unwrap_err().contains("LENGTH_PREFIXED"));
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_rewritten_without_a_panic(text in r#"[a-cé=;{}\[\]<"'/*\\ \n]{0,30}"#) {
+            let _ = to_proto3(&format!("edition = {text}"));
+        }
+    }
+}
