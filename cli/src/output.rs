@@ -4,6 +4,7 @@
 pub mod lookup_output;
 pub mod write_output;
 
+use anstream::{eprint, eprintln};
 use anyhow::bail;
 use clap::ValueEnum;
 use comfy_table::{Table, presets};

@@ -1,6 +1,6 @@
 //! The change events of Debezium: what happened to a row of a table, with the row before and after.
 
-use crate::{field_value::FieldValue, mapping::MappedFeature};
+use crate::{SourceRecord, field_value::FieldValue, framing::find_header, mapping::MappedFeature};
 use proto::{
     reason::{ErrorReason, RequestError},
     time::EventTime,
@@ -53,15 +53,39 @@ pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
     matches!(row, FieldValue::Record(fields) if fields.iter().any(|(name, _)| is_added(name)))
 }
 
-/// Whether a row is a deletion that the connector flattened, with `delete.tombstone.handling.mode` set to
-/// rewrite.
+/// Whether a row is a flattened change event that does not say that it is an insertion.
 #[must_use]
-pub fn is_flat_deletion(row: &FieldValue<'_>) -> bool {
+pub fn may_be_flat_update(row: &FieldValue<'_>) -> bool {
+    is_flat_event(row)
+        && row
+            .field("__op")
+            .is_none_or(|operation| operation.as_text() == Some("u"))
+}
+
+/// Whether a row is a deletion that the connector flattened, as an added field or header says.
+#[must_use]
+pub fn is_flat_deletion(record: &SourceRecord<'_>, row: &FieldValue<'_>) -> bool {
     match row.field("__deleted") {
         Some(FieldValue::Bool(is_deleted)) => *is_deleted,
         Some(FieldValue::Text(text)) => text == "true",
-        _ => false,
+        _ => {
+            row.field("__op").and_then(FieldValue::as_text) == Some("d")
+                || find_header(record, "__op") == Some(b"d")
+        }
     }
+}
+
+/// Whether a value may stand for a column that the database left out of a deleted row, and that cannot be null.
+#[must_use]
+pub fn is_zero(value: &FieldValue<'_>) -> bool {
+    value.as_text() == Some("")
+        || matches!(
+            value,
+            FieldValue::Integer(0)
+                | FieldValue::Timestamp(0)
+                | FieldValue::LocalTime(0)
+                | FieldValue::Bool(false)
+        )
 }
 
 /// When the database committed the change.

@@ -35,6 +35,10 @@ const MESSAGE_END_BYTES: usize = 500;
 pub(crate) const OTHER_KEY_WARNING: &str = "the Kafka key is not the join key, so tombstones delete nothing; if the key has \
      another format, set key_format or key_schema in the source, and otherwise from.tombstones: ignore";
 
+pub(crate) const PREVIOUS_ROW_WARNING: &str = "the Kafka key is not the join key, and updates lack the previous row, so a row \
+     stays in the view if its join key changes or it no longer matches from.where; set REPLICA IDENTITY FULL on the table, and do \
+     not flatten its events";
+
 /// Decodes the records of one source for one view.
 ///
 /// It is pure, except that it remembers what earlier records have shown about the topic. Clones are
@@ -44,8 +48,8 @@ pub struct RecordDecoder {
     pub(crate) reader: ContentsReader,
     pub(crate) mapping: Arc<CompiledMapping>,
     pub(crate) tombstones: TombstoneHandling,
-    /// Whether the source says in which zone its times are.
-    pub(crate) has_time_zone: bool,
+    /// The zone that the source names.
+    pub(crate) time_zone: Option<Arc<str>>,
     /// Whether a field is taken from the record's key.
     needs_record_key: bool,
     observations: Arc<TopicObservations>,
@@ -59,6 +63,16 @@ pub(crate) struct DescribedRow<'v, 'a> {
     /// The row that an update replaced.
     before: Option<&'v FieldValue<'a>>,
     pub is_deleted: bool,
+}
+
+impl DescribedRow<'_, '_> {
+    /// Whether it may update a row of a table, and does not say what that row was before.
+    pub fn lacks_previous_row(&self) -> bool {
+        match self.event {
+            Some(_) => self.before == Some(&FieldValue::Null),
+            None => debezium::may_be_flat_update(self.row),
+        }
+    }
 }
 
 impl RecordDecoder {
@@ -103,7 +117,7 @@ impl RecordDecoder {
             observations: Arc::new(TopicObservations::new(&compiled)),
             mapping: Arc::new(compiled),
             tombstones: mapping.tombstones,
-            has_time_zone: settings.time_zone.is_some(),
+            time_zone: settings.time_zone.as_deref().map(Arc::from),
             needs_record_key,
         })
     }
@@ -141,11 +155,17 @@ impl RecordDecoder {
                 name = feature.name
             )
         });
-        let has_skipped = self
-            .observations
-            .has_skipped_tombstone
-            .load(Ordering::Relaxed);
-        lost.chain(has_skipped.then(|| OTHER_KEY_WARNING.to_owned()))
+        let flags = [
+            (&self.observations.has_skipped_tombstone, OTHER_KEY_WARNING),
+            (
+                &self.observations.has_update_without_previous_row,
+                PREVIOUS_ROW_WARNING,
+            ),
+        ];
+        let raised = flags
+            .into_iter()
+            .filter(|(flag, _)| flag.load(Ordering::Relaxed));
+        lost.chain(raised.map(|(_, warning)| warning.to_owned()))
             .collect()
     }
 
@@ -207,6 +227,9 @@ impl RecordDecoder {
             return Err(SkipReason::OtherKey.into());
         }
         let key = self.reader.read_key(record)?;
+        if self.mapping.is_key_filtered(&key) {
+            return Err(SkipReason::Filtered.into());
+        }
         let is_join_key = check == KeyCheck::Same
             || self.mapping.is_keyed_by_record_key()
             || self.mapping.names_join_keys(&key);
@@ -274,7 +297,10 @@ impl RecordDecoder {
         let key = self.mapping.read_key(fields);
         if self.mapping.matches_filters(fields) != Some(true) {
             self.check_kafka_key(record, key.as_ref().ok())?;
-            let key = previous_key.ok_or(SkipReason::Filtered)?;
+            // The row of the table may have matched before. If the view never had it, nothing is lost.
+            let may_have_left = || self.is_update_of_own_row(record, &described);
+            let key = previous_key.or_else(|| key.ok().filter(|_| may_have_left()));
+            let key = key.ok_or(SkipReason::Filtered)?;
             let event_time = self.read_deletion_time(record, fields, described.event, now)?;
             return Ok(IngestOutcome::Delete { key, event_time });
         }
@@ -302,6 +328,11 @@ impl RecordDecoder {
             }
         })?;
         self.check_kafka_key(record, Some(&key))?;
+        if self.key_check() == KeyCheck::Different && described.lacks_previous_row() {
+            self.observations
+                .has_update_without_previous_row
+                .store(true, Ordering::Relaxed);
+        }
         let cells = cells?;
         if matches!(
             contents.format,
@@ -327,6 +358,18 @@ impl RecordDecoder {
         }))
     }
 
+    /// Whether a record updates a table's row without its previous values, and that row is the only one
+    /// with its join keys that the view can take.
+    fn is_update_of_own_row(
+        &self,
+        record: &SourceRecord<'_>,
+        described: &DescribedRow<'_, '_>,
+    ) -> bool {
+        described.lacks_previous_row()
+            && self.key_check() == KeyCheck::Same
+            && (self.reader.read_key(record)).is_ok_and(|key| !self.mapping.is_key_filtered(&key))
+    }
+
     /// Applies a record that has the row which it deletes.
     fn apply_deletion(
         &self,
@@ -338,25 +381,28 @@ impl RecordDecoder {
         let key = self.mapping.read_key(fields)?;
         // By default, a database logs only the primary key of a deleted row, which is the Kafka key.
         // Debezium fills the other columns with null, or with zero if they cannot be null.
-        let is_zero = |path| match fields.find(path) {
-            Some(
-                FieldValue::Integer(0)
-                | FieldValue::Timestamp(0)
-                | FieldValue::LocalTime(0)
-                | FieldValue::Bool(false),
-            ) => true,
-            other => other.and_then(FieldValue::as_text) == Some(""),
-        };
+        let is_zero = |path| fields.find(path).is_some_and(debezium::is_zero);
         if record.key.is_some() && self.mapping.keys.iter().any(|key| is_zero(&key.path)) {
             let kafka_key = self.reader.read_key(record)?;
-            if self.mapping.read_key_of_tombstone(&kafka_key).ok().as_ref() != Some(&key) {
+            if self.mapping.find_join_keys(&kafka_key).ok().as_ref() != Some(&key) {
                 let message = "the deleted row has an empty join key that is not in the Kafka key, so the database has \
                      probably left it out; set REPLICA IDENTITY FULL on the table";
                 return Err(invalid(message).into());
             }
         }
-        // The fields of `where` may be left out too, so they cannot show that the view lacks the row.
-        if event.is_none() && self.mapping.matches_filters(fields) == Some(false) {
+        // The fields of `where` may be left out too. Only another value shows that the view lacks the row.
+        let is_filtered = self.mapping.filters.iter().any(|filter| {
+            let field = fields
+                .find(&filter.path)
+                .filter(|field| **field != FieldValue::Null);
+            field.is_some_and(|field| !debezium::is_zero(field) && !filter.matches(field))
+        });
+        if is_filtered
+            || self
+                .reader
+                .read_key(record)
+                .is_ok_and(|key| self.mapping.is_key_filtered(&key))
+        {
             return Err(SkipReason::Filtered.into());
         }
         let event_time = self.read_deletion_time(record, fields, event, now)?;
@@ -381,7 +427,8 @@ impl RecordDecoder {
                 row: value,
                 event: None,
                 before: None,
-                is_deleted: hopsworks::is_deletion(record) || debezium::is_flat_deletion(value),
+                is_deleted: hopsworks::is_deletion(record)
+                    || debezium::is_flat_deletion(record, value),
             });
         }
         self.observations

@@ -45,6 +45,11 @@ pub(crate) struct RowFacts {
     pub found_features: Vec<FeatureId>,
     /// The mapped fields with a time that has no zone.
     pub local_time_fields: Vec<String>,
+    /// The mapped fields of a change event with a time that is a plain number. It may have no zone either.
+    pub numeric_time_fields: Vec<String>,
+    /// Whether it has a field that the view does not use.
+    pub has_other_fields: bool,
+    pub lacks_previous_row: bool,
     pub window: Option<RecordWindow>,
 }
 
@@ -135,21 +140,32 @@ impl RecordDecoder {
         let features = self.mapping.features.iter();
         let found = features
             .clone()
-            .filter(|feature| fields.find_feature(feature).is_some());
+            .filter(|feature| fields.find_feature(feature) != Ok(None));
         let time_features = features.filter(|feature| has_times(feature.ty));
         let event_time = self.mapping.event_time.as_ref().map(|time| &time.path);
-        let local_times = event_time
+        let time_paths = event_time
             .into_iter()
-            .chain(time_features.flat_map(MappedFeature::paths))
-            .filter(|path| {
-                fields
-                    .find(path)
-                    .and_then(FieldValue::as_local_time)
-                    .is_some()
-            });
+            .chain(time_features.flat_map(MappedFeature::paths));
+        let find_times = |is_wanted: &dyn Fn(&FieldValue<'_>) -> bool| {
+            let paths = time_paths
+                .clone()
+                .filter(|path| fields.find(path).is_some_and(is_wanted));
+            paths.map(|path| path.text.clone()).collect()
+        };
+        let is_from_database = debezium::is_change_event(value) || debezium::is_flat_event(value);
+        let is_used = |name: &str| {
+            self.mapping
+                .paths()
+                .any(|path| path.names.first().is_some_and(|first| first == name))
+        };
         Some(RowFacts {
             found_features: found.map(|feature| feature.id).collect(),
-            local_time_fields: local_times.map(|path| path.text.clone()).collect(),
+            local_time_fields: find_times(&|field| field.as_local_time().is_some()),
+            numeric_time_fields: find_times(&|field| {
+                is_from_database && matches!(field, FieldValue::Integer(_))
+            }),
+            has_other_fields: matches!(described.row, FieldValue::Record(all) if all.iter().any(|(name, _)| !is_used(name))),
+            lacks_previous_row: described.lacks_previous_row(),
             window: RecordWindow::find(fields, event_time),
         })
     }

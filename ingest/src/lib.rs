@@ -24,6 +24,7 @@ mod hopsworks;
 
 mod decoder;
 mod explanation;
+mod kafka_key;
 mod mapping;
 mod mapping_report;
 mod observations;

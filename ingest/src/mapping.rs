@@ -68,8 +68,8 @@ pub struct MappedFeature {
 }
 
 impl MappedFeature {
-    /// The fields that may have the feature. The first one that a record has counts.
-    pub fn paths(&self) -> impl Iterator<Item = &RecordPath> {
+    /// The fields that may have the feature.
+    pub fn paths(&self) -> impl Iterator<Item = &RecordPath> + Clone {
         std::iter::once(&self.path).chain(&self.former_paths)
     }
 }
@@ -81,15 +81,36 @@ pub struct MappedEventTime {
     pub rules: ConversionRules,
 }
 
+/// A field, with the values for which the view takes a record.
+#[derive(Debug)]
+pub struct RecordFilter {
+    pub path: RecordPath,
+    pub values: Vec<FilterValue>,
+}
+
+impl RecordFilter {
+    /// Whether the field has one of the values. An integer equals the text of its digits.
+    #[must_use]
+    pub fn matches(&self, field: &FieldValue<'_>) -> bool {
+        self.values.iter().any(|value| match (value, field) {
+            (FilterValue::Bool(value), FieldValue::Bool(field)) => value == field,
+            (FilterValue::Integer(value), FieldValue::Integer(field)) => value == field,
+            (FilterValue::Integer(value), FieldValue::Text(field)) => value.to_string() == *field,
+            (FilterValue::Text(value), FieldValue::Integer(field)) => *value == field.to_string(),
+            (FilterValue::Text(value), FieldValue::Text(field)) => value == field,
+            _ => false,
+        })
+    }
+}
+
 /// The mapping of a view, checked against the view.
 #[derive(Debug)]
 pub struct CompiledMapping {
     pub keys: Vec<MappedKey>,
     pub features: Vec<MappedFeature>,
     pub event_time: Option<MappedEventTime>,
-    /// Fields with the values for which the view takes a record.
-    filters: Vec<(RecordPath, Vec<FilterValue>)>,
-    missing: MissingHandling,
+    pub filters: Vec<RecordFilter>,
+    pub missing: MissingHandling,
     nulls: NullHandling,
 }
 
@@ -149,10 +170,31 @@ impl<'v, 'a> RecordFields<'v, 'a> {
         })
     }
 
-    /// Finds the field of a feature.
-    #[must_use]
-    pub fn find_feature(&self, feature: &MappedFeature) -> Option<&'v FieldValue<'a>> {
-        feature.paths().find_map(|path| self.find(path))
+    /// Finds the field of a feature. Of the fields with its names, it is the one that is not null.
+    pub fn find_feature(
+        &self,
+        feature: &MappedFeature,
+    ) -> Result<Option<&'v FieldValue<'a>>, RequestError> {
+        let mut found = self.find(&feature.path);
+        for path in &feature.former_paths {
+            match (found, self.find(path)) {
+                (_, None) | (Some(_), Some(FieldValue::Null)) => {}
+                (None | Some(FieldValue::Null), former) => found = former,
+                (value, former) if value == former => {}
+                (Some(_), Some(_)) => {
+                    let name = &feature.name;
+                    let message = format!(
+                        "the record has different values under two names of feature {name}; choose the field in from.features.{name}"
+                    );
+                    return Err(RequestError::for_field(
+                        ErrorReason::InvalidRequest,
+                        path.text.as_str(),
+                        message,
+                    ));
+                }
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -237,7 +279,10 @@ impl CompiledMapping {
                 rules: rules_with(time.unit),
             }),
             filters: (mapping.filters.iter())
-                .map(|(field, filter)| (RecordPath::new(field), filter.values().to_vec()))
+                .map(|(field, filter)| RecordFilter {
+                    path: RecordPath::new(field),
+                    values: filter.values().to_vec(),
+                })
                 .collect(),
             missing: mapping.missing,
             nulls: mapping.nulls,
@@ -250,41 +295,15 @@ impl CompiledMapping {
         self.paths().any(|path| path.is_in_key)
     }
 
-    /// Whether all join keys are taken from the record's key.
-    #[must_use]
-    pub fn is_keyed_by_record_key(&self) -> bool {
-        self.keys.iter().all(|key| key.path.is_in_key)
-    }
-
-    /// Whether a Kafka key has each join key under the name of the key or of its field.
-    #[must_use]
-    pub fn names_join_keys(&self, key: &FieldValue<'_>) -> bool {
-        let is_named = |mapped: &MappedKey| {
-            mapped
-                .path
-                .find_in(key)
-                .or(key.field(&mapped.name))
-                .is_some()
-        };
-        matches!(key, FieldValue::Record(_)) && self.keys.iter().all(is_named)
-    }
-
     /// Whether a record matches the view's `where`. `None` if it lacks a field, or has null in one.
     #[must_use]
     pub fn matches_filters(&self, fields: RecordFields<'_, '_>) -> Option<bool> {
-        self.filters
-            .iter()
-            .try_fold(true, |is_match, (path, values)| {
-                let field = fields
-                    .find(path)
-                    .filter(|field| **field != FieldValue::Null)?;
-                let is_equal = |value: &FilterValue| match value {
-                    FilterValue::Bool(value) => *field == FieldValue::Bool(*value),
-                    FilterValue::Integer(value) => *field == FieldValue::Integer(*value),
-                    FilterValue::Text(value) => field.as_text() == Some(value),
-                };
-                Some(is_match && values.iter().any(is_equal))
-            })
+        self.filters.iter().try_fold(true, |is_match, filter| {
+            let field = fields
+                .find(&filter.path)
+                .filter(|field| **field != FieldValue::Null)?;
+            Some(is_match && filter.matches(field))
+        })
     }
 
     /// The fields of the join keys, the features, the event time and the filters.
@@ -292,7 +311,7 @@ impl CompiledMapping {
         let keys = self.keys.iter().map(|key| &key.path);
         let features = self.features.iter().map(|feature| &feature.path);
         let event_time = self.event_time.iter().map(|time| &time.path);
-        let filters = self.filters.iter().map(|(path, _)| path);
+        let filters = self.filters.iter().map(|filter| &filter.path);
         keys.chain(features).chain(event_time).chain(filters)
     }
 
@@ -301,22 +320,7 @@ impl CompiledMapping {
         self.build_key(|key| fields.find(&key.path))
     }
 
-    /// Reads the join keys of a record that has only a key. A scalar Kafka key is the join key, if
-    /// the entity has exactly one.
-    pub fn read_key_of_tombstone(&self, key: &FieldValue<'_>) -> Result<EntityKey, RequestError> {
-        self.build_key(|mapped| match key {
-            FieldValue::Record(_) => {
-                let path = &mapped.path;
-                let last_name = path.names.last().and_then(|name| key.field(name));
-                path.find_in(key)
-                    .or_else(|| key.field(&mapped.name))
-                    .or(last_name)
-            }
-            key => Some(key).filter(|_| self.keys.len() == 1),
-        })
-    }
-
-    fn build_key<'v, 'a: 'v>(
+    pub fn build_key<'v, 'a: 'v>(
         &self,
         find: impl Fn(&MappedKey) -> Option<&'v FieldValue<'a>>,
     ) -> Result<EntityKey, RequestError> {
@@ -354,7 +358,7 @@ impl CompiledMapping {
         cells.discard_row();
         let mut has_field = false;
         for feature in &self.features {
-            let value = match (fields.find_feature(feature), self.missing) {
+            let value = match (fields.find_feature(feature)?, self.missing) {
                 (Some(value), _) => value,
                 (None, MissingHandling::Null) => &FieldValue::Null,
                 (None, MissingHandling::Keep) => continue,

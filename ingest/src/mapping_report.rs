@@ -4,7 +4,8 @@
 use crate::{
     IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, SkipReason,
     convert::ConversionRules,
-    decoder::OTHER_KEY_WARNING,
+    decoder::{OTHER_KEY_WARNING, PREVIOUS_ROW_WARNING},
+    explanation::RowFacts,
     field_shape::{FieldProblem, FieldShape},
     mapping::{MappedFeature, RecordPath},
     record_schema::RecordSchema,
@@ -13,7 +14,7 @@ use crate::{
 };
 use proto::{
     name::EVENT_TIME,
-    source::{RecordFormat, TombstoneHandling},
+    source::{MissingHandling, RecordFormat, TombstoneHandling},
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
@@ -100,9 +101,29 @@ impl RecordDecoder {
         }
         warnings.extend(self.warn_about_missing_fields(sample));
         warnings.extend(self.warn_about_local_times(sample));
-        warnings.extend(warn_about_windows(sample, now));
-        if self.key_check() == KeyCheck::Different && self.tombstones == TombstoneHandling::Delete {
-            warnings.push(OTHER_KEY_WARNING.to_owned());
+        let windows = sample.iter().filter_map(|record| {
+            let IngestOutcome::Write(row) = &record.outcome else {
+                return None;
+            };
+            Some((
+                row.key.as_bytes(),
+                row.event_time,
+                record.row.as_ref()?.window.as_ref()?,
+            ))
+        });
+        warnings.extend(warn_about_windows(windows, now));
+        if self.key_check() == KeyCheck::Different {
+            if self.tombstones == TombstoneHandling::Delete && !has_events {
+                warnings.push(OTHER_KEY_WARNING.to_owned());
+            }
+            if sample.iter().any(|record| {
+                record
+                    .row
+                    .as_ref()
+                    .is_some_and(|row| row.lacks_previous_row)
+            }) {
+                warnings.push(PREVIOUS_ROW_WARNING.to_owned());
+            }
         }
         let is_passed_over = |record: &RecordExplanation| {
             matches!(
@@ -110,10 +131,17 @@ impl RecordDecoder {
                 IngestOutcome::Skip(SkipReason::Filtered | SkipReason::OtherView)
             )
         };
-        if !sample.is_empty() && sample.iter().all(is_passed_over) {
+        if sample.iter().any(is_passed_over) && written_rows(sample).next().is_none() {
             let count = sample.len();
             warnings.push(format!(
                 "the view takes none of {count} recent records; check from.where and the fields"
+            ));
+        }
+        let is_emptied = |row: &&RowFacts| row.found_features.is_empty() && row.has_other_fields;
+        if let count @ 1.. = written_rows(sample).filter(is_emptied).count() {
+            warnings.push(format!(
+                "{count} recent records have only other fields than the view's, and would make all its features null; if they are \
+                 other events, set from.where"
             ));
         }
         let mut format = match (registered, &schema) {
@@ -179,7 +207,9 @@ impl RecordDecoder {
             .collect();
         let is_missing = |feature: &&MappedFeature| {
             let is_found = rows.iter().any(|found| found.contains(&feature.id));
-            feature.is_explicitly_mapped && !rows.is_empty() && !is_found
+            let is_expected =
+                feature.is_explicitly_mapped || self.mapping.missing == MissingHandling::Null;
+            is_expected && !rows.is_empty() && !is_found
         };
         let to_warning = |feature: &MappedFeature| {
             format!(
@@ -194,17 +224,25 @@ impl RecordDecoder {
     }
 
     fn warn_about_local_times(&self, sample: &[RecordExplanation]) -> Option<String> {
-        let rows = sample.iter().filter_map(|record| record.row.as_ref());
-        let fields: BTreeSet<&str> = rows
-            .flat_map(|row| &row.local_time_fields)
-            .map(String::as_str)
-            .collect();
-        (!self.has_time_zone && !fields.is_empty()).then(|| {
-            format!(
+        let list = |fields: fn(&RowFacts) -> &[String]| {
+            let fields: BTreeSet<&str> = written_rows(sample)
+                .flat_map(fields)
+                .map(String::as_str)
+                .collect();
+            (!fields.is_empty()).then(|| Vec::from_iter(fields).join(", "))
+        };
+        Some(match self.time_zone.as_deref() {
+            None => format!(
                 "the times in {} have no zone, and would be read as UTC; set time_zone in the source to UTC or to the zone of \
                  the producer",
-                Vec::from_iter(fields).join(", ")
-            )
+                list(|row| &row.local_time_fields)?
+            ),
+            Some("UTC") => return None,
+            Some(zone) => format!(
+                "the times in {} are plain numbers, and would be read as UTC and not in {zone}; if their columns have no zone, \
+                 set schemas.enable=true in the connector",
+                list(|row| &row.numeric_time_fields)?
+            ),
         })
     }
 
@@ -220,6 +258,13 @@ impl RecordDecoder {
             )
         })
     }
+}
+
+fn written_rows(sample: &[RecordExplanation]) -> impl Iterator<Item = &RowFacts> {
+    let written = sample
+        .iter()
+        .filter(|record| matches!(record.outcome, IngestOutcome::Write(_)));
+    written.filter_map(|record| record.row.as_ref())
 }
 
 impl<'a> CheckedSchema<'a> {

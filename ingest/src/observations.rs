@@ -23,6 +23,8 @@ pub struct TopicObservations {
     pub has_change_events: AtomicBool,
     /// Whether a tombstone was skipped because the keys differ.
     pub has_skipped_tombstone: AtomicBool,
+    /// Whether an update may have left a row behind, because the keys differ.
+    pub has_update_without_previous_row: AtomicBool,
     /// For each feature, whether a schema had its field.
     is_seen: Vec<AtomicBool>,
     /// For each feature, whether the last schema lacked its field.
@@ -38,6 +40,7 @@ impl TopicObservations {
             key_check: AtomicU8::default(),
             has_change_events: AtomicBool::default(),
             has_skipped_tombstone: AtomicBool::default(),
+            has_update_without_previous_row: AtomicBool::default(),
             is_seen: features.clone().map(|_| AtomicBool::default()).collect(),
             is_missing: features.map(|_| AtomicBool::default()).collect(),
             has_all_fields: AtomicBool::default(),

@@ -9,14 +9,17 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use prost_reflect::{
-    DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MapKey, MessageDescriptor, Value,
-    prost::Message as _, prost_types::FileDescriptorProto,
+    Cardinality, DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MapKey, MessageDescriptor,
+    Value, prost::Message as _, prost_types::FileDescriptorProto,
 };
 use protox::{
     Compiler, Error,
     file::{File, FileResolver, GoogleFileResolver},
 };
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// The name of the file with the schema itself. No import can have it.
 const ROOT_FILE: &str = "schema of the record";
@@ -47,6 +50,15 @@ pub struct ProtobufSchema {
 struct MessageShape {
     fields: Vec<FieldDescriptor>,
     meaning: MessageMeaning,
+    is_from_edition: bool,
+}
+
+impl MessageShape {
+    /// Whether a field is null, and not zero, if it is not set.
+    fn has_presence(&self, field: &FieldDescriptor) -> bool {
+        let is_implicit = self.is_from_edition && field.cardinality() == Cardinality::Required;
+        field.supports_presence() && (!is_implicit || field.kind().as_message().is_some())
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +77,18 @@ impl ProtobufSchema {
         imports: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, String> {
         let imports = imports.into_iter().chain([(ROOT_FILE, text)]);
-        let files = imports.map(|(name, text)| Ok((name.to_owned(), editions::to_proto3(text)?)));
+        let (mut files, mut edition_files) = (BTreeMap::new(), BTreeSet::new());
+        for (name, text) in imports {
+            let text = text.trim_start_matches('\u{feff}');
+            let rewritten = editions::to_proto2(text)?;
+            edition_files.extend(rewritten.is_some().then_some(name));
+            files.insert(
+                name.to_owned(),
+                rewritten.unwrap_or_else(|| text.to_owned()),
+            );
+        }
         let mut compiler = Compiler::with_file_resolver(SchemaFileResolver {
-            files: files.collect::<Result<_, String>>()?,
+            files,
             google: GoogleFileResolver::new(),
         });
         compiler
@@ -78,6 +99,7 @@ impl ProtobufSchema {
             let shape = MessageShape {
                 fields: message.fields().collect(),
                 meaning: find_meaning(&message),
+                is_from_edition: edition_files.contains(message.parent_file().name()),
             };
             (message.full_name().to_owned(), shape)
         });
@@ -132,7 +154,7 @@ impl ProtobufSchema {
         let mut fields = shape.fields.iter().map(|field| {
             let value = match message.take_field(field) {
                 Some(value) => self.convert_value(value, &field.kind()),
-                None if field.supports_presence() => FieldValue::Null,
+                None if shape.has_presence(field) => FieldValue::Null,
                 None => self.convert_value(field.default_value(), &field.kind()),
             };
             (Cow::Borrowed(field.name()), value)

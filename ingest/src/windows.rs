@@ -1,10 +1,7 @@
 //! Recognizes the results of windowed aggregations by their fields, to warn about a view that would
 //! serve the wrong window of a key. It never decides what is written.
 
-use crate::{
-    IngestOutcome, RecordExplanation,
-    mapping::{RecordFields, RecordPath},
-};
+use crate::mapping::{RecordFields, RecordPath};
 use proto::time::EventTime;
 use std::collections::BTreeMap;
 
@@ -51,20 +48,17 @@ impl RecordWindow {
     }
 }
 
-/// Returns a warning if a key has several windows in the sample, and the newest complete one may not win.
-pub fn warn_about_windows(sample: &[RecordExplanation], now: EventTime) -> Option<String> {
+/// Returns a warning if a key has several windows among these rows, and the newest complete one may not
+/// win. Each row has its key, its event time and its window.
+pub fn warn_about_windows<'a>(
+    rows: impl Iterator<Item = (&'a [u8], Option<EventTime>, &'a RecordWindow)>,
+    now: EventTime,
+) -> Option<String> {
     let mut windows_by_key = BTreeMap::<&[u8], Vec<&RecordWindow>>::new();
     let mut has_open_window = false;
-    for record in sample {
-        if let IngestOutcome::Write(row) = &record.outcome
-            && let Some(window) = record.row.as_ref().and_then(|row| row.window.as_ref())
-        {
-            has_open_window |= window.is_event_time && row.event_time > Some(now);
-            windows_by_key
-                .entry(row.key.as_bytes())
-                .or_default()
-                .push(window);
-        }
+    for (key, event_time, window) in rows {
+        has_open_window |= window.is_event_time && event_time > Some(now);
+        windows_by_key.entry(key).or_default().push(window);
     }
     windows_by_key.into_values().find_map(|mut windows| {
         windows.dedup();

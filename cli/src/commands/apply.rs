@@ -7,6 +7,7 @@ use super::{
     exit_status::PartialFailureError,
     plan::{self, PlanFlags},
 };
+use anstream::{eprint, eprintln};
 use anyhow::bail;
 use clap::Args;
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};

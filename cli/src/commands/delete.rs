@@ -8,6 +8,7 @@ use super::{
     write::AckArgument,
 };
 use crate::output::write_output::WriteSummary;
+use anstream::eprintln;
 use clap::Args;
 use client::{InvalidValueError, calls::COMMAND_DEADLINE, definition, request_id, value_text};
 use wire::v1::{self, delete_request::What as DeleteTarget};

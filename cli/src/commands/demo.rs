@@ -10,6 +10,7 @@ use crate::demo::{
     outage::{self, Outage},
     run::DemoOptions,
 };
+use anstream::println;
 use anyhow::Context as _;
 use clap::Args;
 use client::duration;

@@ -1,5 +1,6 @@
 //! Ends a command: chooses the exit status, and prints an error as one line on standard error.
 
+use anstream::eprintln;
 use std::process::ExitCode;
 
 /// The arguments are invalid. The exit status is 2.

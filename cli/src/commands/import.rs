@@ -2,6 +2,7 @@
 
 use super::context::CommandContext;
 use crate::feast_import::{FeastRepository, convert, decode};
+use anstream::eprintln;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use std::{fs, path::PathBuf};

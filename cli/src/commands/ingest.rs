@@ -145,6 +145,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         return "no topic feeds a view".to_owned();
     }
     let header = [
+        "project",
         "source",
         "topic",
         "region",
@@ -157,6 +158,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         "deleted",
         "superseded",
         "expired",
+        "skipped",
         "refused",
     ];
     let mut text = format_table(header, sources.iter().map(format_row));
@@ -178,7 +180,7 @@ fn format_sources(sources: &[SourceStatus]) -> String {
     text
 }
 
-fn format_row(source: &SourceStatus) -> [String; 13] {
+fn format_row(source: &SourceStatus) -> [String; 15] {
     let (lag, records) = match source.state.as_str() {
         "remote" => ("-".to_owned(), "-".to_owned()),
         _ => (
@@ -189,6 +191,7 @@ fn format_row(source: &SourceStatus) -> [String; 13] {
         ),
     };
     [
+        source.project.clone(),
         source.name.clone(),
         source.topic.clone(),
         source.region.clone(),
@@ -204,6 +207,7 @@ fn format_row(source: &SourceStatus) -> [String; 13] {
         source.deleted.to_string(),
         source.superseded.to_string(),
         source.expired.to_string(),
+        source.skipped.to_string(),
         source.refused.to_string(),
     ]
 }

@@ -5,6 +5,7 @@ use super::{
     context::CommandContext,
     exit_status::{PartialFailureError, UsageError},
 };
+use anstream::eprintln;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use client::{
@@ -377,6 +378,6 @@ fn describe_lost_values(counts: RowCounts) -> Option<String> {
         |micros| format!("an event time after {}", format_micros(micros)),
     );
     (lost > 0).then(|| {
-        format!("{effect}{lost} values lost, because the view has newer values or deletions; to replace those, give the rows {time}")
+        format!("{effect}{lost} values of the file lost to newer values or deletions in the view; to replace those, give the rows {time}")
     })
 }

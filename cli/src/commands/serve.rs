@@ -1,6 +1,7 @@
 //! `atoll serve`: runs a node in this process until it is stopped.
 
 use super::exit_status::UsageError;
+use anstream::{eprintln, println};
 use anyhow::anyhow;
 use clap::Args;
 use node::{

@@ -6,6 +6,7 @@ use super::{
     exit_status::{PartialFailureError, UsageError},
 };
 use crate::output::write_output::WriteSummary;
+use anstream::eprintln;
 use anyhow::{Context as _, anyhow};
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{

@@ -8,6 +8,7 @@ use super::{
     members::DemoRegion,
     screen::{self, NORMAL_ACTIVITY, ScreenExample, ScreenFrame},
 };
+use anstream::println;
 use futures::future::join_all;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::{

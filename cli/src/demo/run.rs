@@ -18,6 +18,7 @@ use super::{
     shop_views::ShopViews,
     verification,
 };
+use anstream::println;
 use anyhow::Context as _;
 use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},

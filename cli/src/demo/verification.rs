@@ -2,6 +2,7 @@
 //! compares all replicas.
 
 use super::embedded_cluster::{EmbeddedCluster, RegionClient};
+use anstream::println;
 use anyhow::Context as _;
 use client::{calls::COMMAND_DEADLINE, consistency_report::ConsistencyReport, duration};
 use futures::future::join_all;

@@ -1,6 +1,6 @@
 //! Records of real producers, from a real broker and a real schema registry to a lookup.
 
-use super::processors::RecordedTopic;
+use super::processors::ProcessorTopic;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -203,7 +203,7 @@ fn tombstones_of_flink_with_registered_keys_delete_their_rows() {
     else {
         return;
     };
-    let mut flink = RecordedTopic::create(&broker, "flink-avro-confluent");
+    let mut flink = ProcessorTopic::create(&broker, "flink-avro-confluent");
     for part in ["key", "value"] {
         let body = json!({ "schema": flink.read_file(&format!("{part}.avsc")) });
         let id = register_schema(port, &format!("flink-avro-confluent-{part}"), &body);

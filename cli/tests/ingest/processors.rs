@@ -38,7 +38,7 @@ const PLAIN_TOPICS: [&str; 13] = [
 ];
 
 /// A recorded topic in a broker.
-pub struct RecordedTopic {
+pub struct ProcessorTopic {
     topic: UserTopic,
     /// The name of its project and of its source.
     name: String,
@@ -46,7 +46,7 @@ pub struct RecordedTopic {
     pub records: Vec<Json>,
 }
 
-impl RecordedTopic {
+impl ProcessorTopic {
     /// Creates the topic without its records.
     pub fn create(broker: &KafkaBroker, name: &str) -> Self {
         let folder = Path::new(RECORDED).join(name);
@@ -124,7 +124,7 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
         return;
     };
     let node = start_node(&broker, 1);
-    let topics = PLAIN_TOPICS.map(|name| RecordedTopic::create(&broker, name));
+    let topics = PLAIN_TOPICS.map(|name| ProcessorTopic::create(&broker, name));
     for topic in &topics {
         topic.send();
         let output = topic.apply(&node);
@@ -166,7 +166,7 @@ fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
         return;
     };
     let node = start_node(&broker, 1);
-    let flink = RecordedTopic::create(&broker, "flink-exactly-once");
+    let flink = ProcessorTopic::create(&broker, "flink-exactly-once");
     flink.apply(&node);
     let records_of = |end: &'static str| {
         flink
@@ -201,7 +201,7 @@ fn plan_warns_of_records_whose_order_the_view_would_get_wrong() {
         return;
     };
     let node = start_node(&broker, 1);
-    let hopping = RecordedTopic::create(&broker, "kafka-streams-hopping");
+    let hopping = ProcessorTopic::create(&broker, "kafka-streams-hopping");
     hopping.send();
     let output = hopping.apply(&node);
     assert!(output.contains("several windows for one key"), "{output}");
@@ -223,7 +223,7 @@ fn plan_warns_of_records_whose_order_the_view_would_get_wrong() {
 }
 
 #[test]
-fn kafka_key_that_was_not_the_join_key_is_remembered_through_restarts() {
+fn kafka_key_that_was_not_the_join_key_is_still_known_after_restarts() {
     let Some(broker) = KafkaBroker::start("keys") else {
         return;
     };

@@ -156,6 +156,20 @@ fn renamed_feature_keeps_its_values_for_old_and_new_readers_and_writers() {
             (&json!("stock:units"), &json!([8]))
         );
     }
+    let file = node.write_file("both.jsonl", r#"{"id": 1, "units": 1, "pieces": 2}"#);
+    let output = node.atoll(&[
+        "load",
+        "--project",
+        "lab",
+        "--view",
+        "stock",
+        "--file",
+        file.to_str().unwrap(),
+    ]);
+    assert!(
+        output.stdout.contains("two fields for feature pieces"),
+        "{output:?}"
+    );
     let both = json!({ "project": "lab", "view": "stock", "rows": [{ "id": 1, "units": 1, "pieces": 2 }] });
     check_rejection(
         &node.post("/v1/write", &both).1,
@@ -191,12 +205,12 @@ fn load_counts_the_values_that_lost_and_says_why_it_changed_nothing() {
     };
     let output = load("partly.csv", "2026-11-19T10:00:00Z");
     assert!(
-        output.contains("superseded 0") && output.contains("\n1 values lost"),
+        output.contains("superseded 0") && output.contains("\n1 values of the file lost"),
         "{output}"
     );
     let output = load("older.csv", "2026-11-18T10:00:00Z");
     assert!(
-        output.contains("the load changed nothing: 2 values lost")
+        output.contains("the load changed nothing: 2 values of the file lost")
             && output.contains("after 2026-11-20T10:00:00Z"),
         "{output}"
     );
@@ -214,4 +228,19 @@ fn receipt_of_an_erasure_names_the_entities_that_still_have_the_key() {
         receipt.contains("not erased: the rows of entity thing_shop"),
         "{receipt}"
     );
+}
+
+#[test]
+fn apply_succeeds_although_nobody_reads_its_output() {
+    let node = SingleNode::start();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = test_harness::process::atoll();
+    command
+        .args(["apply", "--yes"])
+        .arg(node.write_file("first.yaml", FIRST));
+    command.args(["--gateway", &format!("127.0.0.1:{}", node.grpc_port())]);
+    command.stdout(writer.try_clone().unwrap()).stderr(writer);
+    assert!(command.status().unwrap().success());
+    assert_eq!(read_live(&node), Json::Null);
 }

@@ -2,10 +2,10 @@
 //! stored value unchanged; null is written as a value.
 
 use super::{
-    column_binding::{ColumnBinding, is_named_like_a_time},
+    column_binding::{ColumnBinding, RowField, is_named_like_a_time},
     source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{InvalidValueError, rows::TypedRow, value_json, value_text};
+use crate::{InvalidValueError, column::CellInput, rows::TypedRow, value_json, value_text};
 use proto::{
     limits::MESSAGE_BYTES,
     reason::ErrorReason,
@@ -192,6 +192,20 @@ impl<R: BufRead> JsonlSource<R> {
         let Some(field) = target.value else {
             return Ok(());
         };
+        if let RowField::Feature(index) = field
+            && row.row().cells[index] != CellInput::Unchanged
+            && self
+                .binding
+                .constants
+                .iter()
+                .all(|(constant, _)| *constant != field)
+        {
+            let message = format!(
+                "the line has two fields for feature {}; remove one",
+                self.binding.name_of(field)
+            );
+            return Err(RowError::new(ErrorReason::InvalidRequest, name, message));
+        }
         let value = match self.binding.type_of(field) {
             FeatureType::Scalar(ScalarType::Timestamp) if json != "null" => {
                 parse_time(json).map(TypedValue::Timestamp)

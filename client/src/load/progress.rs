@@ -1,6 +1,7 @@
 //! Shows the progress of a load: a bar on a terminal, or else a line every few seconds.
 
 use super::state::RowCounts;
+use anstream::eprintln;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{
     io::{IsTerminal as _, stderr},

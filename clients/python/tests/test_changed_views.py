@@ -85,3 +85,13 @@ def test_write_and_delete_follow_a_new_join_key(project: Project) -> None:
     project.define("int64", 3, "owner")
     project.admin.write("v", {"owner": 1, "value": 3})
     assert project.read(project.client.delete("v", {"owner": 1}).token, "owner") is None
+
+
+def test_old_and_new_writers_reach_a_renamed_feature(project: Project) -> None:
+    project.define("int64")
+    project.client.write("v", {"id": 1, "value": 1})
+    definitions = project.admin.definitions().content
+    definitions["views"][0]["features"][0] |= {"name": "amount", "renamed_from": "value"}
+    project.admin.apply(definitions)
+    assert project.read(project.client.write("v", {"id": 1, "amount": 2}).token) == 2
+    assert project.read(project.admin.write("v", {"id": 1, "value": 3}).token) == 3

@@ -21,7 +21,10 @@ use proto::{
     version::OrderBy,
 };
 use raft::registry::{Catalog, Registry};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout_at};
 use wire::v1;
 
@@ -62,12 +65,24 @@ pub async fn check_mappings(
     let next = Catalog::from_registry(next, present);
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let mut checks = Vec::new();
+    // The views that join a source which is being read, each with its project.
+    let mut late_views = BTreeSet::new();
     for source in next.registry().sources.values() {
         let plan = plan_source(&next, source);
         let present_source = present.registry().sources.get(&source.id);
         let present_plan = present_source.map(|source| plan_source(present, source));
         if present_plan.as_ref() != Some(&plan) && !plan.views.is_empty() {
             let reads_records = reads_records(plan.project.as_str());
+            let fed_views = present_plan.map(|plan| plan.views).unwrap_or_default();
+            let is_late = |view: &&FedView| {
+                !fed_views.is_empty() && fed_views.iter().all(|fed| fed.id != view.id)
+            };
+            late_views.extend(
+                plan.views
+                    .iter()
+                    .filter(is_late)
+                    .map(|view| (plan.project.to_string(), view.label.clone())),
+            );
             checks.push(check_source(
                 connector,
                 &next,
@@ -82,6 +97,14 @@ pub async fn check_mappings(
     while let Some(result) = results.next().await {
         checked.mappings.extend(result.mappings);
         checked.refusals.extend(result.refusals);
+    }
+    for mapping in &mut checked.mappings {
+        if late_views.contains(&(mapping.project.clone(), mapping.view.clone())) {
+            mapping.warnings.push(format!(
+                "the source is being read, so the view gets only new records; for the earlier ones, run `atoll ingest replay {} --from TIME`",
+                mapping.source
+            ));
+        }
     }
     checked
 }

@@ -1,17 +1,18 @@
-//! Rewrites a schema in an edition of Protocol Buffers to proto3, which the compiler library knows.
+//! Rewrites a schema in an edition of Protocol Buffers to proto2, which the compiler library knows.
 //!
-//! For a reader, editions differ in one way: a field has presence unless a feature says otherwise. So such
-//! fields become `optional`. Other features, defaults and reserved names do not change how bytes are read.
+//! For a reader, editions differ from proto2 in one way: a field can be without presence, so that it is zero
+//! if it is not set. proto2 has no label for that, so the rewritten text calls such fields `required`, and
+//! all others `optional`. Other features, defaults and reserved names do not change how bytes are read.
 
-/// Returns the text in proto3 if it names an edition, and otherwise as it is.
-pub(super) fn to_proto3(text: &str) -> Result<String, String> {
+/// Returns the text in proto2; `None` if it names no edition.
+pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
     let tokens = split_tokens(text);
     if !tokens.starts_with(&["edition", "="]) {
-        return Ok(text.to_owned());
+        return Ok(None);
     }
     if tokens
         .windows(3)
-        .any(|it| it[0].ends_with("message_encoding") && it[2] == "DELIMITED")
+        .any(|it| it[0].ends_with("message_encoding") && ["DELIMITED", "2"].contains(&it[2]))
     {
         return Err(
             "messages with message_encoding = DELIMITED cannot be read; use LENGTH_PREFIXED"
@@ -26,8 +27,8 @@ pub(super) fn to_proto3(text: &str) -> Result<String, String> {
     let (mut out, mut scopes) = (Vec::<&str>::new(), Vec::new());
     for statement in statements {
         match statement {
-            ["edition", "=", ..] if scopes.is_empty() => out.push("syntax = 'proto3';"),
-            ["reserved" | "extensions", ..] | ["import", "option", ..] => {}
+            ["edition", "=", ..] if scopes.is_empty() => out.push("syntax = 'proto2';"),
+            ["reserved", ..] | ["import", "option", ..] => {}
             ["option", name, ..] if *name != "allow_alias" => {}
             ["export" | "local", kind @ ("message" | "enum"), name, "{"] => {
                 scopes.push(*kind);
@@ -42,11 +43,14 @@ pub(super) fn to_proto3(text: &str) -> Result<String, String> {
                 out.push("}");
             }
             [first, _, ..] => {
-                let is_singular = scopes.last() == Some(&"message")
-                    && *first != "repeated"
-                    && statement[1] != "<";
-                if is_singular && find_presence(statement).unwrap_or(has_presence) {
-                    out.push("optional");
+                let is_singular =
+                    !["repeated", "extensions"].contains(first) && statement[1] != "<";
+                match scopes.last().copied().filter(|_| is_singular) {
+                    Some("message") if !find_presence(statement).unwrap_or(has_presence) => {
+                        out.push("required");
+                    }
+                    Some("message" | "extend") => out.push("optional"),
+                    _ => {}
                 }
                 out.extend(
                     statement
@@ -58,7 +62,7 @@ pub(super) fn to_proto3(text: &str) -> Result<String, String> {
             _ => {}
         }
     }
-    Ok(out.join(" "))
+    Ok(Some(out.join(" ")))
 }
 
 /// Whether the options in a statement give presence; `None` if they do not say.
@@ -66,9 +70,9 @@ fn find_presence(statement: &[&str]) -> Option<bool> {
     let mut settings = statement.windows(3);
     let setting = settings.find(|it| {
         ["features.field_presence", "field_presence"].contains(&it[0])
-            && ["EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"].contains(&it[2])
+            && ["=", ":"].contains(&it[1])
     })?;
-    Some(setting[2] != "IMPLICIT")
+    Some(!["IMPLICIT", "2"].contains(&setting[2]))
 }
 
 /// Splits after each `;`, and after the braces of blocks. Those of an option's value are no block.
@@ -136,7 +140,10 @@ mod tests {
           oneof seller { string shop = 5; }
           enum State { option allow_alias = true; NEW = 0; UNUSED = 0; SOLD = 1; }
           State state = 6; /* } */
-        }"#;
+          extensions 100 to 199 [verification = UNVERIFIED];
+        }
+        enum Grade { option features.enum_type = CLOSED; GOOD = 1; }
+        extend Offer { Grade grade = 100; }"#;
 
     fn read(text: &str, bytes: &[u8]) -> serde_json::Value {
         let schema = ProtobufSchema::parse(text, []).unwrap();
@@ -154,7 +161,7 @@ mod tests {
             "package shop;",
             "option features.field_presence = IMPLICIT;",
         );
-        assert_eq!(read(&implicit, &[])["units"], 0);
+        assert_eq!(read(&format!("\u{feff}{implicit}"), &[])["units"], 0);
     }
 
     #[test]
@@ -163,13 +170,13 @@ mod tests {
             "package shop;",
             "option features.message_encoding = DELIMITED;",
         );
-        assert!(to_proto3(&text).unwrap_err().contains("LENGTH_PREFIXED"));
+        assert!(to_proto2(&text).unwrap_err().contains("LENGTH_PREFIXED"));
     }
 
     proptest! {
         #[test]
         fn any_text_is_rewritten_without_a_panic(text in r#"[a-cé=;{}\[\]<"'/*\\ \n]{0,30}"#) {
-            let _ = to_proto3(&format!("edition = {text}"));
+            let _ = to_proto2(&format!("edition = {text}"));
         }
     }
 }

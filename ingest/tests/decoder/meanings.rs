@@ -94,8 +94,18 @@ fn keys_are_read_in_their_own_format() {
             ..SourceSettings::default()
         };
         let mut topic = stock(&settings, &mapping(&[("sku", field)], &[]));
-        let result = topic.explain(&keyed(&key, None)).result;
-        assert_eq!(result, deletion(26), "{key_format:?}");
+        let result = topic.explain(&keyed(&key, Some(br#"{"units": 1}"#))).result;
+        assert_eq!(result["write"]["sku"], 26, "{key_format:?}");
+        // The tombstone of one window says nothing about the newest one.
+        let expected = match key_format {
+            KeyFormat::KafkaStreamsWindow => skipped(SkipReason::OtherKey),
+            _ => deletion(26),
+        };
+        assert_eq!(
+            topic.explain(&keyed(&key, None)).result,
+            expected,
+            "{key_format:?}"
+        );
     }
     let from_key = mapping(&[("sku", "$key")], &[]);
     let mut topic = stock(&SourceSettings::default(), &from_key);
@@ -251,10 +261,10 @@ fn renamed_feature_is_read_from_the_field_with_either_name() {
         send(&mut topic, r#"{"sku": 1, "pieces": 3}"#)["write"]["units"],
         3
     );
-    assert_eq!(
-        send(&mut topic, r#"{"sku": 1, "units": 4, "pieces": 3}"#)["write"]["units"],
-        4
-    );
+    let result = send(&mut topic, r#"{"sku": 1, "units": null, "pieces": 3}"#);
+    assert_eq!(result["write"]["units"], 3);
+    let result = send(&mut topic, r#"{"sku": 1, "units": 4, "pieces": 3}"#);
+    assert_advice(&result, "two names of feature units");
 }
 
 #[test]
@@ -375,4 +385,133 @@ fn plan_warns_of_several_windows_unless_they_are_closed_and_ordered_by_their_tim
     assert_eq!(warn(&by_end, &[later, TIME]), "");
     assert!(warn(&by_end, &[TIME, later, TIME]).contains("several open windows"));
     assert!(warn(&by_end, &[TIME, open]).contains("several open windows"));
+}
+
+fn with_filter(field: &str, value: Json) -> ViewMapping {
+    ViewMapping {
+        filters: [(field.to_owned(), serde_json::from_value(value).unwrap())].into(),
+        ..ViewMapping::default()
+    }
+}
+
+/// What a record with this key and value does; a null value is a tombstone.
+fn send_keyed(topic: &mut RecordedTopic<'_>, key: &Json, value: &Json) -> Json {
+    let text = Some(value.to_string()).filter(|_| !value.is_null());
+    topic
+        .explain(&keyed(
+            key.to_string().as_bytes(),
+            text.as_ref().map(String::as_bytes),
+        ))
+        .result
+}
+
+#[test]
+fn tombstone_with_more_than_the_join_key_deletes_only_if_the_view_fixes_the_rest() {
+    let (north, south) = (
+        json!({ "sku": 4, "depot": "north" }),
+        json!({ "sku": 4, "depot": "south" }),
+    );
+    let row = json!({ "sku": 4, "depot": "north", "units": 1 });
+    let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
+    assert_advice(
+        &send_keyed(&mut topic, &south, &Json::Null),
+        "depot besides the join keys",
+    );
+    send_keyed(&mut topic, &north, &row);
+    assert_eq!(
+        send_keyed(&mut topic, &south, &Json::Null),
+        skipped(SkipReason::OtherKey)
+    );
+
+    for field in ["depot", "$key.depot"] {
+        let mut topic = stock(
+            &SourceSettings::default(),
+            &with_filter(field, json!("north")),
+        );
+        send_keyed(&mut topic, &north, &row);
+        assert_eq!(
+            send_keyed(&mut topic, &south, &Json::Null),
+            skipped(SkipReason::Filtered)
+        );
+        assert_eq!(send_keyed(&mut topic, &north, &Json::Null), deletion(4));
+    }
+}
+
+#[test]
+fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
+    let event = |op, before: Json, after: Json| json!({ "op": op, "before": before, "after": after, "source": {}, "ts_ms": 1 });
+    let row = |state: &str| json!({ "sku": 4, "units": 1, "state": state });
+    let flat = |state, field: &str, value: &str| {
+        let mut row = row(state);
+        row[field] = value.into();
+        row
+    };
+    for (value, expected) in [
+        (event("u", Json::Null, row("off")), deletion(4)),
+        (
+            event("u", row("off"), row("off")),
+            skipped(SkipReason::Filtered),
+        ),
+        (
+            event("c", Json::Null, row("off")),
+            skipped(SkipReason::Filtered),
+        ),
+        (event("d", row(""), Json::Null), deletion(4)),
+        (
+            event("d", row("off"), Json::Null),
+            skipped(SkipReason::Filtered),
+        ),
+        (flat("off", "__deleted", "false"), deletion(4)),
+        (flat("", "__deleted", "true"), deletion(4)),
+        (flat("on", "__op", "d"), deletion(4)),
+        (row("off"), skipped(SkipReason::Filtered)),
+    ] {
+        let mut topic = stock(
+            &SourceSettings::default(),
+            &with_filter("state", json!("on")),
+        );
+        assert_eq!(
+            send_keyed(&mut topic, &json!({ "sku": 4 }), &value),
+            expected,
+            "{value}"
+        );
+    }
+
+    // With another primary key, the update may be about another row of the table.
+    let mut topic = stock(
+        &SourceSettings::default(),
+        &with_filter("state", json!("on")),
+    );
+    let key = json!({ "shelf": 9 });
+    send_keyed(&mut topic, &key, &event("u", Json::Null, row("on")));
+    assert_eq!(
+        send_keyed(&mut topic, &key, &event("u", Json::Null, row("off"))),
+        skipped(SkipReason::Filtered)
+    );
+    assert!(topic.warnings()[0].contains("REPLICA IDENTITY FULL"));
+}
+
+#[test]
+fn plan_warns_of_fields_and_filters_that_no_record_has() {
+    let warn = |mapping: &ViewMapping, value: Json| {
+        let mut topic = stock(&SourceSettings::default(), mapping);
+        let sample = [Some(value.to_string().as_bytes()), None]
+            .map(|value| topic.explain(&keyed(b"1", value)));
+        topic.decoder.check(None, &sample, NOW).warnings.join("\n")
+    };
+    let whole_rows = ViewMapping {
+        missing: MissingHandling::Null,
+        ..ViewMapping::default()
+    };
+    assert!(
+        warn(&whole_rows, json!({ "sku": 1, "units": 2, "prize": 3 }))
+            .contains("has the field price")
+    );
+    assert!(
+        warn(&whole_rows, json!({ "sku": 1, "type": "login" }))
+            .contains("make all its features null")
+    );
+    let row = json!({ "sku": 1, "units": 2, "version": "2" });
+    assert!(warn(&with_filter("version", json!(3)), row.clone()).contains("takes none"));
+    assert_eq!(warn(&with_filter("version", json!(2)), row), "");
 }

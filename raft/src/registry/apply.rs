@@ -398,7 +398,8 @@ impl Registry {
                 view.expiry_watermark = *watermark;
                 view.retention_cut = std::time::Duration::ZERO;
                 descriptions.push(format!(
-                    "drop the rows of view {} with event times before {}",
+                    "drop the expired rows of view {}/{} with event times before {}",
+                    self.projects[&view.project],
                     view.label(),
                     format_time(*watermark)
                 ));

@@ -242,6 +242,9 @@ pub struct Feature {
     pub default_for_null: bool,
     /// Asks readers to stop using the feature.
     pub deprecated: bool,
+    /// Whether it is deprecated only because a prune or a rollback omitted it. A file that lists it ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_omitted: bool,
     pub description: String,
 }
 

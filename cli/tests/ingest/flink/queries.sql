@@ -21,4 +21,3 @@ WHERE place <= 3;
 CREATE VIEW regulars AS
 SELECT user_id AS id, COUNT(*) AS orders, MAX(at_ms) AS at_ms FROM orders GROUP BY user_id
 HAVING COUNT(*) >= 2 AND COUNT(*) FILTER (WHERE is_fraud) = 0;
-

@@ -368,9 +368,12 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
     _check_keys(table, schema)
     unknown = _unknown_columns(table, schema, options)
     if unknown:
+        advice = "Remove or rename the column, or name it as event_time"
+        if schema.version > 1 and "@" not in schema.name:
+            advice += f". The name means version {schema.version}; for another one, write {schema.name}@1"
         raise InvalidArgument(
             f"view {schema.name} has no feature {unknown[0]!r}; it has {', '.join(schema.features)}."
-            " Remove or rename the column, or name it as event_time",
+            f" {advice}",
             reason="UNKNOWN_FEATURE",
             argument=unknown[0],
         )

@@ -123,6 +123,7 @@ class ViewSchema:
     keys: dict[str, FeatureType]
     features: dict[str, FeatureType]
     combined: set[str]
+    version: int = 1
 
     @staticmethod
     def entity_of(view: str) -> str:
@@ -140,8 +141,9 @@ class ViewSchema:
         for item in list(features):
             former = item.get("renamed_from", [])
             features += [item | {"name": old} for old in ([former] if isinstance(former, str) else former)]
+        version = json.loads(view).get("version", 1)
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
-        return cls(name, types(json.loads(entity)["keys"]), types(features), combined)
+        return cls(name, types(json.loads(entity)["keys"]), types(features), combined, version)
 
 
 def wrong_type(argument: str, expected: object, found: str, advice: str = "") -> InvalidArgument:

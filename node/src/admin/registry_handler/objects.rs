@@ -118,7 +118,10 @@ impl ProjectContext<'_> {
             since: view.revisions,
             read_by: self.registry.readers(view.id),
         };
-        let summary = format!("{} features of {}", view.features.len(), definition.entity);
+        let mut summary = format!("{} features of {}", view.features.len(), definition.entity);
+        if let count @ 1.. = view.features.iter().filter(|it| it.deprecated).count() {
+            summary += &format!(", {count} deprecated");
+        }
         let summary = with_owner(summary, &view.settings.owner);
         Some(description.into_object(definition, summary))
     }

@@ -244,8 +244,10 @@ impl PlanDraft {
             description.clone(),
         );
         feature.description = description;
+        let was_requested = feature.deprecated && !feature.is_omitted;
         let deprecated =
-            self.resolve_setting(definition.deprecated.as_ref(), &feature.deprecated, false);
+            self.resolve_setting(definition.deprecated.as_ref(), &was_requested, false);
+        feature.is_omitted &= deprecated;
         self.deprecate(view, &mut feature, deprecated, label);
         view.features[index] = feature;
     }
@@ -319,6 +321,7 @@ impl PlanDraft {
             }
             let label = feature_label(object, &feature.name);
             if self.omitted_objects != OmittedObjects::Keep {
+                feature.is_omitted |= !feature.deprecated;
                 self.deprecate(view, &mut feature, true, label);
                 view.features[index] = feature;
             } else if !feature.deprecated {
@@ -350,6 +353,7 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
             .filter(|default| *default != Literal::Null),
         default_for_null: definition.default_for_null.unwrap_or_default(),
         deprecated: definition.deprecated.unwrap_or_default(),
+        is_omitted: false,
         description: definition.description.clone().unwrap_or_default(),
     }
 }

@@ -79,7 +79,7 @@ impl PlanDraft {
             .iter_mut()
             .filter(|it| !it.deprecated)
         {
-            feature.deprecated = true;
+            (feature.deprecated, feature.is_omitted) = (true, true);
             count += 1;
         }
         if count > 0 {

@@ -88,7 +88,25 @@ impl PlanDraft {
         let types = self.resolve_column_types(definition, &columns, &object);
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
-        let names = self.column_names(&columns).join(", ");
+        let mut version_counts = BTreeMap::<_, usize>::new();
+        for view in self
+            .registry
+            .views
+            .values()
+            .filter(|view| view.project == project)
+        {
+            *version_counts.entry(&view.name).or_default() += 1;
+        }
+        let references = self.registry.column_references(&columns).into_iter();
+        // If a view has several versions, the plan says which one the service reads.
+        let names = references.map(|mut column| {
+            column.view.version = column
+                .view
+                .version
+                .filter(|_| version_counts[&column.view.name] > 1);
+            column.to_string()
+        });
+        let names = Vec::from_iter(names).join(", ");
         self.add_change(project, DefinitionAction::Create, object)
             .to = Some(names);
         let references = definition.features.clone();

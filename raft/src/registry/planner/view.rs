@@ -81,7 +81,12 @@ impl PlanDraft {
         let after = default_versions(&self.registry);
         for (name, old) in default_versions(&self.original_registry) {
             if let Some(new) = after.get(&name).filter(|new| new.version != old.version) {
-                let read_by = self.original_registry.readers(old.id);
+                let read_by = self.registry.readers(old.id);
+                let effect = if read_by.is_empty() {
+                    ""
+                } else {
+                    ", so writes must name their version while the old one is read"
+                };
                 let change = self.add_change(
                     old.project,
                     DefinitionAction::Alter,
@@ -89,7 +94,7 @@ impl PlanDraft {
                 );
                 (change.field, change.read_by) =
                     ("without a version, the name means".to_owned(), read_by);
-                (change.from, change.to) = (Some(old.label()), Some(new.label()));
+                (change.from, change.to) = (Some(old.label()), Some(new.label() + effect));
             }
         }
     }

@@ -107,6 +107,20 @@ fn plan_says_that_a_name_comes_to_mean_another_version() {
     let changes = apply(&mut registry, &second).unwrap();
     assert_eq!(
         changes[1],
-        "alter view stock: without a version, the name means stock@1 → stock@2; read by old"
+        "alter view stock: without a version, the name means stock@1 → stock@2, so writes must name their version while the old one is read; read by old"
     );
+}
+
+#[test]
+fn file_that_is_applied_again_after_a_rollback_has_its_first_effect() {
+    let mut registry = registry_with(&["n"]);
+    let first = registry.revision.0;
+    let second =
+        file(&["price", "n"], &["new"]).replace("name: stock,", "name: stock, version: 2,");
+    let changes = apply(&mut registry, &second).unwrap();
+    assert_eq!(changes[1], "create service new (stock@2:price, stock@2:n)");
+    let before = columns(&registry, "new");
+    rollback(&mut registry, first);
+    apply(&mut registry, &second).unwrap();
+    assert_eq!(columns(&registry, "new"), before);
 }
