@@ -328,10 +328,12 @@ impl RecordDecoder {
             }
         })?;
         self.check_kafka_key(record, Some(&key))?;
-        if self.key_check() == KeyCheck::Different && described.lacks_previous_row() {
-            self.observations
-                .has_update_without_previous_row
-                .store(true, Ordering::Relaxed);
+        // The last update counts, so that the warning ends when the table is changed.
+        if self.key_check() == KeyCheck::Different
+            && (described.before.is_some() || described.lacks_previous_row())
+        {
+            let flag = &self.observations.has_update_without_previous_row;
+            flag.store(described.lacks_previous_row(), Ordering::Relaxed);
         }
         let cells = cells?;
         if matches!(
@@ -380,29 +382,44 @@ impl RecordDecoder {
     ) -> Result<IngestOutcome, RecordError> {
         let key = self.mapping.read_key(fields)?;
         // By default, a database logs only the primary key of a deleted row, which is the Kafka key.
-        // Debezium fills the other columns with null, or with zero if they cannot be null.
+        // Debezium fills the other columns with null, or with their default or zero if they cannot be null.
         let is_zero = |path| fields.find(path).is_some_and(debezium::is_zero);
-        if record.key.is_some() && self.mapping.keys.iter().any(|key| is_zero(&key.path)) {
-            let kafka_key = self.reader.read_key(record)?;
-            if self.mapping.find_join_keys(&kafka_key).ok().as_ref() != Some(&key) {
-                let message = "the deleted row has an empty join key that is not in the Kafka key, so the database has \
-                     probably left it out; set REPLICA IDENTITY FULL on the table";
-                return Err(invalid(message).into());
-            }
+        let may_be_filled = self.mapping.keys.iter().any(|key| is_zero(&key.path))
+            || event.is_some()
+                && self
+                    .observations
+                    .has_update_without_previous_row
+                    .load(Ordering::Relaxed);
+        let needs_kafka_key = may_be_filled || self.tombstones == TombstoneHandling::Delete;
+        let kafka_key = match self.reader.read_key(record) {
+            Err(error @ RecordError::SchemaNeeded(_)) if needs_kafka_key => return Err(error),
+            kafka_key => kafka_key.ok(),
+        };
+        let kafka_key = kafka_key.as_ref();
+        if kafka_key.is_some_and(|key| self.mapping.is_key_filtered(key)) {
+            return Err(SkipReason::Filtered.into());
         }
-        // The fields of `where` may be left out too. Only another value shows that the view lacks the row.
+        let is_in_kafka_key =
+            kafka_key.is_some_and(|it| self.mapping.find_join_keys(it).is_ok_and(|it| it == key));
+        if record.key.is_some() && !is_in_kafka_key && may_be_filled {
+            let message = "the join key of the deleted row is not in the Kafka key, and the database has probably left it out; \
+                 set REPLICA IDENTITY FULL on the table";
+            return Err(invalid(message).into());
+        }
+        // The fields of `where` may be filled in too. So they count only if other rows can have the join key.
+        let is_only_row = self.key_check() != KeyCheck::Different
+            && kafka_key.is_some_and(|it| {
+                self.mapping
+                    .read_key_of_tombstone(it)
+                    .is_ok_and(|it| it == key)
+            });
         let is_filtered = self.mapping.filters.iter().any(|filter| {
             let field = fields
                 .find(&filter.path)
                 .filter(|field| **field != FieldValue::Null);
             field.is_some_and(|field| !debezium::is_zero(field) && !filter.matches(field))
         });
-        if is_filtered
-            || self
-                .reader
-                .read_key(record)
-                .is_ok_and(|key| self.mapping.is_key_filtered(&key))
-        {
+        if is_filtered && !is_only_row {
             return Err(SkipReason::Filtered.into());
         }
         let event_time = self.read_deletion_time(record, fields, event, now)?;

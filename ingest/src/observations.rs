@@ -23,7 +23,7 @@ pub struct TopicObservations {
     pub has_change_events: AtomicBool,
     /// Whether a tombstone was skipped because the keys differ.
     pub has_skipped_tombstone: AtomicBool,
-    /// Whether an update may have left a row behind, because the keys differ.
+    /// Whether the last update may have left a row behind, because the keys differ.
     pub has_update_without_previous_row: AtomicBool,
     /// For each feature, whether a schema had its field.
     is_seen: Vec<AtomicBool>,

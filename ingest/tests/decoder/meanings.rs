@@ -457,10 +457,8 @@ fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
             skipped(SkipReason::Filtered),
         ),
         (event("d", row(""), Json::Null), deletion(4)),
-        (
-            event("d", row("off"), Json::Null),
-            skipped(SkipReason::Filtered),
-        ),
+        // The database may have put the default of the column there.
+        (event("d", row("off"), Json::Null), deletion(4)),
         (flat("off", "__deleted", "false"), deletion(4)),
         (flat("", "__deleted", "true"), deletion(4)),
         (flat("on", "__op", "d"), deletion(4)),
@@ -489,6 +487,13 @@ fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
         skipped(SkipReason::Filtered)
     );
     assert!(topic.warnings()[0].contains("REPLICA IDENTITY FULL"));
+    let delete =
+        |topic: &mut _, state| send_keyed(topic, &key, &event("d", row(state), Json::Null));
+    assert_advice(&delete(&mut topic, "on"), "REPLICA IDENTITY FULL");
+    send_keyed(&mut topic, &key, &event("u", row("on"), row("on")));
+    assert!(topic.warnings().is_empty());
+    assert_eq!(delete(&mut topic, "off"), skipped(SkipReason::Filtered));
+    assert_eq!(delete(&mut topic, "on"), deletion(4));
 }
 
 #[test]
