@@ -158,11 +158,15 @@ impl RegionScenario {
 
     const fn bug_injection(&self) -> BugInjection {
         match self.injected_bug {
-            Some(RegionInjectedBug::Replication(bug)) => BugInjection::with(bug),
-            // The validation of a restarted log is a second guard against a disk that lacks entries.
+            // The validation of a restarted log is a second guard against a disk that lacks entries, and
+            // would hide these three bugs.
+            Some(RegionInjectedBug::Replication(bug @ InjectedBug::AppliedBeforeCommit)) => {
+                BugInjection::with(InjectedBug::RestartedLogIsTrusted).and(bug)
+            }
             Some(
                 RegionInjectedBug::WipedDiskKeepsStoreId | RegionInjectedBug::SegmentsAreNotListed,
             ) => BugInjection::with(InjectedBug::RestartedLogIsTrusted),
+            Some(RegionInjectedBug::Replication(bug)) => BugInjection::with(bug),
             None => BugInjection::NONE,
         }
     }
