@@ -24,6 +24,7 @@ use std::{
 };
 use test_harness::{
     broker::{BrokerOptions, KafkaBroker},
+    process::command_without_settings,
     single_node::SingleNode,
     topic::UserTopic,
 };
@@ -70,40 +71,49 @@ struct RedisSink {
     output: BufReader<ChildStdout>,
 }
 
-/// Sends `key_count` records in each round. The steady load lasts for ten times `window`.
-pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    server_supervisor::build_atoll()?;
+/// Sends `key_count` records in each round. The steady load lasts for ten times `window`. The program
+/// `baseline` reads the rounds too.
+pub fn measure(
+    key_count: u64,
+    window: Duration,
+    baseline: Option<&Path>,
+) -> anyhow::Result<Vec<ResultRow>> {
+    let program = server_supervisor::build_atoll()?;
     let folder = tempfile::tempdir()?;
     let redis = RedisServer::start()?;
     println!("{}\n", redis.version);
     let broker = KafkaBroker::start_with("ingest", BrokerOptions::default())?;
     let topic = UserTopic::create(&broker, TOPIC, PARTITIONS as i32);
     let mut sink = RedisSink::start(folder.path(), &broker, &redis)?;
-    let node = SingleNode::start_with(|mut command| {
-        command.env(
-            "ATOLL_KAFKA__LAB__BROKERS",
-            json!([broker.address()]).to_string(),
-        );
-        command
-    });
-    node.apply(DEFINITIONS);
-
-    let (mut atoll, mut java) = (ConsumerCost::default(), ConsumerCost::default());
+    let programs = std::iter::once(program.as_path()).chain(baseline);
+    let mut nodes = Vec::from_iter(
+        programs.map(|program| (start_node(program, &broker), ConsumerCost::default())),
+    );
+    let mut java = ConsumerCost::default();
     for round in 0..=ROUNDS {
-        node.atoll(&["ingest", "pause", TOPIC]).expect_success();
+        for (node, _) in &nodes {
+            node.atoll(&["ingest", "pause", TOPIC]).expect_success();
+        }
         send(&topic, 0..key_count, round);
-        atoll.add(&[node.process_id()], || {
-            node.atoll(&["ingest", "resume", TOPIC]).expect_success();
-            wait_for_last_records(&node, key_count, round)
-        })?;
+        for (node, cost) in &mut nodes {
+            cost.add(&[node.process_id()], || {
+                node.atoll(&["ingest", "resume", TOPIC]).expect_success();
+                wait_for_last_records(node, key_count, round)
+            })?;
+        }
         java.add(&[sink.child.id(), redis.id()], || {
             sink.read(key_count, round)
         })?;
         // The first round creates the keys, and lets Java compile its code.
         if round == 0 {
-            (atoll, java) = Default::default();
+            java = ConsumerCost::default();
+            for (_, cost) in &mut nodes {
+                *cost = ConsumerCost::default();
+            }
         }
     }
+    let (node, atoll) = nodes.remove(0);
+    let baseline_cost = nodes.pop().map(|(_, cost)| cost);
     let started = Instant::now();
     send(&topic, 0..key_count, ROUNDS + 1);
     wait_for_last_records(&node, key_count, ROUNDS + 1)?;
@@ -115,7 +125,7 @@ pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow
     });
 
     let record_count = ROUNDS * key_count;
-    Ok(vec![
+    let mut rows = vec![
         java.to_row("Java consumer and Redis", record_count),
         atoll.to_row("Atoll", record_count).compared_with(
             "records per CPU second of Java and Redis",
@@ -124,10 +134,35 @@ pub fn measure(key_count: u64, window: Duration) -> anyhow::Result<Vec<ResultRow
         ResultRow::new("Atoll, while the producer sends").rate(rate_with_producer, "records/s"),
         ResultRow::new("Atoll at 5,000 records/s, from acknowledged to readable").latency(&delays?),
         ResultRow::new("meanwhile, a write and sync of 4 KiB without Atoll").latency(&syncs?),
-    ])
+    ];
+    rows.extend(baseline_cost.map(|cost| {
+        let row = cost.to_row("baseline", record_count);
+        row.compared_with(
+            "records per CPU second of this build",
+            ratio(atoll.cpu, cost.cpu),
+        )
+    }));
+    Ok(rows)
 }
 
-/// Sends one record of about 100 bytes for each key, and waits until the broker has them.
+fn start_node(program: &Path, broker: &KafkaBroker) -> SingleNode {
+    let node = SingleNode::start_with(|serve| {
+        let mut command = command_without_settings(program);
+        let settings = serve
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
+        command.args(serve.get_args()).envs(settings);
+        command.env(
+            "ATOLL_KAFKA__LAB__BROKERS",
+            json!([broker.address()]).to_string(),
+        );
+        command
+    });
+    node.apply(DEFINITIONS);
+    node
+}
+
+/// Sends one record of about 100 bytes for each key, with the Kafka key, and waits until the broker has them.
 fn send(topic: &UserTopic, keys: Range<u64>, round: u64) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let millis = now.unwrap_or_default().as_millis() as u64;
@@ -136,10 +171,10 @@ fn send(topic: &UserTopic, keys: Range<u64>, round: u64) {
             "id": id, "at": millis, "round": round, "clicks": (id + round) % 997,
             "spend": (id * 31 % 100_000) as f64 / 100.0, "segment": format!("segment-{}", id % 100),
         });
-        ((id % PARTITIONS) as i32, value)
+        ((id % PARTITIONS) as i32, id.to_string(), value)
     };
     for first in keys.clone().step_by(RECORDS_PER_SEND as usize) {
-        topic.send((first..keys.end.min(first + RECORDS_PER_SEND)).map(record));
+        topic.send_with_keys((first..keys.end.min(first + RECORDS_PER_SEND)).map(record));
     }
 }
 

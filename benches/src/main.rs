@@ -81,7 +81,7 @@ struct BenchmarkArguments {
     #[arg(long, value_enum)]
     transport: Option<TransportArgument>,
 
-    /// For `quick`, `report` and `load`: the `atoll` program of another build to compare with
+    /// For `quick`, `report`, `load` and `ingest`: the `atoll` program of another build to compare with
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
@@ -205,7 +205,7 @@ fn main() -> anyhow::Result<()> {
         result_rows.extend(load::measure(arguments.rows, baseline)?);
     }
     if arguments.benchmark == BenchmarkName::Ingest {
-        result_rows.extend(ingest::measure(arguments.rows, window)?);
+        result_rows.extend(ingest::measure(arguments.rows, window, baseline)?);
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())
