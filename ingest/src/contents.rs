@@ -170,6 +170,20 @@ impl ContentsReader {
         })
     }
 
+    /// The number of a key that [`Self::read_key`] would read as a text of digits. `None` says nothing.
+    #[must_use]
+    pub fn read_digits_of_key(&self, record: &SourceRecord<'_>) -> Option<i64> {
+        let is_text = matches!(self.key_format, KeyFormat::Auto | KeyFormat::String)
+            && self.key_schema.is_none()
+            && record.headers.is_empty();
+        let digits = record.key.filter(|key| is_text && !key.is_empty())?;
+        digits.iter().try_fold(0_i64, |number, digit| {
+            number
+                .checked_mul(10)?
+                .checked_add(char::from(*digit).to_digit(10)?.into())
+        })
+    }
+
     fn read_structured_key<'a>(
         &'a self,
         record: &SourceRecord<'a>,

@@ -254,6 +254,13 @@ impl RecordDecoder {
         if record.key.is_none() || self.key_check() == KeyCheck::Different {
             return Ok(());
         }
+        // Each record passes here, and most keys are the digits of an id.
+        if let (Some(number), Some(row_key)) = (self.reader.read_digits_of_key(record), row_key)
+            && self.mapping.is_key_of_number(row_key, number)
+        {
+            self.record_key_check(KeyCheck::Same);
+            return Ok(());
+        }
         let kafka_key = match self.reader.read_key(record) {
             Ok(key) => self.mapping.read_key_of_tombstone(&key).ok(),
             Err(error @ RecordError::SchemaNeeded(_))

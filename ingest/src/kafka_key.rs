@@ -5,7 +5,7 @@ use crate::{
     invalid,
     mapping::{CompiledMapping, MappedKey, RecordPath},
 };
-use proto::{key::EntityKey, reason::RequestError};
+use proto::{key::EntityKey, reason::RequestError, types::ScalarType};
 
 impl CompiledMapping {
     /// Whether all join keys are taken from the record's key.
@@ -25,6 +25,15 @@ impl CompiledMapping {
                 .is_some()
         };
         matches!(key, FieldValue::Record(_)) && self.keys.iter().all(is_named)
+    }
+
+    /// Whether the join keys are this one integer.
+    #[must_use]
+    pub fn is_key_of_number(&self, key: &EntityKey, number: i64) -> bool {
+        let mut expected = EntityKey::new();
+        matches!(&self.keys[..], [only] if only.ty == ScalarType::Int64)
+            && expected.push_number(number).is_ok()
+            && expected == *key
     }
 
     /// Finds the join keys in a Kafka key. A scalar one is the join key, if the entity has exactly one.

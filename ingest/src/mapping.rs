@@ -171,6 +171,7 @@ impl<'v, 'a> RecordFields<'v, 'a> {
     }
 
     /// Finds the field of a feature. Of the fields with its names, it is the one that is not null.
+    #[inline]
     pub fn find_feature(
         &self,
         feature: &MappedFeature,
