@@ -88,6 +88,16 @@ pub fn is_zero(value: &FieldValue<'_>) -> bool {
         )
 }
 
+/// Whether the deleted rows of an event's database may lack columns. Flink's events name no source, and
+/// have whole rows. The connectors of MySQL and MariaDB require whole rows, and SQL Server has no others.
+#[must_use]
+pub fn may_lack_columns(event: &FieldValue<'_>) -> bool {
+    event.field("source").is_some_and(|source| {
+        let connector = source.field("connector").and_then(FieldValue::as_text);
+        !matches!(connector, Some("mysql" | "mariadb" | "sqlserver"))
+    })
+}
+
 /// When the database committed the change.
 #[must_use]
 pub fn read_commit_time(event: &FieldValue<'_>) -> Option<EventTime> {

@@ -39,6 +39,9 @@ pub(crate) const PREVIOUS_ROW_WARNING: &str = "the Kafka key is not the join key
      stays in the view if its join key changes or it no longer matches from.where; set REPLICA IDENTITY FULL on the table, and do \
      not flatten its events";
 
+const FILLED_KEY_ERROR: &str = "the join key of the deleted row is not in the Kafka key, so it may be only the default of \
+     its column; set REPLICA IDENTITY FULL on the table, and update any row, which shows that it is set";
+
 /// Decodes the records of one source for one view.
 ///
 /// It is pure, except that it remembers what earlier records have shown about the topic. Clones are
@@ -72,6 +75,14 @@ impl DescribedRow<'_, '_> {
             Some(_) => self.before == Some(&FieldValue::Null),
             None => debezium::may_be_flat_update(self.row),
         }
+    }
+
+    /// Whether it is from a table whose deleted rows may have defaults in place of their values.
+    pub fn may_lack_columns(&self) -> bool {
+        self.event.map_or_else(
+            || debezium::is_flat_event(self.row),
+            debezium::may_lack_columns,
+        )
     }
 }
 
@@ -131,6 +142,23 @@ impl RecordDecoder {
     /// Adds what records have shown to another decoder of the same definitions.
     pub fn record_key_check(&self, check: KeyCheck) {
         self.observations.record_key_check(check);
+    }
+
+    /// Whether the change events so far have shown that their table logs all columns of a deleted row.
+    #[must_use]
+    pub fn has_whole_rows(&self) -> bool {
+        self.observations.deleted_keys.has_whole_rows()
+    }
+
+    /// Records that an earlier decoder of the view found [`Self::has_whole_rows`], unless this one knows better.
+    pub fn record_whole_rows(&self) {
+        if !self
+            .observations
+            .has_update_without_previous_row
+            .load(Ordering::Relaxed)
+        {
+            self.observations.deleted_keys.record_whole_row();
+        }
     }
 
     /// The features whose fields the schemas so far had: feature *i* is bit *i* % 64 of word *i* / 64.
@@ -293,7 +321,7 @@ impl RecordDecoder {
             key: record_key.as_ref(),
         };
         if described.is_deleted {
-            return self.apply_deletion(record, fields, described.event, now);
+            return self.apply_deletion(record, fields, &described, now);
         }
         // The row that an update replaced, if the view had taken it.
         let before = described
@@ -335,12 +363,8 @@ impl RecordDecoder {
             }
         })?;
         self.check_kafka_key(record, Some(&key))?;
-        // The last update counts, so that the warning ends when the table is changed.
-        if self.key_check() == KeyCheck::Different
-            && (described.before.is_some() || described.lacks_previous_row())
-        {
-            let flag = &self.observations.has_update_without_previous_row;
-            flag.store(described.lacks_previous_row(), Ordering::Relaxed);
+        if self.key_check() == KeyCheck::Different {
+            self.observe_table_row(record, &key, &described);
         }
         let cells = cells?;
         if matches!(
@@ -367,6 +391,31 @@ impl RecordDecoder {
         }))
     }
 
+    /// Records what a written row shows about its table, whose primary key is not the join key.
+    fn observe_table_row(
+        &self,
+        record: &SourceRecord<'_>,
+        key: &EntityKey,
+        described: &DescribedRow<'_, '_>,
+    ) {
+        let TopicObservations {
+            deleted_keys,
+            has_update_without_previous_row,
+            ..
+        } = &*self.observations;
+        if let Some(record_key) = record.key.filter(|_| described.may_lack_columns()) {
+            deleted_keys.record_write(record_key, key.as_bytes());
+        }
+        // The last update counts, so that the warning ends when the table is changed.
+        if described.lacks_previous_row() {
+            has_update_without_previous_row.store(true, Ordering::Relaxed);
+            deleted_keys.record_missing_row();
+        } else if described.before.is_some() {
+            has_update_without_previous_row.store(false, Ordering::Relaxed);
+            deleted_keys.record_whole_row();
+        }
+    }
+
     /// Whether a record updates a table's row without its previous values, and that row is the only one
     /// with its join keys that the view can take.
     fn is_update_of_own_row(
@@ -384,19 +433,13 @@ impl RecordDecoder {
         &self,
         record: &SourceRecord<'_>,
         fields: RecordFields<'_, '_>,
-        event: Option<&FieldValue<'_>>,
+        described: &DescribedRow<'_, '_>,
         now: EventTime,
     ) -> Result<IngestOutcome, RecordError> {
         let key = self.mapping.read_key(fields)?;
-        // By default, a database logs only the primary key of a deleted row, which is the Kafka key.
-        // Debezium fills the other columns with null, or with their default or zero if they cannot be null.
         let is_zero = |path| fields.find(path).is_some_and(debezium::is_zero);
-        let may_be_filled = self.mapping.keys.iter().any(|key| is_zero(&key.path))
-            || event.is_some()
-                && self
-                    .observations
-                    .has_update_without_previous_row
-                    .load(Ordering::Relaxed);
+        let has_zero = self.mapping.keys.iter().any(|key| is_zero(&key.path));
+        let may_be_filled = has_zero || described.may_lack_columns();
         let needs_kafka_key = may_be_filled || self.tombstones == TombstoneHandling::Delete;
         let kafka_key = match self.reader.read_key(record) {
             Err(error @ RecordError::SchemaNeeded(_)) if needs_kafka_key => return Err(error),
@@ -408,29 +451,51 @@ impl RecordDecoder {
         }
         let is_in_kafka_key =
             kafka_key.is_some_and(|it| self.mapping.find_join_keys(it).is_ok_and(|it| it == key));
-        if record.key.is_some() && !is_in_kafka_key && may_be_filled {
-            let message = "the join key of the deleted row is not in the Kafka key, and the database has probably left it out; \
-                 set REPLICA IDENTITY FULL on the table";
-            return Err(invalid(message).into());
-        }
-        // The fields of `where` may be filled in too. So they count only if other rows can have the join key.
         let is_only_row = self.key_check() != KeyCheck::Different
             && kafka_key.is_some_and(|it| {
                 self.mapping
                     .read_key_of_tombstone(it)
                     .is_ok_and(|it| it == key)
             });
-        let is_filtered = self.mapping.filters.iter().any(|filter| {
+        if let Some(record_key) = record.key
+            && may_be_filled
+            && !is_in_kafka_key
+            && !(is_only_row && self.key_check() == KeyCheck::Same)
+            && !self
+                .observations
+                .deleted_keys
+                .was_written(record_key, key.as_bytes())
+            && (has_zero || !self.differs_from_default(&key))
+        {
+            return Err(invalid(FILLED_KEY_ERROR).into());
+        }
+        // The fields of `where` may be filled in too. So they count only if other rows can have the join key.
+        if !is_only_row && self.is_deleted_row_filtered(fields) {
+            return Err(SkipReason::Filtered.into());
+        }
+        let event_time = self.read_deletion_time(record, fields, described.event, now)?;
+        Ok(IngestOutcome::Delete { key, event_time })
+    }
+
+    fn differs_from_default(&self, deleted_key: &EntityKey) -> bool {
+        // Keys of several columns can differ in one that the primary key has, although another is filled in.
+        match self.mapping.keys.len() {
+            1 => self
+                .observations
+                .deleted_keys
+                .differs_from_default(deleted_key.as_bytes()),
+            _ => self.has_whole_rows(),
+        }
+    }
+
+    /// Whether a field of a deleted row contradicts `from.where`. Null and zero may stand for any value.
+    fn is_deleted_row_filtered(&self, fields: RecordFields<'_, '_>) -> bool {
+        self.mapping.filters.iter().any(|filter| {
             let field = fields
                 .find(&filter.path)
                 .filter(|field| **field != FieldValue::Null);
             field.is_some_and(|field| !debezium::is_zero(field) && !filter.matches(field))
-        });
-        if is_filtered && !is_only_row {
-            return Err(SkipReason::Filtered.into());
-        }
-        let event_time = self.read_deletion_time(record, fields, event, now)?;
-        Ok(IngestOutcome::Delete { key, event_time })
+        })
     }
 
     /// Finds the row in a record's value.

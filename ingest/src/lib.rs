@@ -23,6 +23,7 @@ mod framing;
 mod hopsworks;
 
 mod decoder;
+mod deleted_keys;
 mod explanation;
 mod kafka_key;
 mod mapping;

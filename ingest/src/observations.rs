@@ -1,7 +1,10 @@
 //! What the records of a topic have shown so far, which no single record says: whether the Kafka key is
 //! the view's join key, and which fields their schemas have lost.
 
-use crate::mapping::{CompiledMapping, MappedFeature, RecordFields, RecordPath};
+use crate::{
+    deleted_keys::DeletedKeys,
+    mapping::{CompiledMapping, MappedFeature, RecordFields, RecordPath},
+};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 
 /// Whether the Kafka key of a topic's records is the join key of a view. Only then does a tombstone name
@@ -25,6 +28,7 @@ pub struct TopicObservations {
     pub has_skipped_tombstone: AtomicBool,
     /// Whether the last update may have left a row behind, because the keys differ.
     pub has_update_without_previous_row: AtomicBool,
+    pub deleted_keys: DeletedKeys,
     /// For each feature, whether a schema had its field.
     is_seen: Vec<AtomicBool>,
     /// For each feature, whether the last schema lacked its field.
@@ -41,6 +45,7 @@ impl TopicObservations {
             has_change_events: AtomicBool::default(),
             has_skipped_tombstone: AtomicBool::default(),
             has_update_without_previous_row: AtomicBool::default(),
+            deleted_keys: DeletedKeys::default(),
             is_seen: features.clone().map(|_| AtomicBool::default()).collect(),
             is_missing: features.map(|_| AtomicBool::default()).collect(),
             has_all_fields: AtomicBool::default(),

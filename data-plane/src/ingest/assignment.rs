@@ -226,6 +226,7 @@ mod tests {
         SourceCheckpoint {
             key_checks: Default::default(),
             seen_features: Default::default(),
+            whole_rows: Default::default(),
             topic: topic(topic_id),
             next_offset: 70,
             replay: 0,

@@ -105,7 +105,18 @@ impl SourceDecoder {
             .collect()
     }
 
-    /// The same for one view.
+    /// See [`SourceCheckpoint::whole_rows`].
+    #[must_use]
+    pub fn whole_rows(&self) -> BTreeSet<ViewId> {
+        self.views
+            .read()
+            .iter()
+            .filter(|view| view.decoder.has_whole_rows())
+            .map(|view| view.view)
+            .collect()
+    }
+
+    /// What the records so far have shown about their Kafka keys, for one view.
     #[must_use]
     pub fn key_check(&self, view: ViewId) -> KeyCheck {
         let views = self.views.read();
@@ -129,6 +140,9 @@ impl SourceDecoder {
         for view in self.views.read().iter() {
             if let Some(words) = checkpoint.seen_features.get(&view.view) {
                 view.decoder.record_seen_features(words);
+            }
+            if checkpoint.whole_rows.contains(&view.view) {
+                view.decoder.record_whole_rows();
             }
             match checkpoint.key_checks.get(&view.key_check_id) {
                 Some(true) => view.decoder.record_key_check(KeyCheck::Same),

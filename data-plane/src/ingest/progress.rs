@@ -12,7 +12,10 @@ use proto::{
 };
 use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// A transaction that is open for this long is reported. It is the default timeout of Kafka's producers.
 const LONG_TRANSACTION_MILLIS: u64 = 60_000;
@@ -90,6 +93,8 @@ struct SourceObservations {
     key_checks: BTreeMap<String, bool>,
     /// See [`SourceCheckpoint::seen_features`].
     seen_features: BTreeMap<ViewId, Vec<u64>>,
+    /// See [`SourceCheckpoint::whole_rows`].
+    whole_rows: BTreeSet<ViewId>,
 }
 
 /// The last record that a node sent to the dead-letter topic.
@@ -296,6 +301,7 @@ impl SourceProgress {
         observations.warnings = decoder.warnings();
         observations.key_checks = decoder.key_checks();
         observations.seen_features = decoder.seen_features();
+        observations.whole_rows = decoder.whole_rows();
     }
 
     /// Records why a partition makes no progress. Returns whether that is news.
@@ -426,6 +432,7 @@ impl SourceProgress {
                     known_partitions: progress.known_partitions,
                     key_checks: observations.key_checks.clone(),
                     seen_features: observations.seen_features.clone(),
+                    whole_rows: observations.whole_rows.clone(),
                 },
             })
         });

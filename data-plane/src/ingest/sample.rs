@@ -107,6 +107,7 @@ mod tests {
         let checkpoint = |next_offset| SourceCheckpoint {
             key_checks: Default::default(),
             seen_features: Default::default(),
+            whole_rows: Default::default(),
             topic: identity.clone(),
             next_offset,
             replay: 0,

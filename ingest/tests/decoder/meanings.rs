@@ -489,7 +489,12 @@ fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
     assert!(topic.warnings()[0].contains("REPLICA IDENTITY FULL"));
     let delete =
         |topic: &mut _, state| send_keyed(topic, &key, &event("d", row(state), Json::Null));
-    assert_advice(&delete(&mut topic, "on"), "REPLICA IDENTITY FULL");
+    let of_older_row = send_keyed(
+        &mut topic,
+        &json!({ "shelf": 8 }),
+        &event("d", json!({ "sku": 7, "state": "on" }), Json::Null),
+    );
+    assert_advice(&of_older_row, "REPLICA IDENTITY FULL");
     send_keyed(&mut topic, &key, &event("u", row("on"), row("on")));
     assert!(topic.warnings().is_empty());
     assert_eq!(delete(&mut topic, "off"), skipped(SkipReason::Filtered));
@@ -519,4 +524,56 @@ fn plan_warns_of_fields_and_filters_that_no_record_has() {
     let row = json!({ "sku": 1, "units": 2, "version": "2" });
     assert!(warn(&with_filter("version", json!(3)), row.clone()).contains("takes none"));
     assert_eq!(warn(&with_filter("version", json!(2)), row), "");
+}
+
+/// The table `shelves` has the primary key `id`, and the column `sku not null default 7`.
+#[test]
+fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
+    let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
+    let after = |names: &[&str]| {
+        let fields = view("sku", &[("units", "int64")]);
+        let mut topic = RecordedTopic::new(
+            &recording,
+            &SourceSettings::default(),
+            fields,
+            &ViewMapping::default(),
+        );
+        names.iter().for_each(|name| drop(topic.result(name)));
+        topic
+    };
+    let assert_refused = |result: Json| assert_advice(&result, "REPLICA IDENTITY FULL");
+
+    // Shelf 1 really has the sku 7, which these events name too.
+    let mut topic = after(&["shelf 1", "shelf 2", "shelf 3", "shelf 4"]);
+    assert_refused(topic.result("shelf 2 deleted"));
+    assert_refused(topic.result("shelf 3 deleted"));
+    assert_eq!(
+        topic.result("shelf 4 deleted with full identity")["delete"]["sku"],
+        40
+    );
+    // A replay after the table was changed.
+    topic.result("shelf 1 updated with full identity");
+    assert_refused(topic.result("shelf 2 deleted"));
+
+    // The rows were written before this reader started.
+    let last = "shelf 5 deleted with full identity";
+    assert_refused(after(&[]).result(last));
+    assert_refused(after(&["shelf 1 updated with full identity", "shelf 1 updated"]).result(last));
+    assert_eq!(
+        after(&["shelf 1 updated with full identity"]).result(last)["delete"]["sku"],
+        50
+    );
+    assert_eq!(
+        after(&["shelf 4 deleted with full identity"]).result(last)["delete"]["sku"],
+        50
+    );
+
+    let mut restarted = after(&[]);
+    assert!(
+        after(&["shelf 1 updated with full identity"])
+            .decoder
+            .has_whole_rows()
+    );
+    restarted.decoder.record_whole_rows();
+    assert_eq!(restarted.result(last)["delete"]["sku"], 50);
 }

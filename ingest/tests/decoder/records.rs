@@ -144,7 +144,7 @@ fn read_items(recording: &Recording, format: &str) -> Vec<(String, Json)> {
     let mut topic = RecordedTopic::new(recording, &SourceSettings::default(), items, &mapping);
     let records = recording.records.iter();
     let results = records
-        .filter(|record| record.format == format)
+        .filter(|record| record.format == format && !record.name.starts_with("shelf"))
         .map(|record| {
             let mut result = topic.explain(record).result;
             for change in ["write", "delete"] {

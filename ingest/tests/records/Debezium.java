@@ -43,7 +43,9 @@ public class Debezium {
             + " alter codes set storage external, alter embedding set storage external,"
             + " alter weights set storage external, alter document set storage external,"
             + " alter picture set storage external, alter note set storage external"),
-        new Step(insert(1)));
+        new Step(insert(1)),
+        new Step("drop table if exists shelves"),
+        new Step("create table shelves (id bigint primary key, sku bigint not null default 7, units int)"));
 
     static final List<Step> STEPS = List.of(
         new Step("", "snapshot"),
@@ -60,7 +62,16 @@ public class Debezium {
         new Step("update items set price = 56.78 where id = 1", "update with full identity"),
         new Step("update items set embedding = null where id = 1", "update to null with full identity"),
         new Step("delete from items where id = 1", "delete with full identity", "tombstone with full identity"),
-        new Step("truncate items", "truncate"));
+        new Step("truncate items", "truncate"),
+        new Step("insert into shelves values (1, 7, 70), (2, 20, 200), (3, 30, 300), (4, 40, 400), (5, 50, 500)",
+            "shelf 1", "shelf 2", "shelf 3", "shelf 4", "shelf 5"),
+        new Step("delete from shelves where id = 2", "shelf 2 deleted", "shelf 2 tombstone"),
+        new Step("delete from shelves where id = 3", "shelf 3 deleted", "shelf 3 tombstone"),
+        new Step("update shelves set units = 71 where id = 1", "shelf 1 updated"),
+        new Step("alter table shelves replica identity full"),
+        new Step("delete from shelves where id = 4", "shelf 4 deleted with full identity", "shelf 4 tombstone"),
+        new Step("update shelves set units = 72 where id = 1", "shelf 1 updated with full identity"),
+        new Step("delete from shelves where id = 5", "shelf 5 deleted with full identity", "shelf 5 tombstone"));
 
     static String insert(int id) {
         return "insert into items values (" + id + ", 'blue mug', 12.30, 0.1, 0.25, 0.1, true, -3,"
@@ -114,7 +125,7 @@ public class Debezium {
             Map.entry("topic.prefix", "shop"),
             Map.entry("plugin.name", "pgoutput"),
             Map.entry("skipped.operations", "none"),
-            Map.entry("table.include.list", "public.items")).forEach(settings::setProperty);
+            Map.entry("table.include.list", "public.items,public.shelves")).forEach(settings::setProperty);
         return settings;
     }
 
@@ -141,6 +152,9 @@ public class Debezium {
             // The schema in each record is long, and the header is always the same.
             boolean isRare = entry.getKey().contains(" ");
             if (isRare && !name.equals("insert") && !name.equals("update that leaves out long columns")) {
+                continue;
+            }
+            if (name.startsWith("shelf") && !entry.getKey().equals("json")) {
                 continue;
             }
             Converter converter = entry.getValue();

@@ -6,7 +6,7 @@
 
 use proto::id::{Epoch, Incarnation, SourceId, SourcePartition, ViewId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a region knows about a source.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -70,6 +70,9 @@ pub struct SourceCheckpoint {
     /// leaves the schema is therefore noticed after a restart too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub seen_features: BTreeMap<ViewId, Vec<u64>>,
+    /// The views whose change events have shown that their table logs all columns of a deleted row.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub whole_rows: BTreeSet<ViewId>,
 }
 
 /// Identifies a topic. If a topic is deleted and created again, it has another id, and its offsets

@@ -59,6 +59,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
         checkpoint: SourceCheckpoint {
             key_checks: Default::default(),
             seen_features: Default::default(),
+            whole_rows: Default::default(),
             topic: TopicIdentity::default(),
             next_offset,
             replay: 0,
