@@ -68,6 +68,8 @@ pub enum InjectedBug {
     CollectedCountsAsLost,
     /// A row that differs counts as lost although an update may be in transit.
     InTransitCountsAsLost,
+    /// The reader of a topic writes a deletion without waiting for the row that follows it.
+    DeletionNotDelayed,
 }
 
 /// The injected bugs, if any.

@@ -177,6 +177,7 @@ enum LinkBugArgument {
     CloseBeforeCommit,
     StalenessFromWallClock,
     EchoOfAnotherProcessRun,
+    DeletionNotDelayed,
 }
 
 impl LinkBugArgument {
@@ -188,6 +189,7 @@ impl LinkBugArgument {
             Self::CloseBeforeCommit => InjectedBug::ClosedTimestampCountsBeforeCommit,
             Self::StalenessFromWallClock => InjectedBug::StalenessFromWallClock,
             Self::EchoOfAnotherProcessRun => InjectedBug::EchoOfAnotherProcessRun,
+            Self::DeletionNotDelayed => InjectedBug::DeletionNotDelayed,
         }
     }
 }

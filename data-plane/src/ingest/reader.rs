@@ -27,6 +27,7 @@ use proto::{
     time::EventTime,
 };
 use raft::{group::BlockingExecutor, registry::Catalog};
+use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, watch},
@@ -65,6 +66,7 @@ pub struct ReaderEnvironment {
     pub executor: BlockingExecutor,
     /// Has a permit for each KiB of records that may be in progress.
     pub in_flight_kib: Semaphore,
+    pub injected_bug: BugInjection,
 }
 
 /// Reads one partition.
@@ -221,7 +223,15 @@ impl PartitionReader {
         let rows = rows.filter(|row| row.change.cells().is_some());
         PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
-            deletions: position.delayed.exchange(&records, &mut decoded, now()),
+            deletions: if self
+                .environment
+                .injected_bug
+                .has(InjectedBug::DeletionNotDelayed)
+            {
+                DeletionExchange::default()
+            } else {
+                position.delayed.exchange(&records, &mut decoded, now())
+            },
             unserved: UnservedRows::default(),
             offset,
             decoded,

@@ -94,6 +94,7 @@ fn start_node(
 ) -> SourceProgressTable {
     let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
     let environment = ReaderEnvironment {
+        injected_bug: Default::default(),
         writer: Arc::new(SimulatedWriter {
             region: Arc::clone(region),
             node,

@@ -422,6 +422,7 @@ impl GatewayStartup<'_> {
         background: &mut BackgroundTasks,
     ) {
         let environment = ReaderEnvironment {
+            injected_bug: self.components.injected_bug,
             writer: Arc::new(self.new_regional_write_router(runtime)),
             admission: Arc::clone(gateway.admission()),
             catalogs: operator.global.catalogs(),
