@@ -184,6 +184,18 @@ pub fn confirm_cluster_name(name: &str, warning: &str) -> anyhow::Result<String>
     }
 }
 
+/// Prints a paragraph. On a terminal, its lines break between words and fit 80 columns.
+pub fn print_paragraph(text: &str) {
+    if io::IsTerminal::is_terminal(&io::stdout()) {
+        anstream::println!(
+            "{}",
+            textwrap::fill(text, textwrap::Options::new(80).break_words(false))
+        );
+    } else {
+        anstream::println!("{text}");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -38,7 +38,8 @@ pub struct DemoArguments {
     pub duration: Option<Duration>,
 
     /// gRPC port of the first region's gateway; HTTP uses the next port, and each further region
-    /// starts 10 ports higher
+    /// starts 10 ports higher. The nodes of the first region take ports from PORT + 100 on, and those
+    /// of each further region 100 higher
     #[arg(long, default_value_t = 6570, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub port: u16,
 
@@ -91,7 +92,10 @@ pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
     for outage in &options.outages {
         outage.check(&layout).map_err(UsageError)?;
     }
-    println!("Atoll demo: {}, in this process.", layout.describe());
+    crate::output::print_paragraph(&format!(
+        "Atoll demo: {}, in this process.",
+        layout.describe()
+    ));
     let regions = layout.regions();
     let history_task =
         spawn_blocking(move || anyhow::Ok(history::compute(data::lines()?, now_micros(), regions)));

@@ -18,6 +18,7 @@ use super::{
     shop_views::ShopViews,
     verification,
 };
+use crate::output::print_paragraph;
 use anstream::println;
 use anyhow::Context as _;
 use client::{
@@ -180,23 +181,23 @@ async fn load_history(
         .iter()
         .flat_map(|share| share.shop.customers().keys());
     let customers: Vec<i64> = customers.copied().collect();
-    println!(
+    print_paragraph(&format!(
         "Computed features of {} customers and {} items from {} real transaction lines of an online shop, which start on {} and are shifted to end now.",
         customers.len(),
         items.len(),
         initial.lines,
         initial.first_day,
-    );
+    ));
     if region_clients.len() > 1 {
-        println!("{}", display::customers_per_region(shares));
+        print_paragraph(&display::customers_per_region(shares));
     }
     let started = Instant::now();
     let (rows, articles) = history::load(region_clients, shares, views).await?;
     let elapsed = duration::format(started.elapsed());
-    println!(
+    print_paragraph(&format!(
         "Loaded {rows} rows, among them {} articles with 58 features each, in {elapsed}.",
         articles.len(),
-    );
+    ));
     if let Some(elapsed) = verification::wait_until_replicated(region_clients, Instant::now())
         .await
         .filter(|_| region_clients.len() > 1)
@@ -226,12 +227,12 @@ async fn print_example_lookup(
         .lookup(request, COMMAND_DEADLINE)
         .await;
     let response = response.context("look up")?;
-    println!(
+    print_paragraph(&format!(
         "One lookup of {ITEM_SERVICE} in project {PROJECT}: {} features of 1 customer and {} items in {}.",
         response.columns.len(),
         response.row_count,
         duration::format(started.elapsed()),
-    );
+    ));
     Ok(())
 }
 
