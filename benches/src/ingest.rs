@@ -101,9 +101,7 @@ pub fn measure(
                 wait_for_last_records(node, key_count, round)
             })?;
         }
-        java.add(&[sink.child.id(), redis.id()], || {
-            sink.read(key_count, round)
-        })?;
+        java.add(&[sink.child.id(), redis.id()], || sink.read(key_count, round))?;
         // The first round creates the keys, and lets Java compile its code.
         if round == 0 {
             java = ConsumerCost::default();
@@ -127,20 +125,16 @@ pub fn measure(
     let record_count = ROUNDS * key_count;
     let mut rows = vec![
         java.to_row("Java consumer and Redis", record_count),
-        atoll.to_row("Atoll", record_count).compared_with(
-            "records per CPU second of Java and Redis",
-            ratio(java.cpu, atoll.cpu),
-        ),
+        atoll
+            .to_row("Atoll", record_count)
+            .compared_with("records per CPU second of Java and Redis", ratio(java.cpu, atoll.cpu)),
         ResultRow::new("Atoll, while the producer sends").rate(rate_with_producer, "records/s"),
         ResultRow::new("Atoll at 5,000 records/s, from acknowledged to readable").latency(&delays?),
         ResultRow::new("meanwhile, a write and sync of 4 KiB without Atoll").latency(&syncs?),
     ];
     rows.extend(baseline_cost.map(|cost| {
         let row = cost.to_row("baseline", record_count);
-        row.compared_with(
-            "records per CPU second of this build",
-            ratio(atoll.cpu, cost.cpu),
-        )
+        row.compared_with("records per CPU second of this build", ratio(atoll.cpu, cost.cpu))
     }));
     Ok(rows)
 }
@@ -148,14 +142,9 @@ pub fn measure(
 fn start_node(program: &Path, broker: &KafkaBroker) -> SingleNode {
     let node = SingleNode::start_with(|serve| {
         let mut command = command_without_settings(program);
-        let settings = serve
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?)));
+        let settings = serve.get_envs().filter_map(|(name, value)| Some((name, value?)));
         command.args(serve.get_args()).envs(settings);
-        command.env(
-            "ATOLL_KAFKA__LAB__BROKERS",
-            json!([broker.address()]).to_string(),
-        );
+        command.env("ATOLL_KAFKA__LAB__BROKERS", json!([broker.address()]).to_string());
         command
     });
     node.apply(DEFINITIONS);
@@ -180,12 +169,7 @@ fn send(topic: &UserTopic, keys: Range<u64>, round: u64) {
 
 /// Waits until the last record of each partition can be read.
 fn wait_for_last_records(node: &SingleNode, key_count: u64, round: u64) -> anyhow::Result<()> {
-    wait_until_readable(
-        node,
-        key_count - PARTITIONS..key_count,
-        round,
-        Duration::from_millis(20),
-    )
+    wait_until_readable(node, key_count - PARTITIONS..key_count, round, Duration::from_millis(20))
 }
 
 fn wait_until_readable(
@@ -197,10 +181,7 @@ fn wait_until_readable(
     let (ids, started): (Vec<u64>, _) = (keys.collect(), Instant::now());
     let is_written = |row: &Json| row["round"][0] == round;
     while !node.rows(TOPIC, &ids).iter().all(is_written) {
-        ensure!(
-            started.elapsed() < TIMEOUT,
-            "the records of round {round} did not arrive"
-        );
+        ensure!(started.elapsed() < TIMEOUT, "the records of round {round} did not arrive");
         thread::sleep(interval);
     }
     Ok(())
@@ -282,10 +263,7 @@ impl ConsumerCost {
 
     fn to_row(&self, name: &str, record_count: u64) -> ResultRow {
         ResultRow::new(name)
-            .rate(
-                record_count as f64 / self.elapsed.as_secs_f64(),
-                "records/s",
-            )
+            .rate(record_count as f64 / self.elapsed.as_secs_f64(), "records/s")
             .cpu(average(self.cpu, record_count))
     }
 }
@@ -305,18 +283,11 @@ impl RedisSink {
             .arg(format!("-DoutputDirectory={}", folder.display()))
             .status()
             .context("start mvn; install Maven")?;
-        ensure!(
-            download.success(),
-            "Maven did not download the libraries of the Java consumer"
-        );
+        ensure!(download.success(), "Maven did not download the libraries of the Java consumer");
         let mut child = Command::new("java")
             .args(["-Xmx1g", "-XX:+UseSerialGC", "-cp"])
             .arg(folder.join("*"))
-            .args([
-                &format!("{SOURCES}/RedisSink.java"),
-                &broker.address(),
-                TOPIC,
-            ])
+            .args([&format!("{SOURCES}/RedisSink.java"), &broker.address(), TOPIC])
             .args([PARTITIONS.to_string(), redis.port().to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -328,17 +299,11 @@ impl RedisSink {
 
     /// Lets the consumer read one record for each key.
     fn read(&mut self, key_count: u64, round: u64) -> anyhow::Result<()> {
-        writeln!(
-            self.child.stdin.as_mut().expect("it is piped"),
-            "{key_count}"
-        )?;
+        writeln!(self.child.stdin.as_mut().expect("it is piped"), "{key_count}")?;
         let mut result = String::new();
         self.output.read_line(&mut result)?;
         let expected = format!("{key_count} keys, round {round}");
-        ensure!(
-            result.trim() == expected,
-            "Redis has {result:?} instead of {expected}"
-        );
+        ensure!(result.trim() == expected, "Redis has {result:?} instead of {expected}");
         Ok(())
     }
 }

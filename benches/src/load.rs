@@ -36,13 +36,8 @@ views:
 ";
 
 /// The features by type. With the join key and the event time, these are 20 columns.
-const FEATURES: [(&str, usize); 5] = [
-    ("int64", 6),
-    ("float64", 8),
-    ("string", 2),
-    ("bool", 1),
-    ("timestamp", 1),
-];
+const FEATURES: [(&str, usize); 5] =
+    [("int64", 6), ("float64", 8), ("string", 2), ("bool", 1), ("timestamp", 1)];
 
 /// The CPU time and the memory of loads, summed over the rounds.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,10 +60,7 @@ pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultR
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("rows.parquet");
     write_file(&file, rows)?;
-    let builds = [
-        ("this build", Some(atoll.as_path())),
-        ("baseline", baseline),
-    ];
+    let builds = [("this build", Some(atoll.as_path())), ("baseline", baseline)];
     let mut costs = [LoadCost::default(); 2];
     // The builds take turns, so that other load on the machine affects both.
     for _ in 0..ROUNDS {
@@ -100,10 +92,9 @@ pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultR
             let line = ResultRow::new(format!("  CPU of the {process}"));
             result_rows.push(line.cpu(average(cpu, all_rows)));
         }
-        for (moment, bytes) in [
-            ("before", cost.empty_node_bytes),
-            ("after", cost.loaded_node_bytes),
-        ] {
+        for (moment, bytes) in
+            [("before", cost.empty_node_bytes), ("after", cost.loaded_node_bytes)]
+        {
             let line = ResultRow::new(format!("  memory of the node {moment}"));
             result_rows.push(line.rate(bytes as f64 / 1e6 / f64::from(ROUNDS), "MB"));
         }
@@ -117,10 +108,7 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
     let definitions = folder.path().join("definitions.yaml");
     let features =
         feature_names().map(|(name, ty)| format!("      - {{ name: {name}, type: {ty} }}\n"));
-    fs::write(
-        &definitions,
-        format!("{DEFINITIONS}{}", features.collect::<String>()),
-    )?;
+    fs::write(&definitions, format!("{DEFINITIONS}{}", features.collect::<String>()))?;
     let mut node = ServerProcess::single_node(program, &folder.path().join("data"))?;
     let gateway = node.address().to_string();
     let run = |arguments: &[&str], path: &Path| -> anyhow::Result<Output> {
@@ -130,31 +118,13 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
         command.output().context("start atoll")
     };
     let applied = run(&["apply", "--yes"], &definitions)?;
-    ensure!(
-        applied.status.success(),
-        "{}",
-        String::from_utf8_lossy(&applied.stderr)
-    );
-    let process = *machine::read_children(node.id())?
-        .first()
-        .context("the node ended")?;
+    ensure!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+    let process = *machine::read_children(node.id())?.first().context("the node ended")?;
     let empty_node_bytes = machine::read_process_memory(process)?;
     let before = (machine::finished_children_cpu()?, node.read_cpu()?);
-    let load = [
-        "-q",
-        "load",
-        "--project",
-        "bench",
-        "--view",
-        "wide",
-        "--file",
-    ];
+    let load = ["-q", "load", "--project", "bench", "--view", "wide", "--file"];
     let output = run(&load, file)?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(LoadCost {
         client: machine::finished_children_cpu()?.saturating_sub(before.0),
         node: node.read_cpu()?.saturating_sub(before.1),
@@ -191,29 +161,22 @@ fn build_chunk(rows: Range<u64>, now: i64) -> anyhow::Result<RecordBatch> {
     let event_times = TimestampMicrosecondArray::from_iter_values(event_times);
     let mut columns: Vec<(String, ArrayRef)> = vec![
         ("user_id".to_owned(), Arc::new(ids)),
-        (
-            "event_time".to_owned(),
-            Arc::new(event_times.with_timezone("UTC")),
-        ),
+        ("event_time".to_owned(), Arc::new(event_times.with_timezone("UTC"))),
     ];
     for (seed, (name, ty)) in feature_names().enumerate() {
         let numbers = rows.clone().map(|row| random(row, seed));
         let column: ArrayRef = match ty {
             "int64" => Arc::new(Int64Array::from_iter_values(numbers.map(u64::cast_signed))),
-            "float64" => Arc::new(Float64Array::from_iter_values(
-                numbers.map(|n| n as f64 / 7.0),
-            )),
+            "float64" => Arc::new(Float64Array::from_iter_values(numbers.map(|n| n as f64 / 7.0))),
             "string" => Arc::new(StringArray::from_iter_values(
                 numbers.map(|number| format!("segment-{}", number % 10_000)),
             )),
             "bool" => Arc::new(
-                numbers
-                    .map(|number| Some(number.is_multiple_of(2)))
-                    .collect::<BooleanArray>(),
+                numbers.map(|number| Some(number.is_multiple_of(2))).collect::<BooleanArray>(),
             ),
-            _ => Arc::new(TimestampMicrosecondArray::from_iter_values(
-                numbers.map(u64::cast_signed),
-            )),
+            _ => {
+                Arc::new(TimestampMicrosecondArray::from_iter_values(numbers.map(u64::cast_signed)))
+            }
         };
         columns.push((name, column));
     }

@@ -41,9 +41,7 @@ pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
     let path = format!("/proc/{process}/statm");
     let sizes = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let pages = sizes.split_whitespace().nth(1);
-    let pages: u64 = pages
-        .with_context(|| format!("{path} has no resident size"))?
-        .parse()?;
+    let pages: u64 = pages.with_context(|| format!("{path} has no resident size"))?.parse()?;
     Ok(pages * page_size() as u64)
 }
 
@@ -51,10 +49,7 @@ pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
 pub fn read_children(process: u32) -> anyhow::Result<Vec<u32>> {
     let path = format!("/proc/{process}/task/{process}/children");
     let ids = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    Ok(ids
-        .split_whitespace()
-        .map(str::parse)
-        .collect::<Result<_, _>>()?)
+    Ok(ids.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
 }
 
 /// Returns the CPU time of all processes that this one has started and waited for.
@@ -90,17 +85,12 @@ pub fn describe() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let cpuinfo = read_file("/proc/cpuinfo");
     let model = cpuinfo.lines().find(|line| line.starts_with("model name"));
-    let model = model
-        .and_then(|line| line.split_once(": "))
-        .map_or("unknown CPU", |(_, name)| name);
+    let model =
+        model.and_then(|line| line.split_once(": ")).map_or("unknown CPU", |(_, name)| name);
     let kernel = read_file("/proc/sys/kernel/osrelease");
     let load = read_file("/proc/loadavg");
     let load: Vec<&str> = load.split_whitespace().take(1).collect();
-    format!(
-        "{cores} cores, {model}, kernel {}, load {} at the start",
-        kernel.trim(),
-        load.concat()
-    )
+    format!("{cores} cores, {model}, kernel {}, load {} at the start", kernel.trim(), load.concat())
 }
 
 #[cfg(test)]

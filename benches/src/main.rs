@@ -106,56 +106,34 @@ enum ServerCommand {
     },
     /// A member of a region
     #[command(name = "serve-member", hide = true)]
-    Member {
-        data_dir: PathBuf,
-        port: u16,
-        nodes: u16,
-        name: String,
-    },
+    Member { data_dir: PathBuf, port: u16, nodes: u16, name: String },
     /// A server that answers every lookup with the bytes of a file
     #[command(name = "serve-null", hide = true)]
     Null { response: PathBuf },
     /// The parent process of `atoll serve` with a configuration file
     #[command(name = "serve-atoll", hide = true)]
-    Atoll {
-        settings: PathBuf,
-        program: PathBuf,
-        address: SocketAddr,
-    },
+    Atoll { settings: PathBuf, program: PathBuf, address: SocketAddr },
     /// The parent process of `atoll serve --single`
     #[command(name = "serve-single", hide = true)]
-    Single {
-        data_dir: PathBuf,
-        program: PathBuf,
-        port: u16,
-    },
+    Single { data_dir: PathBuf, program: PathBuf, port: u16 },
 }
 
 impl ServerCommand {
     fn run(&self) -> anyhow::Result<()> {
         match self {
-            Self::Node {
-                data_dir,
-                core,
-                shards,
-            } => lookup::server::run_node(data_dir, *core, *shards),
-            Self::Member {
-                data_dir,
-                port,
-                nodes,
-                name,
-            } => lookup::server::run_member(data_dir, *port, *nodes, name),
+            Self::Node { data_dir, core, shards } => {
+                lookup::server::run_node(data_dir, *core, *shards)
+            }
+            Self::Member { data_dir, port, nodes, name } => {
+                lookup::server::run_member(data_dir, *port, *nodes, name)
+            }
             Self::Null { response } => lookup::server::run_null_server(response),
-            Self::Atoll {
-                settings,
-                program,
-                address,
-            } => links::server_supervisor::run_node(settings, program, *address),
-            Self::Single {
-                data_dir,
-                program,
-                port,
-            } => links::server_supervisor::run_single_node(data_dir, program, *port),
+            Self::Atoll { settings, program, address } => {
+                links::server_supervisor::run_node(settings, program, *address)
+            }
+            Self::Single { data_dir, program, port } => {
+                links::server_supervisor::run_single_node(data_dir, program, *port)
+            }
         }
     }
 }

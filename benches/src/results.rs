@@ -17,10 +17,7 @@ pub struct ResultRow {
 impl ResultRow {
     /// Creates a row with a name and no measurements.
     pub fn new(name: impl Into<String>) -> Self {
-        Self {
-            name: name.into(),
-            ..Self::default()
-        }
+        Self { name: name.into(), ..Self::default() }
     }
 
     /// Sets the rate per second, or any other quantity with its unit.
@@ -50,21 +47,18 @@ impl ResultRow {
 
     fn cells(&self) -> [String; 8] {
         let latency = |index: usize| {
-            self.latency
-                .map_or_else(String::new, |quantiles| format_micros(quantiles[index]))
+            self.latency.map_or_else(String::new, |quantiles| format_micros(quantiles[index]))
         };
         [
             self.name.clone(),
-            self.rate.map_or_else(String::new, |(rate, unit)| {
-                format!("{} {unit}", format_number(rate))
-            }),
+            self.rate
+                .map_or_else(String::new, |(rate, unit)| format!("{} {unit}", format_number(rate))),
             latency(0),
             latency(1),
             latency(2),
             self.cpu.map_or_else(String::new, format_micros),
             self.reference.clone().unwrap_or_default(),
-            self.ratio
-                .map_or_else(String::new, |ratio| format!("{ratio:.2}")),
+            self.ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
         ]
     }
 }
@@ -84,16 +78,12 @@ impl Latencies {
     pub fn record(&mut self, elapsed: Duration) {
         // No call takes an hour, and a limit bounds the memory of the histogram.
         let nanos = elapsed.min(Duration::from_secs(3_600)).as_nanos() as u64;
-        self.0
-            .record(nanos)
-            .expect("a histogram that resizes itself accepts every value");
+        self.0.record(nanos).expect("a histogram that resizes itself accepts every value");
     }
 
     /// Adds all latencies of another histogram.
     pub fn add(&mut self, other: &Self) {
-        self.0
-            .add(&other.0)
-            .expect("a histogram that resizes itself accepts every value");
+        self.0.add(&other.0).expect("a histogram that resizes itself accepts every value");
     }
 
     /// Returns the latency that this fraction of the calls did not exceed.
@@ -152,9 +142,7 @@ pub fn save_report(machine: &str, result_rows: &[ResultRow]) -> anyhow::Result<(
 
 /// Draws a bar for each row that has a CPU time, as SVG.
 fn plot_cpu(result_rows: &[ResultRow]) -> String {
-    let bars = result_rows
-        .iter()
-        .filter_map(|row| Some((&row.name, row.cpu?)));
+    let bars = result_rows.iter().filter_map(|row| Some((&row.name, row.cpu?)));
     let longest = bars.clone().map(|(_, cpu)| cpu).max().unwrap_or_default();
     let height = 40 + 24 * bars.clone().count();
     let mut svg = format!(
@@ -164,11 +152,7 @@ fn plot_cpu(result_rows: &[ResultRow]) -> String {
     );
     for ((name, cpu), y) in bars.zip((44..).step_by(24)) {
         let width = 400.0 * ratio(cpu, longest);
-        let color = if name.starts_with("Atoll") {
-            "teal"
-        } else {
-            "gray"
-        };
+        let color = if name.starts_with("Atoll") { "teal" } else { "gray" };
         svg += &format!(
             "<text x='280' y='{y}' text-anchor='end'>{name}</text>\n\
              <rect x='290' y='{}' width='{width:.0}' height='16' fill='{color}'/>\n\
@@ -197,27 +181,17 @@ pub fn format_table(result_rows: &[ResultRow]) -> String {
         .chain(result_rows.iter().map(ResultRow::cells))
         .collect();
     let widths: Vec<usize> = (0..HEADINGS.len())
-        .map(|column| {
-            table
-                .iter()
-                .map(|row| row[column].chars().count())
-                .max()
-                .unwrap_or(0)
-        })
+        .map(|column| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
     let mut text = String::new();
     for (row_index, row) in table.iter().enumerate() {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .enumerate()
-            .map(|(column, (cell, width))| {
-                if is_text_column(column) {
-                    format!("{cell:<width$}")
-                } else {
-                    format!("{cell:>width$}")
-                }
-            });
+        let cells = row.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
+            if is_text_column(column) {
+                format!("{cell:<width$}")
+            } else {
+                format!("{cell:>width$}")
+            }
+        });
         text += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
         if row_index == 0 {
             let separator = widths.iter().enumerate().map(|(column, width)| {
@@ -245,9 +219,7 @@ mod tests {
     fn cells_without_a_measurement_are_empty() {
         let mut latencies = Latencies::default();
         latencies.record(Duration::from_micros(50));
-        let result_row = ResultRow::new("reads")
-            .rate(187_049.0, "rows/s")
-            .latency(&latencies);
+        let result_row = ResultRow::new("reads").rate(187_049.0, "rows/s").latency(&latencies);
         let cells = result_row.compared_with("reference", 1.254).cells();
         assert_eq!(cells[..2], ["reads", "187000 rows/s"]);
         assert!(cells[2].starts_with("50."), "{}", cells[2]);
@@ -256,14 +228,8 @@ mod tests {
 
     #[test]
     fn averages_and_ratios_of_durations() {
-        assert_eq!(
-            average(Duration::from_millis(10), 1_000),
-            Duration::from_micros(10)
-        );
-        assert_eq!(
-            average(Duration::from_millis(10), 0),
-            Duration::from_millis(10)
-        );
+        assert_eq!(average(Duration::from_millis(10), 1_000), Duration::from_micros(10));
+        assert_eq!(average(Duration::from_millis(10), 0), Duration::from_millis(10));
         assert!((ratio(Duration::from_micros(82), Duration::from_micros(41)) - 2.0).abs() < 1e-9);
     }
 }

@@ -44,12 +44,7 @@ impl ServerProcess {
             bail!("{subcommand} did not start");
         };
         let address = address.parse().context("read the server's address")?;
-        Ok(Self {
-            child,
-            input,
-            output,
-            address,
-        })
+        Ok(Self { child, input, output, address })
     }
 
     pub fn id(&self) -> u32 {
@@ -62,16 +57,11 @@ impl ServerProcess {
 
     /// The CPU time that the server has used so far.
     pub fn read_cpu(&mut self) -> anyhow::Result<Duration> {
-        let input = self
-            .input
-            .as_mut()
-            .expect("it is open until the process is dropped");
+        let input = self.input.as_mut().expect("it is open until the process is dropped");
         input.write_all(b"cpu\n")?;
         let mut line = String::new();
         self.output.read_line(&mut line)?;
-        Ok(Duration::from_nanos(
-            line.trim().parse().context("the server ended")?,
-        ))
+        Ok(Duration::from_nanos(line.trim().parse().context("the server ended")?))
     }
 }
 

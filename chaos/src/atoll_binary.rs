@@ -76,10 +76,7 @@ impl AtollBinary {
             if let Some(status) = child.exit_status() {
                 break status;
             }
-            ensure!(
-                Instant::now() < deadline,
-                "{command:?} did not end within {timeout:?}"
-            );
+            ensure!(Instant::now() < deadline, "{command:?} did not end within {timeout:?}");
             thread::sleep(POLL);
         };
         let read_file =
@@ -115,10 +112,7 @@ fn is_stale(binary: &Path) -> bool {
     };
     let sources: Vec<PathBuf> = match fs::read_to_string(binary.with_extension("d")) {
         Ok(rule) => parse_sources(&rule).collect(),
-        Err(_) => SOURCE_FOLDERS
-            .iter()
-            .flat_map(|folder| find_source_files(folder))
-            .collect(),
+        Err(_) => SOURCE_FOLDERS.iter().flat_map(|folder| find_source_files(folder)).collect(),
     };
     let is_newer_than_binary =
         |source: &PathBuf| modified_at(source).is_ok_and(|at: SystemTime| at > built_at);
@@ -127,11 +121,7 @@ fn is_stale(binary: &Path) -> bool {
 
 /// Returns all files in a source folder of the workspace.
 fn find_source_files(folder: &str) -> Vec<PathBuf> {
-    let mut files = vec![
-        Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("..")
-            .join(folder),
-    ];
+    let mut files = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder)];
     let mut index = 0;
     while let Some(path) = files.get(index) {
         let entries = fs::read_dir(path).into_iter().flatten().flatten();
@@ -149,10 +139,7 @@ fn parse_sources(rule: &str) -> impl Iterator<Item = PathBuf> + '_ {
     let line = rule.lines().next().unwrap_or_default();
     let (_, sources) = line.split_once(": ").unwrap_or_default();
     let escaped = sources.replace("\\ ", "\0");
-    let names: Vec<_> = escaped
-        .split_whitespace()
-        .map(|name| name.replace('\0', " "))
-        .collect();
+    let names: Vec<_> = escaped.split_whitespace().map(|name| name.replace('\0', " ")).collect();
     names.into_iter().map(PathBuf::from)
 }
 
@@ -174,23 +161,14 @@ mod tests {
         let (binary, source) = (path_of("atoll"), path_of("source.rs"));
         assert!(is_stale(&binary), "a missing binary is stale");
         let source_files = find_source_files("chaos/src");
-        assert!(
-            source_files
-                .iter()
-                .any(|path| path.ends_with("regions/cluster.rs"))
-        );
+        assert!(source_files.iter().any(|path| path.ends_with("regions/cluster.rs")));
         fs::write(&binary, "").unwrap();
         fs::write(&source, "").unwrap();
         let rule = format!("{}: {}\n", binary.display(), source.display());
         fs::write(path_of("atoll.d"), rule).unwrap();
         let touch = |path: &Path, seconds: u64| {
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-            fs::File::options()
-                .write(true)
-                .open(path)
-                .unwrap()
-                .set_modified(time)
-                .unwrap();
+            fs::File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
         };
         touch(&binary, 100);
         touch(&source, 99);

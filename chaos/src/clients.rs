@@ -18,15 +18,9 @@ pub struct LoadClients {
 impl LoadClients {
     /// Creates the runtime without any client.
     pub fn new() -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()?;
-        Ok(Self {
-            tasks: Vec::new(),
-            stop: watch::Sender::new(false),
-            runtime,
-        })
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        Ok(Self { tasks: Vec::new(), stop: watch::Sender::new(false), runtime })
     }
 
     /// Returns a signal that becomes `true` when clients must stop.

@@ -62,12 +62,7 @@ impl Cluster {
     /// Creates a cluster on loopback, and waits until every node is ready and every shard is fully
     /// replicated.
     pub fn create(atoll: AtollBinary, shape: ClusterShape, clock: RunClock) -> Result<Self> {
-        Self::create_on_hosts(
-            atoll,
-            shape,
-            clock,
-            vec![NodeHost::loopback(); shape.node_count],
-        )
+        Self::create_on_hosts(atoll, shape, clock, vec![NodeHost::loopback(); shape.node_count])
     }
 
     /// Like [`Self::create`], with one host for each node.
@@ -90,17 +85,8 @@ impl Cluster {
             .map(|(index, host)| NodeProcess::new(index, host, folder.path()))
             .collect::<Result<Vec<_>>>()?;
         let timeline = Timeline::new(shape.node_count);
-        let mut cluster = Self {
-            atoll,
-            shape,
-            clock,
-            timeline,
-            nodes,
-            folder,
-        };
-        cluster
-            .create_on_first_node()
-            .context("initialize the cluster")?;
+        let mut cluster = Self { atoll, shape, clock, timeline, nodes, folder };
+        cluster.create_on_first_node().context("initialize the cluster")?;
         for index in 1..shape.node_count {
             cluster.start_node(index)?;
         }
@@ -127,11 +113,7 @@ impl Cluster {
                 _ if Instant::now() < deadline && self.nodes[0].check_running()? => {
                     thread::sleep(POLL);
                 }
-                _ => bail!(
-                    "atoll init failed: {}{}",
-                    output.stderr,
-                    self.nodes[0].log_tail()
-                ),
+                _ => bail!("atoll init failed: {}{}", output.stderr, self.nodes[0].log_tail()),
             }
         }
     }
@@ -154,9 +136,7 @@ impl Cluster {
 
     fn seeds_of(&self, index: usize) -> Vec<String> {
         let others = (0..self.nodes.len()).filter(|other| *other != index);
-        others
-            .map(|other| self.nodes[other].peer_address())
-            .collect()
+        others.map(|other| self.nodes[other].peer_address()).collect()
     }
 
     /// Waits until a node is ready for traffic, and records the time.
@@ -181,11 +161,7 @@ impl Cluster {
     /// Adds a node without starting it. When it starts, it joins through its seeds.
     pub fn add_stopped_node(&mut self) -> Result<usize> {
         let index = self.nodes.len();
-        self.nodes.push(NodeProcess::new(
-            index,
-            NodeHost::loopback(),
-            self.folder.path(),
-        )?);
+        self.nodes.push(NodeProcess::new(index, NodeHost::loopback(), self.folder.path())?);
         Ok(index)
     }
 
@@ -270,12 +246,10 @@ impl Cluster {
 
     /// The state of the cluster, as the gateway of one node reports it.
     pub fn fetch_state_from(&self, index: usize) -> Result<ClusterState> {
-        let status = self
-            .run_command(index, &["status", "--output", "json"])?
-            .parse_json_lines()?;
-        let shards = self
-            .run_command(index, &["shards", "--output", "json"])?
-            .parse_json_lines()?;
+        let status =
+            self.run_command(index, &["status", "--output", "json"])?.parse_json_lines()?;
+        let shards =
+            self.run_command(index, &["shards", "--output", "json"])?.parse_json_lines()?;
         ClusterState::parse(status, shards)
     }
 
@@ -307,8 +281,7 @@ impl Cluster {
         let file = self.file_path("definitions.yaml");
         fs::write(&file, definitions)?;
         let file = file.display().to_string();
-        self.run_command(index, &["apply", "--yes", &file])?
-            .into_stdout()?;
+        self.run_command(index, &["apply", "--yes", &file])?.into_stdout()?;
         Ok(())
     }
 
@@ -373,11 +346,7 @@ impl Cluster {
 
 /// The configuration file for `atoll init`.
 pub fn build_cluster_config(shape: &ClusterShape) -> String {
-    let ClusterShape {
-        replicas_per_shard: copies,
-        shard_count: shards,
-        ..
-    } = shape;
+    let ClusterShape { replicas_per_shard: copies, shard_count: shards, .. } = shape;
     format!(
         "[cluster]\nname = \"chaos\"\nshards = {shards}\n\n\
          [[region]]\nname = \"{REGION}\"\ncopies = {copies}\nmin_in_sync = 1\n"
@@ -387,11 +356,7 @@ pub fn build_cluster_config(shape: &ClusterShape) -> String {
 /// The configuration file for `atoll serve`.
 pub fn build_node_config(node: &NodeProcess, seeds: &[String]) -> String {
     let mut text = format!("[cluster]\nname = \"chaos\"\nseeds = {seeds:?}\n\n");
-    let NodeSpec {
-        name,
-        region,
-        roles,
-    } = node.spec();
+    let NodeSpec { name, region, roles } = node.spec();
     let data = node.data_dir();
     // The cache is full after some minutes, so that memory that grows later is a leak.
     text.push_str("[store]\nrow_cache = \"64MiB\"\n");
@@ -405,10 +370,7 @@ pub fn build_node_config(node: &NodeProcess, seeds: &[String]) -> String {
          roles = {roles:?}\ndata_dir = {:?}\n\n[listen]",
         data.display().to_string()
     );
-    for (index, key) in ["grpc", "http", "peer", "link", "gossip"]
-        .iter()
-        .enumerate()
-    {
+    for (index, key) in ["grpc", "http", "peer", "link", "gossip"].iter().enumerate() {
         let port = node.first_port() + index as u16;
         let _ = writeln!(text, "{key} = \"{}:{port}\"", node.address());
     }

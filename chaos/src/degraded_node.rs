@@ -120,17 +120,14 @@ impl DegradedNodeRun {
     /// Returns the index of the node that has this role now.
     pub fn select_node(&self, target: FaultTarget) -> Result<usize> {
         let state = self.cluster.fetch_state()?;
-        let leader = state
-            .regional_leader()
-            .context("the region's Raft group has no leader")?;
+        let leader = state.regional_leader().context("the region's Raft group has no leader")?;
         let others = state.nodes.iter().filter(|node| node.name != leader);
         let node_with_most_primaries = others.max_by_key(|node| node.primaries);
         let name = match target {
             FaultTarget::Leader => leader,
-            FaultTarget::Follower => node_with_most_primaries
-                .context("the cluster has only one node")?
-                .name
-                .as_str(),
+            FaultTarget::Follower => {
+                node_with_most_primaries.context("the cluster has only one node")?.name.as_str()
+            }
         };
         self.cluster.find_node(name)
     }
@@ -192,9 +189,8 @@ impl DegradedNodeRun {
         let fault_end = self.clock.now();
         fault.end(self, victim)?;
         let recovery_start = Instant::now();
-        let recovery_result = self
-            .cluster
-            .wait_until_fully_replicated(self.options.recovery_timeout);
+        let recovery_result =
+            self.cluster.wait_until_fully_replicated(self.options.recovery_timeout);
         let recovery_time = recovery_start.elapsed();
         recovery_result.with_context(|| format!("after {description}"))?;
         thread::sleep(self.options.baseline_duration / 4);
@@ -229,20 +225,16 @@ impl DegradedNodeRun {
     /// Prints the measurements of a fault.
     fn print_measurements(&mut self, period: &FaultPeriod) {
         let seconds = Duration::from_micros(period.fault_start.0).as_secs_f64();
-        self.report
-            .print(format!("{seconds:6.1} s  {}", period.title));
+        self.report.print(format!("{seconds:6.1} s  {}", period.title));
         let latencies = WriteLatencies::new(
             "writes",
-            self.load
-                .write_latencies(period.baseline_start, period.fault_start),
+            self.load.write_latencies(period.baseline_start, period.fault_start),
         );
         self.report.print(format!("          before: {latencies}"));
         for (phase, from, to) in period.fault_phases() {
             let latencies = WriteLatencies::new("writes", self.load.write_latencies(from, to));
             let gap = self.load.longest_gap(from, to);
-            self.report.print(format!(
-                "          {phase:6}: {latencies}, longest gap {gap}"
-            ));
+            self.report.print(format!("          {phase:6}: {latencies}, longest gap {gap}"));
         }
         let (departure, recovery_time) = (period.departure, period.recovery_time.as_secs_f64());
         self.report.print(format!(
@@ -259,11 +251,7 @@ impl DegradedNodeRun {
     }
 
     fn check_departure(&mut self, period: &FaultPeriod) {
-        let FaultPeriod {
-            title,
-            node_name: name,
-            ..
-        } = period;
+        let FaultPeriod { title, node_name: name, .. } = period;
         for (_, from, to) in period.fault_phases() {
             let gap = self.load.longest_gap(from, to);
             if gap.duration > MAX_WRITE_GAP {
@@ -295,19 +283,13 @@ impl DegradedNodeRun {
 
 impl FaultPeriod {
     fn fault_phases(&self) -> [(&'static str, HistoryTime, HistoryTime); 2] {
-        [
-            ("during", self.fault_start, self.fault_end),
-            ("after", self.fault_end, self.end),
-        ]
+        [("during", self.fault_start, self.fault_end), ("after", self.fault_end, self.end)]
     }
 }
 
 /// Returns for how many shards a node is in sync, and for how many it is the primary.
 fn count_shards(state: &ClusterState, name: &str) -> (usize, usize) {
-    let primaries = state
-        .shards
-        .iter()
-        .filter(|shard| shard.primary.as_deref() == Some(name));
+    let primaries = state.shards.iter().filter(|shard| shard.primary.as_deref() == Some(name));
     let replicas = state.shards.iter().flat_map(|shard| &shard.replicas);
     let in_sync = replicas.filter(|replica| replica.node == name && replica.in_sync);
     (in_sync.count(), primaries.count())

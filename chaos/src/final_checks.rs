@@ -60,8 +60,7 @@ impl FinalChecks<'_> {
     }
 
     fn read_rows_back(&mut self, report: &mut RunReport) -> Result<()> {
-        self.cluster
-            .wait_until_fully_replicated(self.recovery_timeout)?;
+        self.cluster.wait_until_fully_replicated(self.recovery_timeout)?;
         thread::sleep(PROPAGATION_DELAY);
         for index in 0..self.cluster.nodes().len() {
             if !self.cluster.is_running(index) {
@@ -73,9 +72,7 @@ impl FinalChecks<'_> {
                 report.add_violation(error);
             }
             let rows = self.bulk_row_count;
-            report.print(format!(
-                "{name}: read all rows that clients wrote and {rows} bulk rows"
-            ));
+            report.print(format!("{name}: read all rows that clients wrote and {rows} bulk rows"));
         }
         Ok(())
     }

@@ -64,15 +64,10 @@ pub fn run(options: &FrozenReplicaOptions) -> Result<RunReport> {
     let latencies_before = lookup_latencies(&records, victim, start.0, frozen.0)?;
     let latencies_while_frozen = lookup_latencies(&records, victim, frozen.0, end.0)?;
     report.print(format!("before: {}", format_latencies(&latencies_before)));
-    report.print(format!(
-        "frozen: {}",
-        format_latencies(&latencies_while_frozen)
-    ));
+    report.print(format!("frozen: {}", format_latencies(&latencies_while_frozen)));
     let p99_ratio = quantile(&latencies_while_frozen, 99.0).as_secs_f64()
         / quantile(&latencies_before, 99.0).as_secs_f64();
-    report.print(format!(
-        "p99 with a frozen replica: {p99_ratio:.2} times the p99 before"
-    ));
+    report.print(format!("p99 with a frozen replica: {p99_ratio:.2} times the p99 before"));
     for (name, from, to) in [("before", start.1, frozen.1), ("frozen", frozen.1, end.1)] {
         check_hedges(name, options.shape.node_count - 1, from, to, &mut report);
     }
@@ -90,10 +85,7 @@ fn save_logs(cluster: &Cluster) -> String {
     let folder = std::env::temp_dir().join(format!("atoll-chaos-{}", std::process::id()));
     match cluster.copy_logs(&folder) {
         Ok(()) => format!("the logs are in {}", folder.display()),
-        Err(error) => format!(
-            "the logs could not be saved: {error:#}{}",
-            cluster.log_tails()
-        ),
+        Err(error) => format!("the logs could not be saved: {error:#}{}", cluster.log_tails()),
     }
 }
 
@@ -149,21 +141,13 @@ fn quantile(sorted: &[Duration], percent: f64) -> Duration {
 
 fn format_latencies(sorted: &[Duration]) -> String {
     let [median, p99, p99_9] = [50.0, 99.0, 99.9].map(|percent| quantile(sorted, percent));
-    format!(
-        "{} lookups, p50 {median:.1?}, p99 {p99:.1?}, p99.9 {p99_9:.1?}",
-        sorted.len()
-    )
+    format!("{} lookups, p50 {median:.1?}, p99 {p99:.1?}, p99.9 {p99_9:.1?}", sorted.len())
 }
 
 /// Returns the sum of the counters of all gateways except the victim's.
 fn read_hedge_counts(cluster: &Cluster, victim: usize) -> Result<HedgeCounts> {
     let mut sum = HedgeCounts::default();
-    for (_, node) in cluster
-        .nodes()
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| *index != victim)
-    {
+    for (_, node) in cluster.nodes().iter().enumerate().filter(|(index, _)| *index != victim) {
         let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT)?;
         let node_counts = parse_hedge_counts(&response.body)
             .with_context(|| format!("metrics of {}", node.name()))?;
@@ -181,11 +165,7 @@ fn parse_hedge_counts(metrics: &str) -> Result<HedgeCounts> {
         let Some((series, value)) = line.rsplit_once(' ') else {
             continue;
         };
-        let value = || {
-            value
-                .parse::<f64>()
-                .with_context(|| format!("not a number: {line:?}"))
-        };
+        let value = || value.parse::<f64>().with_context(|| format!("not a number: {line:?}"));
         if series.starts_with("atoll_requests_total{") && series.contains("method=\"lookup\"") {
             counts.lookups += value()?;
         } else if series.starts_with("atoll_lookup_hedges_total") && !series.contains("denied") {
@@ -208,10 +188,7 @@ mod tests {
                     atoll_lookup_hedges_total{result=\"won\"} 3\n\
                     atoll_lookup_hedges_total{result=\"lost\"} 2\n\
                     atoll_lookup_hedges_total{result=\"denied\"} 40\n";
-        let expected = HedgeCounts {
-            lookups: 100.0,
-            hedges: 5.0,
-        };
+        let expected = HedgeCounts { lookups: 100.0, hedges: 5.0 };
         assert_eq!(parse_hedge_counts(text).unwrap(), expected);
     }
 
@@ -219,10 +196,7 @@ mod tests {
     fn hedges_over_the_budget_are_a_violation() {
         let is_accepted = |gateways, hedges| {
             let mut report = RunReport::default();
-            let to = HedgeCounts {
-                lookups: 100.0,
-                hedges,
-            };
+            let to = HedgeCounts { lookups: 100.0, hedges };
             check_hedges("frozen", gateways, HedgeCounts::default(), to, &mut report);
             report.is_clean()
         };

@@ -31,10 +31,7 @@ pub fn run(options: &DegradedNodeOptions) -> Result<RunReport> {
     degraded_node::run(options, cluster, clock, |run| {
         for target in options.targets.iter().copied() {
             let victim = run.select_node(target)?;
-            let mut fault = FullDiskFault {
-                disks: &disks,
-                filler: None,
-            };
+            let mut fault = FullDiskFault { disks: &disks, filler: None };
             run.run_fault(&format!("full disk of {target}"), victim, &mut fault)?;
         }
         Ok(())

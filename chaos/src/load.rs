@@ -72,10 +72,7 @@ pub struct LoadConfig {
 
 impl LoadConfig {
     fn workload_config(&self) -> WorkloadConfig {
-        WorkloadConfig {
-            key_count: self.key_count,
-            ..WorkloadConfig::default()
-        }
+        WorkloadConfig { key_count: self.key_count, ..WorkloadConfig::default() }
     }
 }
 
@@ -117,14 +114,8 @@ impl ClientLoad {
         });
         let shards = cluster.shape().shard_count;
         let row_search = shard_writer::find_rows(&shared, shards);
-        let shard_rows = clients
-            .block_on(row_search)
-            .context("find a row in each shard")?;
-        Ok(Self {
-            clients,
-            context: shared,
-            shard_rows,
-        })
+        let shard_rows = clients.block_on(row_search).context("find a row in each shard")?;
+        Ok(Self { clients, context: shared, shard_rows })
     }
 
     /// Starts all clients.
@@ -178,17 +169,13 @@ impl ClientLoad {
 
     /// Reads every bulk row through one gateway, and returns the errors in them.
     pub fn check_bulk_rows(&self, gateway: usize) -> Result<Vec<String>> {
-        self.clients
-            .block_on(bulk_rows::check_all_rows(&self.context, gateway))
+        self.clients.block_on(bulk_rows::check_all_rows(&self.context, gateway))
     }
 
     /// Adds a note for people to the history.
     pub fn add_note(&self, text: &str) -> Result<()> {
         let now = self.context.clock.now();
-        let result = self
-            .context
-            .recorder
-            .record_event(now, HistoryEvent::Note(text.to_owned()));
+        let result = self.context.recorder.record_event(now, HistoryEvent::Note(text.to_owned()));
         Ok(result?)
     }
 
@@ -244,9 +231,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// another replica was promoted in the meantime.
 async fn write_persistently(context: Arc<LoadContext>, gateway: usize, number: u64) -> Result<()> {
     let name = format!("patient {number}");
-    let mut client = context
-        .create_client(gateway, &name)?
-        .with_call_timeout(CALL_TIMEOUT);
+    let mut client = context.create_client(gateway, &name)?.with_call_timeout(CALL_TIMEOUT);
     let client_id =
         context.workload_client_number(gateway, context.config.mixed_clients_per_gateway + number);
     let workload_config = WorkloadConfig {
@@ -254,18 +239,12 @@ async fn write_persistently(context: Arc<LoadContext>, gateway: usize, number: u
         max_rows_per_write: 1,
         ..context.config.workload_config()
     };
-    let mut generator = WorkloadGenerator::new(
-        WORKLOAD_SCHEMA,
-        workload_config,
-        context.config.seed,
-        client_id,
-    );
+    let mut generator =
+        WorkloadGenerator::new(WORKLOAD_SCHEMA, workload_config, context.config.seed, client_id);
     while !context.is_load_over() {
         let wall_micros = context.clock.wall_micros();
-        if let WorkloadOperation::Write {
-            request_id_seed: id,
-            rows,
-        } = generator.next_operation(EventTime::saturating(wall_micros))
+        if let WorkloadOperation::Write { request_id_seed: id, rows } =
+            generator.next_operation(EventTime::saturating(wall_micros))
         {
             client.write(id, rows, wall_micros / 1_000).await?;
         }

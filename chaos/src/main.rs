@@ -311,11 +311,7 @@ struct ClusterArguments {
 
 impl ClusterArguments {
     const fn shape(&self) -> ClusterShape {
-        ClusterShape {
-            node_count: 3,
-            replicas_per_shard: 2,
-            shard_count: self.shards,
-        }
+        ClusterShape { node_count: 3, replicas_per_shard: 2, shard_count: self.shards }
     }
 
     const fn load(&self) -> LoadConfig {
@@ -356,22 +352,18 @@ fn main() -> ExitCode {
 
 fn run(scenario: Scenario) -> Result<RunReport> {
     match scenario {
-        Scenario::Region {
-            rounds,
-            freeze_seconds,
-            seconds_between_faults,
-            output,
-            size,
-        } => rounds::run(&rounds::RoundsOptions {
-            shape: size.shape(),
-            load: size.load(),
-            round_count: rounds,
-            freeze_duration: Duration::from_secs(freeze_seconds),
-            downtime: Duration::from_secs(4),
-            time_between_faults: Duration::from_secs(seconds_between_faults),
-            recovery_timeout: size.recovery_timeout(),
-            output_dir: output,
-        }),
+        Scenario::Region { rounds, freeze_seconds, seconds_between_faults, output, size } => {
+            rounds::run(&rounds::RoundsOptions {
+                shape: size.shape(),
+                load: size.load(),
+                round_count: rounds,
+                freeze_duration: Duration::from_secs(freeze_seconds),
+                downtime: Duration::from_secs(4),
+                time_between_faults: Duration::from_secs(seconds_between_faults),
+                recovery_timeout: size.recovery_timeout(),
+                output_dir: output,
+            })
+        }
         Scenario::Regions(arguments) => {
             let options = arguments.options();
             options.enter_namespaces()?;
@@ -385,10 +377,7 @@ fn run(scenario: Scenario) -> Result<RunReport> {
         Scenario::Frozen { seconds, size } => {
             frozen_replica::run(&frozen_replica::FrozenReplicaOptions {
                 shape: size.shape(),
-                load: LoadConfig {
-                    bulk_readers_per_gateway: 4,
-                    ..size.load()
-                },
+                load: LoadConfig { bulk_readers_per_gateway: 4, ..size.load() },
                 measurement_duration: Duration::from_secs(seconds),
                 recovery_timeout: size.recovery_timeout(),
             })
@@ -403,19 +392,16 @@ fn run(scenario: Scenario) -> Result<RunReport> {
             recovery_timeout: size.recovery_timeout(),
             output_dir: output,
         }),
-        Scenario::Volumes {
-            rounds,
-            pause_seconds,
-            output,
-            size,
-        } => volumes::run(&volumes::VolumesOptions {
-            shape: size.shape(),
-            load: size.load(),
-            round_count: rounds,
-            pause: Duration::from_secs(pause_seconds),
-            recovery_timeout: size.recovery_timeout(),
-            output_dir: output,
-        }),
+        Scenario::Volumes { rounds, pause_seconds, output, size } => {
+            volumes::run(&volumes::VolumesOptions {
+                shape: size.shape(),
+                load: size.load(),
+                round_count: rounds,
+                pause: Duration::from_secs(pause_seconds),
+                recovery_timeout: size.recovery_timeout(),
+                output_dir: output,
+            })
+        }
         Scenario::SlowDisk(arguments) => slow_disk::run(&arguments.options()),
         Scenario::OneWay(arguments) => {
             virtual_network::enter_network_namespaces()?;
@@ -425,10 +411,9 @@ fn run(scenario: Scenario) -> Result<RunReport> {
             full_disk::enter_mount_namespace()?;
             full_disk::run(&arguments.options())
         }
-        Scenario::SlowClients {
-            connections,
-            arguments,
-        } => slow_clients::run(&arguments.options(), connections),
+        Scenario::SlowClients { connections, arguments } => {
+            slow_clients::run(&arguments.options(), connections)
+        }
         Scenario::Check { history } => check_history(&history),
         Scenario::Schema { size } => {
             schema_change::run(&mut size.cluster()?, size.recovery_timeout())

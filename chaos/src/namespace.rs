@@ -24,9 +24,7 @@ pub fn enter_new_namespaces(unshare_flags: &[&str], requirements: &str) -> Resul
     let program = std::env::current_exe().context("find this program")?;
     let mut command = Command::new("unshare");
     command.args(unshare_flags).arg("--").arg(program);
-    command
-        .args(std::env::args_os().skip(1))
-        .env(OWN_NAMESPACE_VARIABLE, "1");
+    command.args(std::env::args_os().skip(1)).env(OWN_NAMESPACE_VARIABLE, "1");
     // `exec` returns only if it failed.
     Err(command.exec()).with_context(|| format!("start unshare: {requirements}"))
 }
@@ -40,9 +38,5 @@ pub fn run_program(program: &str, arguments: &[&str], requirements: &str) -> Res
         return Ok(());
     }
     let reason = String::from_utf8_lossy(&output.stderr).into_owned();
-    bail!(
-        "{program} {}: {}; {requirements}",
-        arguments.join(" "),
-        reason.trim()
-    )
+    bail!("{program} {}: {}; {requirements}", arguments.join(" "), reason.trim())
 }

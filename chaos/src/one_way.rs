@@ -31,10 +31,7 @@ pub fn run(options: &DegradedNodeOptions) -> Result<RunReport> {
         ] {
             for target in options.targets.iter().copied() {
                 let victim = run.select_node(target)?;
-                let mut fault = OneWayFault {
-                    network: &network,
-                    loss,
-                };
+                let mut fault = OneWayFault { network: &network, loss };
                 run.run_fault(&format!("{target} {description}"), victim, &mut fault)?;
             }
         }

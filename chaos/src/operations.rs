@@ -82,10 +82,7 @@ struct CatchUpBytes {
 pub fn run(options: &OperationsOptions) -> Result<RunReport> {
     let clock = RunClock::start();
     let mut cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
-    println!(
-        "{:6.1} s  cluster created and fully replicated",
-        clock.elapsed().as_secs_f64()
-    );
+    println!("{:6.1} s  cluster created and fully replicated", clock.elapsed().as_secs_f64());
     let added_node = cluster.add_stopped_node()?;
     let load = ClientLoad::prepare(options.load, &cluster, clock);
     let load = load.with_context(|| cluster.log_tails())?;
@@ -110,20 +107,14 @@ impl OperationsRun<'_> {
     fn run_operations(&mut self, added_node: usize) -> Result<()> {
         self.run_step("add a fourth node", |run| run.join_node(added_node))?;
         let drained_node = self.select_node_to_drain(added_node)?;
-        for kill_target in [
-            KillTarget::DrainedNode,
-            KillTarget::Receiver,
-            KillTarget::Leader,
-        ] {
+        for kill_target in [KillTarget::DrainedNode, KillTarget::Receiver, KillTarget::Leader] {
             let title = format!("drain a node, and kill the {kill_target:?}");
             self.run_step(&title, |run| run.drain_and_kill(drained_node, kill_target))?;
             if kill_target != KillTarget::Leader {
                 self.run_step("cancel the drain", |run| run.cancel_drain(drained_node))?;
             }
         }
-        self.run_step("stop and remove the drained node", |run| {
-            run.remove(drained_node)
-        })?;
+        self.run_step("stop and remove the drained node", |run| run.remove(drained_node))?;
         let victim = (0..added_node)
             .find(|index| *index != drained_node)
             .context("there are three nodes")?;
@@ -145,21 +136,14 @@ impl OperationsRun<'_> {
         operation: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
         self.load.add_note(title)?;
-        let (from, started, before) = (
-            self.clock.now(),
-            Instant::now(),
-            self.total_catch_up_bytes(),
-        );
+        let (from, started, before) =
+            (self.clock.now(), Instant::now(), self.total_catch_up_bytes());
         operation(self).with_context(|| title.to_owned())?;
-        self.cluster
-            .wait_until_fully_replicated(self.options.recovery_timeout)?;
+        self.cluster.wait_until_fully_replicated(self.options.recovery_timeout)?;
         let elapsed = started.elapsed();
         thread::sleep(self.options.time_between_operations);
         let moved_bytes = self.total_catch_up_bytes().saturating_sub(before);
-        let summary = format!(
-            "{title}: {:.1} s, {moved_bytes} bytes moved",
-            elapsed.as_secs_f64()
-        );
+        let summary = format!("{title}: {:.1} s, {moved_bytes} bytes moved", elapsed.as_secs_f64());
         self.check_step(&summary, from);
         Ok(())
     }
@@ -183,9 +167,8 @@ impl OperationsRun<'_> {
         ));
         if gap.duration > MAX_WRITE_GAP {
             let from = gap.start;
-            self.report.add_violation(format!(
-                "a shard acknowledged no write for {gap} from {from}"
-            ));
+            self.report
+                .add_violation(format!("a shard acknowledged no write for {gap} from {from}"));
         }
         lookup_report
     }
@@ -206,26 +189,20 @@ impl OperationsRun<'_> {
             }
         }
         let counts_by_node = self.catch_up_bytes.values();
-        counts_by_node
-            .map(|sent| sent.by_earlier_processes + sent.by_current_process)
-            .sum()
+        counts_by_node.map(|sent| sent.by_earlier_processes + sent.by_current_process).sum()
     }
 
     fn join_node(&mut self, index: usize) -> Result<()> {
         self.cluster.start_node(index)?;
-        self.cluster
-            .wait_until_ready(index, self.options.recovery_timeout)?;
+        self.cluster.wait_until_ready(index, self.options.recovery_timeout)?;
         let name = self.cluster.nodes()[index].name().to_owned();
         self.wait_until_balanced(&name)
     }
 
     /// Waits until a node has its share of the replicas, and no replica is moving.
     fn wait_until_balanced(&self, name: &str) -> Result<()> {
-        let ClusterShape {
-            replicas_per_shard: copies,
-            shard_count: shards,
-            ..
-        } = self.options.shape;
+        let ClusterShape { replicas_per_shard: copies, shard_count: shards, .. } =
+            self.options.shape;
         // The replica counts of any two nodes differ by at most one in the end.
         let min_replicas = u32::from(shards) * u32::from(copies) / 4;
         self.wait_until("the node has its share of the replicas", |run| {
@@ -240,9 +217,7 @@ impl OperationsRun<'_> {
     /// Selects the leader of the region's Raft group, so that its voter role must move too.
     fn select_node_to_drain(&self, added_node: usize) -> Result<usize> {
         let state = self.cluster.fetch_state()?;
-        let leader = state
-            .regional_leader()
-            .context("the region's Raft group has no leader")?;
+        let leader = state.regional_leader().context("the region's Raft group has no leader")?;
         let index = self.cluster.find_node(leader)?;
         Ok(if index == added_node { 0 } else { index })
     }
@@ -250,17 +225,11 @@ impl OperationsRun<'_> {
     fn drain_and_kill(&mut self, drained_node: usize, kill_target: KillTarget) -> Result<()> {
         let name = self.cluster.nodes()[drained_node].name().to_owned();
         let admin_node = self.find_other_running_node(drained_node)?;
-        let output = self
-            .cluster
-            .run_command(admin_node, &["node", "drain", &name, "--dry-run"])?;
+        let output =
+            self.cluster.run_command(admin_node, &["node", "drain", &name, "--dry-run"])?;
         let plan = output.into_stdout()?;
-        ensure!(
-            plan.contains("is drained"),
-            "the plan does not end with a drained node: {plan}"
-        );
-        let output = self
-            .cluster
-            .run_command(admin_node, &["node", "drain", &name])?;
+        ensure!(plan.contains("is drained"), "the plan does not end with a drained node: {plan}");
+        let output = self.cluster.run_command(admin_node, &["node", "drain", &name])?;
         output.into_stdout()?;
         match self.wait_for_kill_target(kill_target, drained_node)? {
             Some(victim) => self.kill_and_restart(kill_target, victim)?,
@@ -278,9 +247,7 @@ impl OperationsRun<'_> {
     fn cancel_drain(&mut self, drained_node: usize) -> Result<()> {
         let name = self.cluster.nodes()[drained_node].name().to_owned();
         let admin_node = self.find_other_running_node(drained_node)?;
-        let output = self
-            .cluster
-            .run_command(admin_node, &["node", "drain", &name, "--cancel"])?;
+        let output = self.cluster.run_command(admin_node, &["node", "drain", &name, "--cancel"])?;
         output.into_stdout()?;
         self.wait_until_balanced(&name)
     }
@@ -321,16 +288,13 @@ impl OperationsRun<'_> {
 
     fn kill_and_restart(&mut self, kill_target: KillTarget, victim: usize) -> Result<()> {
         let name = self.cluster.nodes()[victim].name().to_owned();
-        self.load
-            .add_note(&format!("kill {kill_target:?} {name}"))?;
+        self.load.add_note(&format!("kill {kill_target:?} {name}"))?;
         self.cluster.kill(victim)?;
         thread::sleep(DOWNTIME);
         self.cluster.start_node(victim)?;
-        self.cluster
-            .wait_until_ready(victim, self.options.recovery_timeout)?;
-        self.report.print(format!(
-            "          the {kill_target:?} {name} was killed during the movement"
-        ));
+        self.cluster.wait_until_ready(victim, self.options.recovery_timeout)?;
+        self.report
+            .print(format!("          the {kill_target:?} {name} was killed during the movement"));
         Ok(())
     }
 
@@ -347,9 +311,7 @@ impl OperationsRun<'_> {
     fn remove_node(&self, admin_node: usize, node: &str) -> Result<()> {
         let mut last_error = String::new();
         let result = self.wait_until("the node is removed", |run| {
-            let output = run
-                .cluster
-                .run_command(admin_node, &["node", "remove", node])?;
+            let output = run.cluster.run_command(admin_node, &["node", "remove", node])?;
             last_error = output.stderr.clone();
             Ok(output.status == Some(0))
         });
@@ -366,8 +328,7 @@ impl OperationsRun<'_> {
         self.cluster.delete_data(victim)?;
         thread::sleep(DOWNTIME);
         self.cluster.start_node(victim)?;
-        self.cluster
-            .wait_until_ready(victim, self.options.recovery_timeout)?;
+        self.cluster.wait_until_ready(victim, self.options.recovery_timeout)?;
         self.remove_node(admin_node, &old_id)?;
         // The other nodes may learn of the removal a moment later.
         self.wait_until("the removed member is no longer listed", |run| {
@@ -385,8 +346,7 @@ impl OperationsRun<'_> {
         thread::sleep(DOWNTIME);
         let gap = self.load.longest_gap(from, self.clock.now());
         self.cluster.start_node(index)?;
-        self.cluster
-            .wait_until_fully_replicated(self.options.recovery_timeout)?;
+        self.cluster.wait_until_fully_replicated(self.options.recovery_timeout)?;
         let recovery_duration = started.elapsed();
         thread::sleep(self.options.time_between_operations);
         let summary = format!(

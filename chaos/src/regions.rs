@@ -105,9 +105,7 @@ struct RegionsRun<'a> {
 /// Injects all faults and checks the results. An error means that the run could not be checked.
 pub fn run(options: &RegionsOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let network = options
-        .needs_virtual_network()
-        .then(|| VirtualNetwork::build(REGIONS.len()));
+    let network = options.needs_virtual_network().then(|| VirtualNetwork::build(REGIONS.len()));
     let small_disks = options
         .needs_small_disks()
         .then(|| SmallFileSystems::mount(REGIONS.len(), SMALL_DISK_ROWS));
@@ -118,10 +116,7 @@ pub fn run(options: &RegionsOptions) -> Result<RunReport> {
         network.transpose()?,
         small_disks.transpose()?,
     )?;
-    println!(
-        "{:6.1} s  three regions are fully replicated",
-        clock.elapsed().as_secs_f64()
-    );
+    println!("{:6.1} s  three regions are fully replicated", clock.elapsed().as_secs_f64());
     let load = ConflictLoad::start(options.load, &cluster, clock)?;
     let mut run = RegionsRun {
         options,
@@ -169,8 +164,7 @@ impl RegionsRun<'_> {
         let node = fault.inject_for(&mut self.cluster, region, duration);
         let node = node.with_context(|| format!("{fault} in region {}", REGIONS[region]))?;
         let fault_duration = started.elapsed();
-        self.wait_until_recovered()
-            .with_context(|| format!("after {fault} of {node}"))?;
+        self.wait_until_recovered().with_context(|| format!("after {fault} of {node}"))?;
         let recovery_time = started.elapsed() - fault_duration;
         let interval = self.options.fault_interval;
         let pause = interval.saturating_sub(started.elapsed());
@@ -191,13 +185,11 @@ impl RegionsRun<'_> {
             self.report.add_violation(description);
         }
         for region in 0..REGIONS.len() {
-            self.cluster
-                .wait_until_fully_replicated(region, self.options.recovery_timeout)?;
+            self.cluster.wait_until_fully_replicated(region, self.options.recovery_timeout)?;
         }
         let regions = 0..REGIONS.len();
         regions.into_iter().try_for_each(|region| {
-            self.cluster
-                .wait_until_staleness_known(region, self.options.recovery_timeout)
+            self.cluster.wait_until_staleness_known(region, self.options.recovery_timeout)
         })
     }
 
@@ -246,16 +238,10 @@ struct ProbeCounts {
 
 impl ProbeCounts {
     fn from_outcomes(outcomes: &[ProbeOutcome]) -> Self {
-        let count_token_reads = |result| {
-            outcomes
-                .iter()
-                .filter(|outcome| outcome.token_read == Some(result))
-                .count()
-        };
-        let mut staleness: Vec<Duration> = outcomes
-            .iter()
-            .filter_map(|outcome| outcome.claimed_staleness)
-            .collect();
+        let count_token_reads =
+            |result| outcomes.iter().filter(|outcome| outcome.token_read == Some(result)).count();
+        let mut staleness: Vec<Duration> =
+            outcomes.iter().filter_map(|outcome| outcome.claimed_staleness).collect();
         staleness.sort_unstable();
         Self {
             current: count_token_reads(TokenReadOutcome::Current),
@@ -269,26 +255,15 @@ impl ProbeCounts {
     fn staleness_seconds(&self, percentile: usize) -> f64 {
         let last = self.sorted_staleness.len().saturating_sub(1);
         let index = (self.sorted_staleness.len() * percentile / 100).min(last);
-        self.sorted_staleness
-            .get(index)
-            .map_or(f64::NAN, Duration::as_secs_f64)
+        self.sorted_staleness.get(index).map_or(f64::NAN, Duration::as_secs_f64)
     }
 }
 
 impl fmt::Display for ProbeCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            current,
-            stale,
-            failed,
-            unknown_staleness,
-            ..
-        } = self;
+        let Self { current, stale, failed, unknown_staleness, .. } = self;
         let (median, p99) = (self.staleness_seconds(50), self.staleness_seconds(99));
-        write!(
-            f,
-            " {current:7} {stale:6} {failed:6} {median:7.3} {p99:7.3} {unknown_staleness:7}"
-        )
+        write!(f, " {current:7} {stale:6} {failed:6} {median:7.3} {p99:7.3} {unknown_staleness:7}")
     }
 }
 
@@ -308,14 +283,7 @@ mod tests {
             outcome(Some(TokenReadOutcome::Stale), None),
             outcome(None, Some(1)),
         ]);
-        assert_eq!(
-            probes.to_string(),
-            "       1      1      0   3.000   3.000       1"
-        );
-        assert!(
-            ProbeCounts::from_outcomes(&[])
-                .staleness_seconds(50)
-                .is_nan()
-        );
+        assert_eq!(probes.to_string(), "       1      1      0   3.000   3.000       1");
+        assert!(ProbeCounts::from_outcomes(&[]).staleness_seconds(50).is_nan());
     }
 }

@@ -35,9 +35,8 @@ impl RunReport {
     #[must_use]
     pub fn summary(&self) -> String {
         let folder = self.artifacts.as_ref();
-        let location = folder.map_or(String::new(), |folder| {
-            format!("logs and history: {}\n", folder.display())
-        });
+        let location = folder
+            .map_or(String::new(), |folder| format!("logs and history: {}\n", folder.display()));
         match self.violations.len() {
             0 => format!("{location}result: no violations"),
             count => format!("{location}result: {count} violations"),

@@ -93,11 +93,7 @@ pub fn run(
         )?;
         cluster.start_node(index)?;
         cluster.wait_until_fully_replicated(recovery_timeout)?;
-        repeat(
-            cluster,
-            index,
-            &format!("through {victim} after it rejoined"),
-        )?;
+        repeat(cluster, index, &format!("through {victim} after it rejoined"))?;
     }
     for index in 0..cluster.nodes().len() {
         if let Some(difference) = find_difference(cluster, index)? {
@@ -126,9 +122,7 @@ fn build_body(id: &Uuid, rows: Json) -> Json {
 /// differ.
 fn comparable_fields(response: &Json) -> Json {
     let rejected = response["rejected"].as_array().into_iter().flatten();
-    let rejected: Vec<Json> = rejected
-        .map(|row| json!([row["row"], row["reason"]]))
-        .collect();
+    let rejected: Vec<Json> = rejected.map(|row| json!([row["row"], row["reason"]])).collect();
     json!({
         "accepted": response["accepted"], "superseded": response["superseded"],
         "rejected": rejected, "unknown": response["unknown"],
@@ -164,10 +158,7 @@ fn find_difference(cluster: &Cluster, index: usize) -> Result<Option<String>> {
     let body = json!({ "project": "repeats", "features": ["state:a"], "rows": { "id": ids } });
     let address = cluster.nodes()[index].http_address();
     let (status, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
-    ensure!(
-        status == 200,
-        "a lookup failed with status {status}: {response}"
-    );
+    ensure!(status == 200, "a lookup failed with status {status}: {response}");
     let expected: Json = ids.iter().map(|id| expected_value(*id)).collect();
     let values = &response["features"][0]["values"];
     Ok((*values != expected).then(|| format!("unexpected values: {values}")))

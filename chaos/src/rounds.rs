@@ -57,34 +57,20 @@ struct RoundsRun<'a> {
 pub fn run(options: &RoundsOptions) -> Result<RunReport> {
     let clock = RunClock::start();
     let cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
-    println!(
-        "{:6.1} s  cluster created and fully replicated",
-        clock.elapsed().as_secs_f64()
-    );
+    println!("{:6.1} s  cluster created and fully replicated", clock.elapsed().as_secs_f64());
     let load = ClientLoad::prepare(options.load, &cluster, clock);
     let load = load.with_context(|| cluster.log_tails())?;
     let rows = options.load.bulk_row_count;
-    println!(
-        "{:6.1} s  {rows} rows loaded",
-        clock.elapsed().as_secs_f64()
-    );
-    let mut run = RoundsRun {
-        options,
-        clock,
-        cluster,
-        load,
-        report: RunReport::default(),
-    };
+    println!("{:6.1} s  {rows} rows loaded", clock.elapsed().as_secs_f64());
+    let mut run = RoundsRun { options, clock, cluster, load, report: RunReport::default() };
     run.load.start();
     thread::sleep(options.time_between_faults);
     let measurement_start = clock.now();
-    for (number, round) in generate_schedule(options.round_count, options.load.seed)
-        .into_iter()
-        .enumerate()
+    for (number, round) in
+        generate_schedule(options.round_count, options.load.seed).into_iter().enumerate()
     {
         if let Err(error) = run.run_round(number + 1, round) {
-            run.report
-                .add_violation(format!("round {}: {error:#}", number + 1));
+            run.report.add_violation(format!("round {}: {error:#}", number + 1));
             break;
         }
     }
@@ -99,13 +85,11 @@ impl RoundsRun<'_> {
         let primaries = state.nodes.iter().filter(|node| node.name == victim);
         let primaries: u32 = primaries.map(|node| node.primaries).sum();
         let is_leader = state.regional_leader() == Some(&victim);
-        self.load
-            .add_note(&format!("round {number}: {round} {victim}"))?;
+        self.load.add_note(&format!("round {number}: {round} {victim}"))?;
         let (from, started) = (self.clock.now(), Instant::now());
         self.inject_fault(round.fault, index)?;
         let fault_duration = started.elapsed();
-        self.cluster
-            .wait_until_fully_replicated(self.options.recovery_timeout)?;
+        self.cluster.wait_until_fully_replicated(self.options.recovery_timeout)?;
         let total_duration = started.elapsed();
         thread::sleep(self.options.time_between_faults);
         let role = if is_leader { "leader" } else { "voter" };
@@ -156,13 +140,11 @@ impl RoundsRun<'_> {
             from,
             to,
         );
-        self.report
-            .print(format!("{summary} write gap {gap}, {lookup_report}"));
+        self.report.print(format!("{summary} write gap {gap}, {lookup_report}"));
         if gap.duration > MAX_WRITE_GAP {
             let from = gap.start;
-            self.report.add_violation(format!(
-                "a shard acknowledged no write for {gap} from {from}"
-            ));
+            self.report
+                .add_violation(format!("a shard acknowledged no write for {gap} from {from}"));
         }
     }
 

@@ -78,11 +78,8 @@ pub fn run(cluster: &mut Cluster, recovery_timeout: Duration) -> Result<RunRepor
     for index in 0..cluster.nodes().len() {
         write_rows(cluster, index, &rows).with_context(|| format!("write through node {index}"))?;
     }
-    let addresses: Vec<SocketAddr> = cluster
-        .nodes()
-        .iter()
-        .map(NodeProcess::http_address)
-        .collect();
+    let addresses: Vec<SocketAddr> =
+        cluster.nodes().iter().map(NodeProcess::http_address).collect();
     let stop = AtomicBool::new(false);
     let (changed, read_results) = thread::scope(|scope| {
         let readers: Vec<_> = addresses
@@ -96,9 +93,7 @@ pub fn run(cluster: &mut Cluster, recovery_timeout: Duration) -> Result<RunRepor
     });
     changed?;
     for (index, counts) in read_results.into_iter().enumerate() {
-        let Ok(counts) = counts else {
-            bail!("a reader panicked")
-        };
+        let Ok(counts) = counts else { bail!("a reader panicked") };
         check_reader_counts(index, counts, &mut report);
     }
     cluster.wait_until_fully_replicated(recovery_timeout)?;
@@ -172,12 +167,8 @@ fn read_until_stopped(address: SocketAddr, stop: &AtomicBool) -> ReaderCounts {
 }
 
 fn check_reader_counts(index: usize, counts: ReaderCounts, report: &mut RunReport) {
-    let ReaderCounts {
-        old_revision: before,
-        new_revision: after,
-        failed: unanswered,
-        wrong,
-    } = counts;
+    let ReaderCounts { old_revision: before, new_revision: after, failed: unanswered, wrong } =
+        counts;
     report.print(format!(
         "reads through node {index}: {before} with the old revision, {after} with the new one, {unanswered} failed"
     ));
@@ -197,11 +188,7 @@ fn count_of(id: u64) -> i64 {
 }
 
 fn label_of(id: u64) -> Json {
-    if id.is_multiple_of(3) {
-        Json::Null
-    } else {
-        json!(format!("row {id}"))
-    }
+    if id.is_multiple_of(3) { Json::Null } else { json!(format!("row {id}")) }
 }
 
 /// Reads the old rows. Returns the revision of the response, or a description of wrong values. An
@@ -217,10 +204,7 @@ fn read_old_rows(address: SocketAddr) -> Result<Result<ResponseRevision, String>
         let statuses = column["statuses"].as_array();
         statuses.is_some_and(|statuses| statuses.contains(&json!("UNAVAILABLE")))
     };
-    ensure!(
-        !has_unavailable_value(counts) && !has_unavailable_value(labels),
-        "UNAVAILABLE"
-    );
+    ensure!(!has_unavailable_value(counts) && !has_unavailable_value(labels), "UNAVAILABLE");
     Ok(check_columns(counts, labels, &ids))
 }
 
@@ -264,15 +248,8 @@ fn check_both_revisions(cluster: &Cluster, index: usize) -> Result<()> {
     let body = json!({ "project": "shapes", "features": features, "rows": { "id": [1, NEW_ROW_KEY, LATE_ROW_KEY] } });
     let (_, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     let columns = response["features"].as_array().cloned().unwrap_or_default();
-    let values: Json = columns
-        .iter()
-        .map(|column| column["values"].clone())
-        .collect();
-    let expected = json!([
-        [count_of(1), i64::MAX, 5],
-        ["row 1", "new", "late"],
-        [0.5, 2.5, 0.5]
-    ]);
+    let values: Json = columns.iter().map(|column| column["values"].clone()).collect();
+    let expected = json!([[count_of(1), i64::MAX, 5], ["row 1", "new", "late"], [0.5, 2.5, 0.5]]);
     ensure!(values == expected, "{response}");
     Ok(())
 }
@@ -321,14 +298,8 @@ mod tests {
             let (counts, labels) = columns(ty, &first);
             check_columns(&counts, &labels, &[0, 1])
         };
-        assert_eq!(
-            check_first_count("int32", json!(i32::MAX)),
-            Ok(ResponseRevision::Old)
-        );
-        assert_eq!(
-            check_first_count("int64", json!(i32::MAX)),
-            Ok(ResponseRevision::New)
-        );
+        assert_eq!(check_first_count("int32", json!(i32::MAX)), Ok(ResponseRevision::Old));
+        assert_eq!(check_first_count("int64", json!(i32::MAX)), Ok(ResponseRevision::New));
         assert!(check_first_count("int64", json!(0)).is_err());
         assert!(check_first_count("float64", json!(i32::MAX)).is_err());
     }

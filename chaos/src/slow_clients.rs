@@ -134,10 +134,7 @@ impl GatewayObservations {
         report.print(format!(
             "          {client_count} slow clients requested {requested} MiB and read {read} KiB"
         ));
-        let (before, maximum) = (
-            mib(self.resident_bytes_before),
-            mib(self.max_resident_bytes),
-        );
+        let (before, maximum) = (mib(self.resident_bytes_before), mib(self.max_resident_bytes));
         let (after, limit) = (mib(resident_bytes_after), mib(self.max_allowed_bytes()));
         let pending = mib(self.max_pending_bytes as u64);
         report.print(format!(

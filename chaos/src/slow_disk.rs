@@ -93,13 +93,7 @@ mod tests {
     /// Measures how long `dd` takes to sync a file with the preloaded library.
     fn measure_sync(switches: &SlowSyncSwitches, file: &Path) -> Duration {
         let mut command = Command::new("dd");
-        command.args([
-            "if=/dev/zero",
-            "bs=1",
-            "count=1",
-            "conv=fsync",
-            "status=none",
-        ]);
+        command.args(["if=/dev/zero", "bs=1", "count=1", "conv=fsync", "status=none"]);
         command.arg(format!("of={}", file.display()));
         command.env("LD_PRELOAD", &switches.library);
         command.env("CHAOS_SLOW_SYNC", switches.switch_file(0));

@@ -59,9 +59,7 @@ impl VirtualNetwork {
         let (name, port) = (host_name(index), router_device(index));
         let [router, host_address] = [1, 2].map(|last| address(index, last));
         run_ip(&format!("netns add {name}"))?;
-        run_ip(&format!(
-            "link add {port} type veth peer name uplink netns {name}"
-        ))?;
+        run_ip(&format!("link add {port} type veth peer name uplink netns {name}"))?;
         run_ip(&format!("addr add {router}/24 dev {port}"))?;
         run_ip(&format!("link set {port} up"))?;
         run_ip(&format!("-n {name} addr add {host_address}/24 dev uplink"))?;
@@ -111,9 +109,7 @@ fn drop_rules(host_count: usize, victim: usize, loss: PacketLoss) -> Vec<String>
         }
         PacketLoss::Both => {
             let one_way = [PacketLoss::Sent, PacketLoss::Received].into_iter();
-            one_way
-                .flat_map(|loss| drop_rules(host_count, victim, loss))
-                .collect()
+            one_way.flat_map(|loss| drop_rules(host_count, victim, loss)).collect()
         }
     }
 }
@@ -145,10 +141,7 @@ mod tests {
 
     #[test]
     fn rules_drop_only_packets_between_hosts() {
-        assert_eq!(
-            drop_rules(3, 1, PacketLoss::Sent),
-            ["iif to-host-2 blackhole"]
-        );
+        assert_eq!(drop_rules(3, 1, PacketLoss::Sent), ["iif to-host-2 blackhole"]);
         let to_second =
             ["to-host-1", "to-host-3"].map(|from| format!("iif {from} to 10.77.2.2 blackhole"));
         assert_eq!(drop_rules(3, 1, PacketLoss::Received), to_second);

@@ -102,11 +102,7 @@ fn delete_newest_segments(
 ) -> Result<()> {
     damage_during_power_cut(cluster, victim, options, |data_dir| {
         let mut logs = vec![data_dir.join("store")];
-        logs.extend(
-            list(&data_dir.join("raft"))?
-                .iter()
-                .map(|group| group.join("log")),
-        );
+        logs.extend(list(&data_dir.join("raft"))?.iter().map(|group| group.join("log")));
         for log in logs.iter().filter(|log| log.is_dir()) {
             let is_segment = |path: &PathBuf| path.extension() == Some("log".as_ref());
             let newest = list(log)?.into_iter().filter(is_segment).max();
@@ -150,12 +146,7 @@ fn take_snapshot(
 ) -> Result<()> {
     cluster.freeze(index)?;
     let data_dir = cluster.nodes()[index].data_dir();
-    let copy = || {
-        Command::new("cp")
-            .arg("-aT")
-            .args([&data_dir, target])
-            .status()
-    };
+    let copy = || Command::new("cp").arg("-aT").args([&data_dir, target]).status();
     // The signal takes a moment to stop all threads, and a file may vanish until then.
     let is_copied = copy()?.success() || copy()?.success();
     ensure!(is_copied, "{} could not be copied", data_dir.display());

@@ -37,9 +37,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Writes through node 0. Returns the time until the response, its status and its body.
 fn write(cluster: &Cluster) -> (Duration, u16, Json) {
-    let rows: Json = (0..KEY_COUNT)
-        .map(|id| json!({ "id": id, "a": id }))
-        .collect();
+    let rows: Json = (0..KEY_COUNT).map(|id| json!({ "id": id, "a": id })).collect();
     let deadline = format!("{}s", DEADLINE.as_secs());
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": deadline });
     let started = Instant::now();
@@ -61,14 +59,8 @@ fn count_unwritten_rows(status: u16, response: &Json) -> usize {
 #[track_caller]
 fn check_unwritten_response(cluster: &Cluster, condition: &str) {
     let (elapsed, status, response) = write(cluster);
-    assert!(
-        elapsed < DEADLINE + TOLERANCE,
-        "{condition}: {elapsed:?}, {status}, {response}"
-    );
-    assert!(
-        count_unwritten_rows(status, &response) > 0,
-        "{condition}: {status}, {response}"
-    );
+    assert!(elapsed < DEADLINE + TOLERANCE, "{condition}: {elapsed:?}, {status}, {response}");
+    assert!(count_unwritten_rows(status, &response) > 0, "{condition}: {status}, {response}");
     // Either the response has the outcome of each row, or the client knows that it may retry.
     assert!(
         response["unknown"].is_array() || [503, 504].contains(&status),
@@ -82,11 +74,7 @@ fn write_without_a_primary_is_answered_by_its_deadline() {
         Cluster::create(AtollBinary::find().unwrap(), THREE_NODES, RunClock::start()).unwrap();
     cluster.apply_definitions(0, DEFINITIONS).unwrap();
     let (_, status, response) = write(&cluster);
-    assert_eq!(
-        (status, count_unwritten_rows(status, &response)),
-        (200, 0),
-        "{response}"
-    );
+    assert_eq!((status, count_unwritten_rows(status, &response)), (200, 0), "{response}");
     for index in [1, 2] {
         cluster.freeze(index).unwrap();
     }
@@ -102,13 +90,7 @@ fn write_without_a_primary_is_answered_by_its_deadline() {
     for index in [1, 2] {
         cluster.start_node(index).unwrap();
     }
-    cluster
-        .wait_until_fully_replicated(RECOVERY_TIMEOUT)
-        .unwrap();
+    cluster.wait_until_fully_replicated(RECOVERY_TIMEOUT).unwrap();
     let (_, status, response) = write(&cluster);
-    assert_eq!(
-        (status, count_unwritten_rows(status, &response)),
-        (200, 0),
-        "{response}"
-    );
+    assert_eq!((status, count_unwritten_rows(status, &response)), (200, 0), "{response}");
 }

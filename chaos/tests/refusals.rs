@@ -50,10 +50,7 @@ fn init(folder: &Path, config: &str, address: &str) -> CommandOutput {
 fn check_refusal(output: &CommandOutput, expected_words: &[&str]) {
     assert_eq!(output.status, Some(1), "{output:?}");
     let has_all = |line: &str| expected_words.iter().all(|word| line.contains(word));
-    assert!(
-        output.stderr.lines().any(has_all),
-        "not all of {expected_words:?} in {output:?}"
-    );
+    assert!(output.stderr.lines().any(has_all), "not all of {expected_words:?} in {output:?}");
 }
 
 /// Starts a node with this configuration, and waits until its process ends by itself.
@@ -71,17 +68,10 @@ fn start_refused_node(folder: &Path, config: &str) -> CommandOutput {
         if let Some(status) = process.exit_status() {
             break status.code();
         }
-        assert!(
-            Instant::now() < deadline,
-            "the node did not refuse to start"
-        );
+        assert!(Instant::now() < deadline, "the node did not refuse to start");
         thread::sleep(Duration::from_millis(10));
     };
-    CommandOutput {
-        status,
-        stdout: String::new(),
-        stderr: fs::read_to_string(&log).unwrap(),
-    }
+    CommandOutput { status, stdout: String::new(), stderr: fs::read_to_string(&log).unwrap() }
 }
 
 #[test]
@@ -91,13 +81,8 @@ fn second_init_changes_nothing_and_is_refused_with_other_settings() {
     let address = cluster.nodes()[0].peer_address();
     let cluster_id = cluster.fetch_state().unwrap().cluster_id;
     let config = build_cluster_config(&SINGLE_NODE);
-    let repeated = init(folder.path(), &config, &address)
-        .into_stdout()
-        .unwrap();
-    assert!(
-        repeated.contains(&format!("({cluster_id}) exists already")),
-        "{repeated}"
-    );
+    let repeated = init(folder.path(), &config, &address).into_stdout().unwrap();
+    assert!(repeated.contains(&format!("({cluster_id}) exists already")), "{repeated}");
     for (from, to, difference) in [
         ("\"chaos\"", "\"other\"", "is named \"chaos\""),
         ("shards = 4", "shards = 8", "has 4 shards"),
@@ -141,13 +126,9 @@ fn init_at_all_nodes_at_once_creates_one_cluster() {
         .map(|index| NodeProcess::new(index, NodeHost::loopback(), folder.path()).unwrap());
     let seeds = nodes.each_ref().map(NodeProcess::peer_address);
     for node in &mut nodes {
-        node.spawn(&atoll(), &build_node_config(node, &seeds))
-            .unwrap();
+        node.spawn(&atoll(), &build_node_config(node, &seeds)).unwrap();
         wait_for("the node to wait for a cluster", || {
-            node.not_ready_reason()
-                .unwrap()?
-                .contains("atoll init")
-                .then_some(())
+            node.not_ready_reason().unwrap()?.contains("atoll init").then_some(())
         });
     }
     let init_at = |address: &str| {
@@ -158,14 +139,10 @@ fn init_at_all_nodes_at_once_creates_one_cluster() {
         let calls = seeds.each_ref().map(|seed| scope.spawn(|| init_at(seed)));
         calls.map(|call| call.join().unwrap())
     });
-    let created = outputs
-        .iter()
-        .filter(|output| output.contains("initialized cluster"));
+    let created = outputs.iter().filter(|output| output.contains("initialized cluster"));
     assert_eq!(created.count(), 1, "{outputs:?}");
     for node in &mut nodes {
-        wait_for("the node to join", || {
-            node.not_ready_reason().unwrap().is_none().then_some(())
-        });
+        wait_for("the node to join", || node.not_ready_reason().unwrap().is_none().then_some(()));
     }
 }
 
@@ -173,49 +150,28 @@ fn init_at_all_nodes_at_once_creates_one_cluster() {
 fn invalid_cluster_config_initializes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = NodeProcess::new(0, NodeHost::loopback(), folder.path()).unwrap();
-    node.spawn(&atoll(), &build_node_config(&node, &[]))
-        .unwrap();
+    node.spawn(&atoll(), &build_node_config(&node, &[])).unwrap();
     let address = node.peer_address();
     let valid = build_cluster_config(&SINGLE_NODE);
     let deadline = Instant::now() + TIMEOUT;
-    while !node
-        .not_ready_reason()
-        .unwrap()
-        .unwrap()
-        .contains("atoll init")
-    {
+    while !node.not_ready_reason().unwrap().unwrap().contains("atoll init") {
         assert!(Instant::now() < deadline, "{:?}", node.not_ready_reason());
         thread::sleep(Duration::from_millis(10));
     }
     let region_twice = format!("{valid}\n[[region]]\nname = \"eu\"\n");
     let invalid_configs: [(String, &[&str]); 7] = [
-        (
-            valid.replace("copies = 1", "copies = 0"),
-            &["eu", "copies", "1 to 5"],
-        ),
+        (valid.replace("copies = 1", "copies = 0"), &["eu", "copies", "1 to 5"]),
         (valid.replace("copies = 1", "copys = 1"), &["copys"]),
-        (
-            valid.replace("shards = 4", "shards = 0"),
-            &["cluster.shards", "choose 1"],
-        ),
+        (valid.replace("shards = 4", "shards = 0"), &["cluster.shards", "choose 1"]),
         (valid.replace("[cluster]", "[cluster"), &["founding.toml"]),
         (region_twice, &["region eu", "two"]),
-        (
-            valid.replace("name = \"eu\"", "name = \"us\""),
-            &["region eu", "[[region]]"],
-        ),
-        (
-            valid.replace("\"chaos\"", "\"other\""),
-            &["cluster.name", "chaos", "other"],
-        ),
+        (valid.replace("name = \"eu\"", "name = \"us\""), &["region eu", "[[region]]"]),
+        (valid.replace("\"chaos\"", "\"other\""), &["cluster.name", "chaos", "other"]),
     ];
     for (text, words) in &invalid_configs {
         check_refusal(&init(folder.path(), text, &address), words);
     }
-    assert!(
-        node.not_ready_reason().unwrap().is_some(),
-        "the cluster must not be initialized"
-    );
+    assert!(node.not_ready_reason().unwrap().is_some(), "the cluster must not be initialized");
     init(folder.path(), &valid, &address).into_stdout().unwrap();
 }
 

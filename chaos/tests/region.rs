@@ -13,10 +13,7 @@ use std::time::Duration;
 fn region_that_loses_nodes_loses_no_data() {
     let report = rounds::run(&rounds::RoundsOptions {
         shape: THREE_NODES,
-        load: LoadConfig {
-            bulk_row_count: 5_000,
-            ..LOAD
-        },
+        load: LoadConfig { bulk_row_count: 5_000, ..LOAD },
         round_count: 2,
         freeze_duration: Duration::from_secs(6),
         downtime: Duration::from_secs(3),

@@ -14,10 +14,7 @@ const CLIENT_COUNT: usize = 24;
 #[test]
 fn clients_that_do_not_read_cost_limited_memory_and_no_lookup() {
     let options = DegradedNodeOptions {
-        load: LoadConfig {
-            persistent_writers_per_gateway: 0,
-            ..LOAD
-        },
+        load: LoadConfig { persistent_writers_per_gateway: 0, ..LOAD },
         targets: Vec::new(),
         fault_duration: Duration::ZERO,
         ..degraded_leader()

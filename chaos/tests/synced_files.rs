@@ -49,10 +49,7 @@ fn backup_and_export_sync_all_files_and_folders() {
     let source = include_str!("synced_files/log_syncs.c");
     let library = preload::build_library("log_syncs", source, &folder).unwrap();
     let export = ["export", "--project", "lab", "--view", "state"];
-    for (arguments, last_file) in [
-        (&["backup"][..], "manifest.json"),
-        (&export[..], "_SUCCESS"),
-    ] {
+    for (arguments, last_file) in [(&["backup"][..], "manifest.json"), (&export[..], "_SUCCESS")] {
         let parent = folder.join(arguments[0]);
         let (target, log) = (parent.join("first"), folder.join("log"));
         let mut command = atoll.command();

@@ -46,11 +46,7 @@ impl Output {
         text: impl FnOnce() -> String,
         json: impl FnOnce() -> Json,
     ) -> io::Result<()> {
-        if self.is_json() {
-            print(&json().to_string())
-        } else {
-            print(&text())
-        }
+        if self.is_json() { print(&json().to_string()) } else { print(&text()) }
     }
 
     /// Prints records as a table, or as one line of JSON each.
@@ -62,9 +58,7 @@ impl Output {
         if !self.is_json() {
             return print(&table());
         }
-        records
-            .into_iter()
-            .try_for_each(|record| print(&record.to_string()))
+        records.into_iter().try_for_each(|record| print(&record.to_string()))
     }
 
     /// Prints a note on standard error, unless `--quiet` is set.

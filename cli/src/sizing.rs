@@ -85,12 +85,7 @@ pub fn estimate_requirements(
 
 impl ResourceRequirement {
     fn new(name: &'static str, label: &'static str, amount: Amount, source: String) -> Self {
-        Self {
-            name,
-            label,
-            amount,
-            source,
-        }
+        Self { name, label, amount, source }
     }
 }
 
@@ -149,11 +144,7 @@ fn memory(load: &SizingInput) -> Vec<ResourceRequirement> {
 
 fn disk(load: &SizingInput) -> Vec<ResourceRequirement> {
     let rows = load.replicated_rows() * load.stored_row_bytes() / sizing::COMPACTION_LIVE_FRACTION;
-    let StoreConfig {
-        deduplication_window,
-        log_retention_bytes,
-        ..
-    } = StoreConfig::default();
+    let StoreConfig { deduplication_window, log_retention_bytes, .. } = StoreConfig::default();
     let log = load.writes_per_second
         * load.copies
         * load.sent_row_bytes()
@@ -255,10 +246,9 @@ fn nodes(
     };
     let remaining = |resource, all: f64, reserved: f64| match all > reserved {
         true => Ok(all - reserved),
-        false => Err(MachineTooSmallError {
-            resource,
-            required_gib: reserved / f64::from(1 << 30),
-        }),
+        false => {
+            Err(MachineTooSmallError { resource, required_gib: reserved / f64::from(1 << 30) })
+        }
     };
     let mut nodes_by_resource = Vec::new();
     if let Some(memory) = machine.memory_bytes {
@@ -266,11 +256,8 @@ fn nodes(
         nodes_by_resource.push(("memory", sum(&["index_memory", "row_cache"]) / remaining));
     }
     if let Some(disk) = machine.disk_bytes {
-        let remaining = remaining(
-            "disk",
-            disk * (1.0 - sizing::DISK_RESERVE_FRACTION),
-            sum(&["node_disk"]),
-        )?;
+        let remaining =
+            remaining("disk", disk * (1.0 - sizing::DISK_RESERVE_FRACTION), sum(&["node_disk"]))?;
         nodes_by_resource.push(("disk", sum(&["rows_disk", "log_disk"]) / remaining));
     }
     if let Some(cores) = machine.cores {

@@ -48,10 +48,7 @@ fn topic_config(name: &str) -> TopicConfig {
 
 /// Creates the topic on a thread outside every async runtime, as a node does.
 fn ensure_topic(topic: &TopicConfig, brokers: &BrokerConfig) -> Result<(), TopicError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     topic.ensure(brokers, runtime.handle())
 }
 
@@ -94,10 +91,7 @@ fn collect_delivery_reports(writer: &mut KafkaWriter, delivered: &mut BTreeSet<u
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(
-            started.elapsed() < TIMEOUT,
-            "timed out waiting for {description}"
-        );
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting for {description}");
     }
 }
 
@@ -107,9 +101,7 @@ fn read_numbers(reader: &mut KafkaReader, count: usize) -> Vec<usize> {
     wait_until("records to arrive", || {
         for event in reader.poll(Duration::from_millis(100)) {
             match event {
-                LogReadEvent::Record {
-                    partition, record, ..
-                } => {
+                LogReadEvent::Record { partition, record, .. } => {
                     assert_eq!(partition, LogPartition(1));
                     numbers.push(usize::from_le_bytes(record[..].try_into().unwrap()));
                 }
@@ -145,42 +137,21 @@ fn client_library_supports_what_the_build_claims() {
         username: "atoll".to_owned(),
         password: "a secret".to_owned(),
     };
-    let mechanisms = [
-        SaslMechanism::Plain,
-        SaslMechanism::ScramSha256,
-        SaslMechanism::ScramSha512,
-    ];
+    let mechanisms = [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512];
     let sasl_without_tls =
         mechanisms.map(|mechanism| BrokerSecurity::SaslPlaintext(credentials(mechanism)));
     let sasl_over_tls = mechanisms.map(|mechanism| {
         BrokerSecurity::SaslSsl(BrokerAuthority::default(), credentials(mechanism))
     });
-    let without_sasl = [
-        BrokerSecurity::Plaintext,
-        BrokerSecurity::Ssl(BrokerAuthority::default()),
-    ];
-    for security in without_sasl
-        .into_iter()
-        .chain(sasl_without_tls)
-        .chain(sasl_over_tls)
-    {
-        assert!(
-            !format!("{security:?}").contains("a secret"),
-            "{security:?}"
-        );
+    let without_sasl = [BrokerSecurity::Plaintext, BrokerSecurity::Ssl(BrokerAuthority::default())];
+    for security in without_sasl.into_iter().chain(sasl_without_tls).chain(sasl_over_tls) {
+        assert!(!format!("{security:?}").contains("a secret"), "{security:?}");
         let is_supported = security.is_supported();
         assert!(is_supported || !cfg!(feature = "kafka-tls"), "{security:?}");
-        let brokers = BrokerConfig {
-            addresses: vec!["127.0.0.1:1".to_owned()],
-            security,
-        };
+        let brokers = BrokerConfig { addresses: vec!["127.0.0.1:1".to_owned()], security };
         let writer = KafkaWriter::open(&brokers, "atoll.tests.none");
         let reader = KafkaReader::open(&brokers, "atoll.tests.none");
-        assert_eq!(
-            [writer.is_ok(), reader.is_ok()],
-            [is_supported; 2],
-            "{brokers:?}"
-        );
+        assert_eq!([writer.is_ok(), reader.is_ok()], [is_supported; 2], "{brokers:?}");
     }
 }
 
@@ -222,15 +193,8 @@ fn records_arrive_once_and_in_order_after_a_broker_freeze(broker: &KafkaBroker) 
         collect_delivery_reports(&mut writer, &mut delivered);
         delivered.len() == 4_000
     });
-    assert_eq!(
-        read_numbers(&mut reader, 4_000),
-        (0..4_000).collect::<Vec<_>>()
-    );
-    assert_eq!(
-        reader.poll(Duration::from_millis(500)),
-        [],
-        "no record arrives twice"
-    );
+    assert_eq!(read_numbers(&mut reader, 4_000), (0..4_000).collect::<Vec<_>>());
+    assert_eq!(reader.poll(Duration::from_millis(500)), [], "no record arrives twice");
 }
 
 fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
@@ -245,11 +209,7 @@ fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
     broker.freeze().unwrap();
     let mut accepted = 1;
     let refused = loop {
-        match writer.send(
-            LogPartition(1),
-            RecordTag(accepted),
-            &encode_number(accepted),
-        ) {
+        match writer.send(LogPartition(1), RecordTag(accepted), &encode_number(accepted)) {
             Ok(()) => accepted += 1,
             Err(error) => break error,
         }
@@ -265,10 +225,7 @@ fn full_writer_refuses_records_until_the_broker_answers(broker: &KafkaBroker) {
     });
     let mut reader = KafkaReader::open(&brokers, &name).unwrap();
     reader.read(LogPartition(1), ReadStart::Beginning).unwrap();
-    assert_eq!(
-        read_numbers(&mut reader, total),
-        (0..total).collect::<Vec<_>>()
-    );
+    assert_eq!(read_numbers(&mut reader, total), (0..total).collect::<Vec<_>>());
 }
 
 /// A caller that collects delivery reports a few times a second keeps up with a writer that sends
@@ -295,10 +252,7 @@ fn delivery_reports_of_many_requests_are_collected_together(broker: &KafkaBroker
             return;
         }
     }
-    panic!(
-        "{POLLS} polls returned {} of {RECORDS} delivery reports",
-        delivered.len()
-    );
+    panic!("{POLLS} polls returned {} of {RECORDS} delivery reports", delivered.len());
 }
 
 fn reader_starts_at_the_requested_position(broker: &KafkaBroker) {
@@ -311,23 +265,15 @@ fn reader_starts_at_the_requested_position(broker: &KafkaBroker) {
         delivered.len() == 100
     });
     let mut reader = KafkaReader::open(&brokers, &name).unwrap();
-    reader
-        .read(LogPartition(1), ReadStart::Position(60))
-        .unwrap();
+    reader.read(LogPartition(1), ReadStart::Position(60)).unwrap();
     assert_eq!(read_numbers(&mut reader, 40), (60..100).collect::<Vec<_>>());
-    reader
-        .read(LogPartition(1), ReadStart::Position(10))
-        .unwrap();
+    reader.read(LogPartition(1), ReadStart::Position(10)).unwrap();
     assert_eq!(read_numbers(&mut reader, 90), (10..100).collect::<Vec<_>>());
-    reader
-        .read(LogPartition(1), ReadStart::Time(1_000))
-        .unwrap();
+    reader.read(LogPartition(1), ReadStart::Time(1_000)).unwrap();
     assert_eq!(read_numbers(&mut reader, 100), (0..100).collect::<Vec<_>>());
     // This position is past the end, as after the topic was created again. The reader works
     // normally afterwards.
-    reader
-        .read(LogPartition(1), ReadStart::Position(5_000))
-        .unwrap();
+    reader.read(LogPartition(1), ReadStart::Position(5_000)).unwrap();
     assert!(wait_for_unavailable_position(&mut reader));
     reader.read(LogPartition(1), ReadStart::Beginning).unwrap();
     assert_eq!(read_numbers(&mut reader, 100), (0..100).collect::<Vec<_>>());
@@ -341,18 +287,14 @@ fn paused_partition_delivers_no_records(broker: &KafkaBroker) {
     reader.read(LogPartition(1), ReadStart::Beginning).unwrap();
     let mut delivered = write_numbers(&mut writer, 0..10);
     assert_eq!(read_numbers(&mut reader, 10), (0..10).collect::<Vec<_>>());
-    reader
-        .set_flow(LogPartition(1), PartitionFlow::Paused)
-        .unwrap();
+    reader.set_flow(LogPartition(1), PartitionFlow::Paused).unwrap();
     delivered.extend(write_numbers(&mut writer, 10..20));
     wait_until("all records to be delivered", || {
         collect_delivery_reports(&mut writer, &mut delivered);
         delivered.len() == 20
     });
     assert_eq!(reader.poll(Duration::from_secs(1)), []);
-    reader
-        .set_flow(LogPartition(1), PartitionFlow::Open)
-        .unwrap();
+    reader.set_flow(LogPartition(1), PartitionFlow::Open).unwrap();
     assert_eq!(read_numbers(&mut reader, 10), (10..20).collect::<Vec<_>>());
 }
 
@@ -369,9 +311,7 @@ fn inspection_reads_a_partition_to_its_end(broker: &KafkaBroker) {
     ];
     for (tag, record) in records.into_iter().enumerate() {
         let record = Bytes::from_static(record);
-        writer
-            .send(LogPartition(1), RecordTag(tag), &record)
-            .unwrap();
+        writer.send(LogPartition(1), RecordTag(tag), &record).unwrap();
     }
     let mut delivered = BTreeSet::new();
     wait_until("all records to be delivered", || {
@@ -424,11 +364,7 @@ fn stream_arrives_complete_after_a_broker_kill(broker: &KafkaBroker) {
         receiver.poll();
         receiver.applied_count() == sender.written_count()
     });
-    assert_eq!(
-        receiver.state(),
-        LinkState::Replay,
-        "no closed timestamp has arrived"
-    );
+    assert_eq!(receiver.state(), LinkState::Replay, "no closed timestamp has arrived");
     sender.send_closed_timestamp();
     wait_until("a closed timestamp to arrive", || {
         sender.poll();

@@ -194,10 +194,7 @@ impl GatewayClient {
         let response = self.call(request, deadline, |channel, request| async move {
             features(channel).scan(request).await
         });
-        Ok(PageStream {
-            stream: response.await?,
-            gateway: self.preferred_address().to_string(),
-        })
+        Ok(PageStream { stream: response.await?, gateway: self.preferred_address().to_string() })
     }
 
     /// Begins to read one part of a backup.
@@ -209,20 +206,15 @@ impl GatewayClient {
         let response = self.call(request, deadline, |channel, request| async move {
             admin(channel).back_up_part(request).await
         });
-        Ok(PageStream {
-            stream: response.await?,
-            gateway: self.preferred_address().to_string(),
-        })
+        Ok(PageStream { stream: response.await?, gateway: self.preferred_address().to_string() })
     }
 }
 
 impl<P> PageStream<P> {
     /// Returns the next page, or `None` at the end. `timeout` limits the wait for this page.
     pub async fn next(&mut self, timeout: Duration) -> Result<Option<P>, ClientError> {
-        let connection_error = |cause: String| ClientError::Unreachable {
-            addresses: self.gateway.clone(),
-            cause,
-        };
+        let connection_error =
+            |cause: String| ClientError::Unreachable { addresses: self.gateway.clone(), cause };
         match tokio::time::timeout(timeout, self.stream.message()).await {
             Ok(Ok(page)) => Ok(page),
             Err(_) => Err(connection_error("no page arrived in time".to_owned())),

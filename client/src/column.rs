@@ -49,12 +49,7 @@ impl ColumnBuilder {
             dimension,
             ..Default::default()
         };
-        Self {
-            ty,
-            column,
-            cells: Vec::new(),
-            raw: BytesMut::new(),
-        }
+        Self { ty, column, cells: Vec::new(), raw: BytesMut::new() }
     }
 
     /// Adds the cell of a row. A value of another type is refused and adds nothing.
@@ -87,10 +82,7 @@ impl ColumnBuilder {
 
     fn push_value(&mut self, value: &TypedValue) -> Result<(), TypeMismatchError> {
         let (ty, column) = (self.ty, &mut self.column);
-        let mismatch = || TypeMismatchError {
-            expected: ty,
-            given: value.kind(),
-        };
+        let mismatch = || TypeMismatchError { expected: ty, given: value.kind() };
         match (ty, value) {
             (FeatureType::Scalar(scalar), value) => {
                 push_scalar(column, scalar, value).ok_or_else(mismatch)
@@ -127,9 +119,7 @@ impl ColumnBuilder {
                 column.ends.push(previous_end);
             }
             FeatureType::Vector(ElementType::Float32, dimension) => {
-                column
-                    .f32
-                    .resize(column.f32.len() + dimension as usize, 0.0);
+                column.f32.resize(column.f32.len() + dimension as usize, 0.0);
             }
             FeatureType::Vector(
                 element @ (ElementType::Float16 | ElementType::Int8),
@@ -179,14 +169,10 @@ fn push_vector(
             column.f32.extend(items);
         }
         (ElementType::Float16, TypedValue::Float16Vector(items)) if items.len() == dimension => {
-            items
-                .iter()
-                .for_each(|item| raw.extend_from_slice(&item.to_le_bytes()));
+            items.iter().for_each(|item| raw.extend_from_slice(&item.to_le_bytes()));
         }
         (ElementType::Int8, TypedValue::Int8Vector(items)) if items.len() == dimension => {
-            items
-                .iter()
-                .for_each(|item| raw.extend_from_slice(&item.to_le_bytes()));
+            items.iter().for_each(|item| raw.extend_from_slice(&item.to_le_bytes()));
         }
         _ => return None,
     }
@@ -265,11 +251,7 @@ pub fn type_of(column: &v1::Column) -> Option<FeatureType> {
         v1::Type::Timestamp => ScalarType::Timestamp,
         v1::Type::Unspecified | v1::Type::Float16 | v1::Type::Int8 => return None,
     };
-    Some(if column.list {
-        FeatureType::List(scalar)
-    } else {
-        FeatureType::Scalar(scalar)
-    })
+    Some(if column.list { FeatureType::List(scalar) } else { FeatureType::Scalar(scalar) })
 }
 
 /// Returns the value in row `row`. `None` if the column is shorter or its type is unknown.
@@ -279,9 +261,8 @@ pub fn value_at(column: &v1::Column, row: usize) -> Option<TypedValue> {
         FeatureType::Scalar(scalar) => scalar_at(column, scalar, row),
         FeatureType::List(scalar) => {
             let end = *column.ends.get(row)? as usize;
-            let start = row
-                .checked_sub(1)
-                .map_or(0, |previous_row| column.ends[previous_row] as usize);
+            let start =
+                row.checked_sub(1).map_or(0, |previous_row| column.ends[previous_row] as usize);
             let items = (start..end).map(|index| scalar_at(column, scalar, index));
             items.collect::<Option<_>>().map(TypedValue::List)
         }
@@ -311,11 +292,7 @@ fn vector_at(
     row: usize,
 ) -> Option<TypedValue> {
     let (start, end) = (row * dimension, (row + 1) * dimension);
-    let raw = || {
-        column
-            .raw
-            .get(start * element.width()..end * element.width())
-    };
+    let raw = || column.raw.get(start * element.width()..end * element.width());
     Some(match element {
         ElementType::Float32 => TypedValue::Float32Vector(column.f32.get(start..end)?.to_vec()),
         ElementType::Float16 => {
@@ -342,9 +319,8 @@ mod tests {
         builder.push(&CellInput::Unchanged).unwrap();
         let column = builder.finish();
         assert_eq!(type_of(&column), Some(ty));
-        let read: Vec<TypedValue> = (1..=values.len())
-            .map(|row| value_at(&column, row).unwrap())
-            .collect();
+        let read: Vec<TypedValue> =
+            (1..=values.len()).map(|row| value_at(&column, row).unwrap()).collect();
         assert_eq!(read, values);
         let mut states = vec![NULL];
         states.extend(values.iter().map(|_| SET));
@@ -361,54 +337,29 @@ mod tests {
     fn values_of_all_types_survive_a_round_trip() {
         check_round_trip("bool", vec![TypedValue::Bool(true)]);
         check_round_trip("int32", vec![TypedValue::Int32(i32::MIN)]);
-        check_round_trip(
-            "int64",
-            vec![TypedValue::Int64(i64::MAX), TypedValue::Int64(1)],
-        );
+        check_round_trip("int64", vec![TypedValue::Int64(i64::MAX), TypedValue::Int64(1)]);
         check_round_trip("float32", vec![TypedValue::Float32(f32::NAN)]);
         check_round_trip("float64", vec![TypedValue::Float64(f64::INFINITY)]);
         check_round_trip(
             "string",
-            vec![
-                TypedValue::String("ä".into()),
-                TypedValue::String("".into()),
-            ],
+            vec![TypedValue::String("ä".into()), TypedValue::String("".into())],
         );
         check_round_trip("bytes", vec![TypedValue::Bytes(vec![0, 255])]);
         check_round_trip("timestamp", vec![TypedValue::Timestamp(-1)]);
         let strings = |items: &[&str]| {
-            TypedValue::List(
-                items
-                    .iter()
-                    .map(|item| TypedValue::String((*item).into()))
-                    .collect(),
-            )
+            TypedValue::List(items.iter().map(|item| TypedValue::String((*item).into())).collect())
         };
-        check_round_trip(
-            "list<string>",
-            vec![strings(&["a", "b"]), strings(&[]), strings(&["c"])],
-        );
-        check_round_trip(
-            "vector<float32, 2>",
-            vec![TypedValue::Float32Vector(vec![1.0, 2.0])],
-        );
+        check_round_trip("list<string>", vec![strings(&["a", "b"]), strings(&[]), strings(&["c"])]);
+        check_round_trip("vector<float32, 2>", vec![TypedValue::Float32Vector(vec![1.0, 2.0])]);
         let halves = vec![f16::from_f32(0.5), f16::from_f32(-2.0)];
-        check_round_trip(
-            "vector<float16, 2>",
-            vec![TypedValue::Float16Vector(halves)],
-        );
-        check_round_trip(
-            "vector<int8, 3>",
-            vec![TypedValue::Int8Vector(vec![-128, 0, 127])],
-        );
+        check_round_trip("vector<float16, 2>", vec![TypedValue::Float16Vector(halves)]);
+        check_round_trip("vector<int8, 3>", vec![TypedValue::Int8Vector(vec![-128, 0, 127])]);
     }
 
     #[test]
     fn column_without_missing_values_has_no_cell_states() {
         let mut builder = ColumnBuilder::new("f", "int64".parse().unwrap());
-        builder
-            .push(&CellInput::Value(TypedValue::Int64(1)))
-            .unwrap();
+        builder.push(&CellInput::Value(TypedValue::Int64(1))).unwrap();
         assert!(builder.finish().cells.is_empty());
     }
 
@@ -417,11 +368,7 @@ mod tests {
         let mut builder = ColumnBuilder::new("f", "list<int64>".parse().unwrap());
         let mixed = TypedValue::List(vec![TypedValue::Int64(1), TypedValue::String("x".into())]);
         assert!(builder.push(&CellInput::Value(mixed)).is_err());
-        builder
-            .push(&CellInput::Value(TypedValue::List(vec![
-                TypedValue::Int64(7),
-            ])))
-            .unwrap();
+        builder.push(&CellInput::Value(TypedValue::List(vec![TypedValue::Int64(7)]))).unwrap();
         let column = builder.finish();
         assert_eq!((column.i64, column.ends), (vec![7], vec![1]));
     }

@@ -25,9 +25,7 @@ impl ConsistencyReport {
         let shards = response.shards.iter();
         let count_result = |verdict| {
             let shards = response.shards.iter();
-            shards
-                .filter(move |shard| shard.result() == verdict)
-                .count()
+            shards.filter(move |shard| shard.result() == verdict).count()
         };
         let rows = |shard: &wire::v1::VerifiedShard| {
             shard.replicas.iter().map(|replica| replica.rows).max()
@@ -43,12 +41,7 @@ impl ConsistencyReport {
 
     /// Fails if replicas differ or could not be compared.
     pub fn check(&self) -> anyhow::Result<()> {
-        let Self {
-            shards,
-            different,
-            unchecked,
-            ..
-        } = self;
+        let Self { shards, different, unchecked, .. } = self;
         anyhow::ensure!(
             *different == 0,
             "{different} of {shards} shards had replicas with different rows; the output above shows whether they were repaired; please report this"
@@ -64,13 +57,7 @@ impl ConsistencyReport {
 
 impl fmt::Display for ConsistencyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            shards,
-            replicas,
-            rows,
-            different,
-            unchecked,
-        } = self;
+        let Self { shards, replicas, rows, different, unchecked } = self;
         let equal = shards - different - unchecked;
         write!(
             f,

@@ -100,12 +100,7 @@ pub async fn load_view_schema(
     let (view, created_revision): (ClientView, u64) =
         load_definition(gateways, project, "view", view).await?;
     let keys = load_entity_keys(gateways, project, &view.entity).await?;
-    Ok(ViewSchema {
-        project: project.to_owned(),
-        created_revision,
-        view,
-        keys,
-    })
+    Ok(ViewSchema { project: project.to_owned(), created_revision, view, keys })
 }
 
 /// Loads the join keys of an entity.
@@ -151,9 +146,7 @@ pub async fn describe_expired_rows(
     let loaded = load_definition::<ViewTtl>(gateways, project, "view", view).await;
     let ttl = loaded.ok().and_then(|(view, _)| view.ttl);
     let ttl = ttl.map_or_else(String::new, |ttl| format!(" of {ttl}"));
-    Some(format!(
-        "{count} rows are older than the view's ttl{ttl} and are not served"
-    ))
+    Some(format!("{count} rows are older than the view's ttl{ttl} and are not served"))
 }
 
 /// Loads a definition, and the revision that created the object.

@@ -66,14 +66,8 @@ impl FromStr for GatewayAddress {
             None => (false, text),
         };
         match find_error(authority) {
-            None => Ok(Self {
-                authority: authority.to_owned(),
-                is_tls,
-            }),
-            Some(error) => Err(InvalidAddressError {
-                given: text.to_owned(),
-                error,
-            }),
+            None => Ok(Self { authority: authority.to_owned(), is_tls }),
+            Some(error) => Err(InvalidAddressError { given: text.to_owned(), error }),
         }
     }
 }
@@ -123,24 +117,14 @@ mod tests {
         assert!(address.is_tls());
         assert_eq!(address.to_string(), "https://[::1]:6570");
         assert_eq!((address.host(), address.authority()), ("::1", "[::1]:6570"));
-        assert_eq!(
-            address.default_peer_address().as_deref(),
-            Some("[::1]:6572")
-        );
+        assert_eq!(address.default_peer_address().as_deref(), Some("[::1]:6572"));
     }
 
     #[test]
     fn invalid_address_error_gives_an_example() {
-        for bad in [
-            "",
-            "host",
-            ":6570",
-            "host:",
-            "host:0",
-            "host:70000",
-            "::1:6570",
-            "http://host:6570",
-        ] {
+        for bad in
+            ["", "host", ":6570", "host:", "host:0", "host:70000", "::1:6570", "http://host:6570"]
+        {
             let message = bad.parse::<GatewayAddress>().unwrap_err().to_string();
             assert!(message.ends_with("for example 127.0.0.1:6570"), "{message}");
         }

@@ -187,9 +187,7 @@ impl GatewayClient {
         let mut request = Request::new(message);
         request.set_timeout(deadline);
         if let Some(authorization) = &self.authorization {
-            request
-                .metadata_mut()
-                .insert("authorization", authorization.clone());
+            request.metadata_mut().insert("authorization", authorization.clone());
         }
         if let Some(class) = self.class {
             let class = MetadataValue::from_static(class);
@@ -203,11 +201,8 @@ impl GatewayClient {
         if !needs_tls && !was_closed_before_sending(status) && !is_transport_error(status) {
             return GatewayError::from_status(status).into();
         }
-        let addresses: Vec<String> = self
-            .connections
-            .iter()
-            .map(|each| each.address.to_string())
-            .collect();
+        let addresses: Vec<String> =
+            self.connections.iter().map(|each| each.address.to_string()).collect();
         ClientError::Unreachable {
             addresses: addresses.join(", "),
             cause: match needs_tls {
@@ -225,11 +220,9 @@ fn new_connection(
     address: &GatewayAddress,
     tls_options: &TlsOptions,
 ) -> Result<GatewayConnection, ClientSetupError> {
-    let endpoint =
-        Endpoint::from_shared(address.uri()).map_err(|error| ClientSetupError::Address {
-            address: address.clone(),
-            cause: error.to_string(),
-        })?;
+    let endpoint = Endpoint::from_shared(address.uri()).map_err(|error| {
+        ClientSetupError::Address { address: address.clone(), cause: error.to_string() }
+    })?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
@@ -245,11 +238,7 @@ fn new_connection(
         Some(connector) => endpoint.connect_with_connector_lazy(connector.tower_connector()),
         None => endpoint.connect_lazy(),
     };
-    Ok(GatewayConnection {
-        address: address.clone(),
-        channel,
-        tls,
-    })
+    Ok(GatewayConnection { address: address.clone(), channel, tls })
 }
 
 impl GatewayConnection {
@@ -375,29 +364,16 @@ mod tests {
         let addresses = ["127.0.0.1:1".parse().unwrap(), "[::1]:1".parse().unwrap()];
         let gateways = GatewayClient::new(&addresses, Some("secret")).unwrap();
         let error = gateways
-            .call(
-                (),
-                Duration::from_secs(5),
-                |channel, request: Request<()>| async move {
-                    let mut client =
-                        wire::v1::admin_service_client::AdminServiceClient::new(channel);
-                    client
-                        .status(request.map(|()| wire::v1::StatusRequest {}))
-                        .await
-                },
-            )
+            .call((), Duration::from_secs(5), |channel, request: Request<()>| async move {
+                let mut client = wire::v1::admin_service_client::AdminServiceClient::new(channel);
+                client.status(request.map(|()| wire::v1::StatusRequest {})).await
+            })
             .await
             .unwrap_err();
         assert!(error.is_retryable());
         let message = error.to_string();
-        assert!(
-            message.starts_with("no gateway answers at 127.0.0.1:1, [::1]:1: "),
-            "{message}"
-        );
-        assert!(
-            message.ends_with("name one with --gateway HOST:PORT"),
-            "{message}"
-        );
+        assert!(message.starts_with("no gateway answers at 127.0.0.1:1, [::1]:1: "), "{message}");
+        assert!(message.ends_with("name one with --gateway HOST:PORT"), "{message}");
     }
 
     #[tokio::test]
@@ -407,10 +383,7 @@ mod tests {
         let address = silent.local_addr().unwrap().to_string().parse().unwrap();
         let gateways = GatewayClient::new(&[address], None).unwrap();
         let request = wire::v1::StatusRequest {};
-        let error = gateways
-            .status(request, Duration::from_millis(50))
-            .await
-            .unwrap_err();
+        let error = gateways.status(request, Duration::from_millis(50)).await.unwrap_err();
         assert!(error.is_retryable());
         assert_eq!(
             error.to_string(),

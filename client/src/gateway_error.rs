@@ -203,9 +203,6 @@ mod tests {
         );
         let error = GatewayError::from_status(&Status::internal(""));
         assert_eq!(error.action(), CallerAction::Stop);
-        assert_eq!(
-            error.to_string(),
-            "the gateway answered Internal without a message"
-        );
+        assert_eq!(error.to_string(), "the gateway answered Internal without a message");
     }
 }

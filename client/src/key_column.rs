@@ -19,15 +19,8 @@ impl KeyColumnBuilder {
     /// Creates an empty column of the join key `name`.
     #[must_use]
     pub fn new(name: &str, ty: ScalarType) -> Self {
-        let column = v1::KeyColumn {
-            name: name.to_owned(),
-            ..Default::default()
-        };
-        Self {
-            ty,
-            column,
-            joined: BytesMut::new(),
-        }
+        let column = v1::KeyColumn { name: name.to_owned(), ..Default::default() };
+        Self { ty, column, joined: BytesMut::new() }
     }
 
     /// Adds the key of a row. A value of another type, or of a type that keys cannot have, is
@@ -83,10 +76,7 @@ pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
         piece
     });
     let pieces: Vec<Bytes> = pieces.chain(column.blobs.iter().cloned()).collect();
-    pieces
-        .iter()
-        .map(|piece| String::from_utf8_lossy(piece).into_owned())
-        .collect()
+    pieces.iter().map(|piece| String::from_utf8_lossy(piece).into_owned()).collect()
 }
 
 #[cfg(test)]

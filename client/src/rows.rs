@@ -27,14 +27,10 @@ pub fn view_rows(
     features: &[ClientFeature],
     rows: &[TypedRow],
 ) -> Result<v1::ViewRows, TypeMismatchError> {
-    let mut key_columns: Vec<KeyColumnBuilder> = keys
-        .iter()
-        .map(|key| KeyColumnBuilder::new(&key.name, key.ty))
-        .collect();
-    let mut columns: Vec<ColumnBuilder> = features
-        .iter()
-        .map(|feature| ColumnBuilder::new(&feature.name, feature.ty))
-        .collect();
+    let mut key_columns: Vec<KeyColumnBuilder> =
+        keys.iter().map(|key| KeyColumnBuilder::new(&key.name, key.ty)).collect();
+    let mut columns: Vec<ColumnBuilder> =
+        features.iter().map(|feature| ColumnBuilder::new(&feature.name, feature.ty)).collect();
     for row in rows {
         for (column, key) in key_columns.iter_mut().zip(&row.keys) {
             column.push(key)?;
@@ -47,10 +43,7 @@ pub fn view_rows(
     let event_times: Option<Vec<i64>> = rows.iter().map(|row| row.event_time).collect();
     Ok(v1::ViewRows {
         view: view.to_owned(),
-        keys: key_columns
-            .into_iter()
-            .map(KeyColumnBuilder::finish)
-            .collect(),
+        keys: key_columns.into_iter().map(KeyColumnBuilder::finish).collect(),
         features: written_columns.map(ColumnBuilder::finish).collect(),
         event_times_us: event_times.unwrap_or_default(),
     })

@@ -86,9 +86,7 @@ impl TestGateway {
         for (object, definition) in [("entity", entity), ("view", view)] {
             let parsed: serde_json::Value = serde_json::from_str(definition).unwrap();
             let name = parsed["name"].as_str().unwrap().to_owned();
-            state
-                .definitions
-                .insert((object.to_owned(), name), definition.to_owned());
+            state.definitions.insert((object.to_owned(), name), definition.to_owned());
         }
         let state = Arc::new(Mutex::new(state));
         let service = Service(Arc::clone(&state));
@@ -100,11 +98,7 @@ impl TestGateway {
             .add_service(AdminServiceServer::new(service))
             .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
         let server = tokio::spawn(async move { server.await.unwrap() });
-        Self {
-            address,
-            state,
-            server,
-        }
+        Self { address, state, server }
     }
 
     /// Returns a client of this gateway.
@@ -120,12 +114,7 @@ impl TestGateway {
     /// Returns the row of a view with these keys.
     pub fn row(&self, view: &str, keys: &[&str]) -> Option<StoredRow> {
         let keys = keys.iter().map(|&key| key.to_owned()).collect();
-        self.state
-            .lock()
-            .unwrap()
-            .rows
-            .get(&(view.to_owned(), keys))
-            .cloned()
+        self.state.lock().unwrap().rows.get(&(view.to_owned(), keys)).cloned()
     }
 
     /// Returns the number of rows.
@@ -159,8 +148,7 @@ impl TestState {
                 self.write_row(rows, write, row, &mut response);
             }
         }
-        self.responses
-            .insert(request.request_id.clone(), response.clone());
+        self.responses.insert(request.request_id.clone(), response.clone());
         response
     }
 
@@ -171,11 +159,8 @@ impl TestState {
         row: usize,
         response: &mut v1::WriteResponse,
     ) {
-        let keys: Vec<String> = rows
-            .keys
-            .iter()
-            .map(|column| key_column::column_texts(column)[row].clone())
-            .collect();
+        let keys: Vec<String> =
+            rows.keys.iter().map(|column| key_column::column_texts(column)[row].clone()).collect();
         if self.rejected_keys.contains(&keys[0]) {
             response.rejected.push(v1::RejectedRow {
                 write: u32::try_from(write).unwrap(),
@@ -191,10 +176,7 @@ impl TestState {
         let stored = self
             .rows
             .entry((rows.view.clone(), keys))
-            .or_insert_with(|| StoredRow {
-                event_time,
-                cells: BTreeMap::new(),
-            });
+            .or_insert_with(|| StoredRow { event_time, cells: BTreeMap::new() });
         if stored.event_time > event_time {
             response.superseded += 1;
             return;
@@ -234,10 +216,9 @@ impl FeatureService for Service {
             Some(InjectedFault::Overloaded) => {
                 Err(refusal_status(tonic::Code::ResourceExhausted, "OVERLOADED"))
             }
-            Some(InjectedFault::IdExpired) => Err(refusal_status(
-                tonic::Code::FailedPrecondition,
-                "REQUEST_ID_EXPIRED",
-            )),
+            Some(InjectedFault::IdExpired) => {
+                Err(refusal_status(tonic::Code::FailedPrecondition, "REQUEST_ID_EXPIRED"))
+            }
             Some(InjectedFault::Refused) => {
                 Err(refusal_status(tonic::Code::InvalidArgument, "WRONG_TYPE"))
             }
@@ -311,9 +292,7 @@ impl RegistryService for Service {
     ) -> Result<Response<v1::RegistryObject>, Status> {
         let request = request.into_inner();
         let state = self.0.lock().unwrap();
-        let definition = state
-            .definitions
-            .get(&(request.object.clone(), request.name.clone()));
+        let definition = state.definitions.get(&(request.object.clone(), request.name.clone()));
         let definition =
             definition.ok_or_else(|| refusal_status(tonic::Code::NotFound, "UNKNOWN_VIEW"))?;
         Ok(Response::new(v1::RegistryObject {
@@ -329,10 +308,7 @@ impl RegistryService for Service {
         &self,
         _: Request<v1::GetClusterRequest>,
     ) -> Result<Response<v1::ClusterIdentity>, Status> {
-        Ok(Response::new(v1::ClusterIdentity {
-            id: "test".to_owned(),
-            ..Default::default()
-        }))
+        Ok(Response::new(v1::ClusterIdentity { id: "test".to_owned(), ..Default::default() }))
     }
 
     async fn plan(

@@ -36,9 +36,7 @@ pub(super) struct GatewayTlsConnector {
 
 impl fmt::Debug for GatewayTlsConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("GatewayTlsConnector")
-            .field(&self.authority)
-            .finish()
+        f.debug_tuple("GatewayTlsConnector").field(&self.authority).finish()
     }
 }
 

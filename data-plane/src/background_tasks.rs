@@ -20,11 +20,7 @@ pub struct BackgroundTasks {
 
 impl Default for BackgroundTasks {
     fn default() -> Self {
-        Self {
-            stop: watch::Sender::new(false),
-            servers: Vec::new(),
-            tasks: Vec::new(),
-        }
+        Self { stop: watch::Sender::new(false), servers: Vec::new(), tasks: Vec::new() }
     }
 }
 

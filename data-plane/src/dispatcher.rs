@@ -40,12 +40,7 @@ impl PeerDispatcher {
     /// Creates a dispatcher for these groups and shards.
     #[must_use]
     pub fn new(groups: Arc<LocalRaftGroups>, shards: mpsc::Sender<ShardDriverEvent>) -> Self {
-        Self {
-            groups,
-            shards,
-            handlers: RwLock::default(),
-            controller: OnceLock::new(),
-        }
+        Self { groups, shards, handlers: RwLock::default(), controller: OnceLock::new() }
     }
 
     /// Sends the status reports of other nodes, and the loss of connections to them, to the
@@ -88,11 +83,9 @@ impl PeerDispatcher {
     async fn handle_replication(&self, from: NodeId, payload: &Bytes) {
         match peer_messages::decode(payload) {
             // The thread of the log stops only with the process.
-            Ok(messages) => drop(
-                self.shards
-                    .send(ShardDriverEvent::Messages { from, messages })
-                    .await,
-            ),
+            Ok(messages) => {
+                drop(self.shards.send(ShardDriverEvent::Messages { from, messages }).await)
+            }
             Err(error) => {
                 tracing::warn!(%from, %error, "a replication message cannot be decoded and was dropped; its sender will repeat it");
             }

@@ -126,10 +126,7 @@ impl IngestService {
         let is_removed =
             |id: &SourceId| *id < registry.next_ids.source && !registry.sources.contains_key(id);
         for source in placement.sources.keys().copied().filter(is_removed) {
-            let command = PlacementCommand::ChangeSource {
-                source,
-                command: SourceCommand::Forget,
-            };
+            let command = PlacementCommand::ChangeSource { source, command: SourceCommand::Forget };
             if let Err(error) = self.proposer.propose(&command).await {
                 // The next change of definitions tries again.
                 tracing::debug!(%source, error, "the state of a removed source stays for now");
@@ -152,16 +149,11 @@ impl IngestService {
         if checkpoints.is_empty() {
             return;
         }
-        let command = PlacementCommand::SaveCheckpoints {
-            checkpoints: checkpoints.clone(),
-        };
+        let command = PlacementCommand::SaveCheckpoints { checkpoints: checkpoints.clone() };
         match self.proposer.propose(&command).await {
             Ok(()) => self.table.mark_saved(&checkpoints),
             Err(error) => {
-                tracing::debug!(
-                    error,
-                    "the checkpoints of sources were not stored; trying again"
-                );
+                tracing::debug!(error, "the checkpoints of sources were not stored; trying again");
             }
         }
     }

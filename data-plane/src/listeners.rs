@@ -72,10 +72,7 @@ pub struct SharedListener {
 impl SharedListener {
     /// Wraps a listener.
     pub fn new(listener: Box<dyn Listener>) -> io::Result<Self> {
-        Ok(Self {
-            address: listener.address()?,
-            listener: Arc::new(Mutex::new(listener)),
-        })
+        Ok(Self { address: listener.address()?, listener: Arc::new(Mutex::new(listener)) })
     }
 
     /// The address that it listens on.

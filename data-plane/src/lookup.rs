@@ -73,9 +73,7 @@ impl ReplicaReader for ReplicaFetcher {
         let target = {
             let mut routing_history = self.routing_history.lock();
             routing_history.budget.add_lookup();
-            routing_history
-                .lookup_failover
-                .select_target(fetch.max_staleness, self.now_micros())
+            routing_history.lookup_failover.select_target(fetch.max_staleness, self.now_micros())
         };
         if target == LookupTarget::LocalRegion
             && regions::own_region_has_all_rows(&fetch, &catalog, own_region_id)
@@ -167,11 +165,8 @@ impl ReplicaFetcher {
             return None;
         }
         let request = NodeFetchRequest::all(fetch, token, Duration::ZERO);
-        let response = AttemptResponse::new(
-            self.reader.fetch_cached(&request)?,
-            request,
-            started_at_micros,
-        );
+        let response =
+            AttemptResponse::new(self.reader.fetch_cached(&request)?, request, started_at_micros);
         if !response.satisfies_request(origins, self.now_micros()) {
             return None;
         }
@@ -192,9 +187,7 @@ impl ReplicaFetcher {
         let mut merger = ResponseMerger::new(fetch, origins, token);
         for (attempt, response) in responses.into_iter().enumerate() {
             if let Some(response) = response {
-                merger.add(response, |index| {
-                    best_attempts[usize::from(index)] == Some(attempt)
-                });
+                merger.add(response, |index| best_attempts[usize::from(index)] == Some(attempt));
             }
         }
         merger.finish(self.cluster)
@@ -210,23 +203,15 @@ impl ReplicaFetcher {
         target: LookupTarget,
         token: &ConsistencyToken,
     ) -> Result<FetchResponse, RequestError> {
-        let Some(cache) = self
-            .remote_row_cache
-            .as_ref()
-            .filter(|_| regions.is_cacheable)
-        else {
+        let Some(cache) = self.remote_row_cache.as_ref().filter(|_| regions.is_cacheable) else {
             return self.read(fetch, origins, regions, target, token).await;
         };
         let cached = cache.lookup(fetch, &origins).await;
         let mut responses: Vec<FetchResponse> = cached.hits.into_iter().collect();
         let cached_rows = responses.iter().flat_map(|response| &response.node_rows);
-        fetch
-            .memory
-            .add(cached_rows.map(NodeRows::unplanned_bytes).sum())?;
+        fetch.memory.add(cached_rows.map(NodeRows::unplanned_bytes).sum())?;
         if let Some(misses) = cached.misses {
-            let response = self
-                .read(&misses.fetch, origins, regions, target, token)
-                .await?;
+            let response = self.read(&misses.fetch, origins, regions, target, token).await?;
             cache.insert(&misses.fetch, &response).await;
             responses.push(misses.expand_to_full_fetch(response));
         }
@@ -256,10 +241,7 @@ impl ReplicaFetcher {
     /// Ends a failover to another region, because this region was fresh enough for the lookup.
     fn end_failover(&self, max_staleness: Option<Duration>) {
         if let Some(max_staleness) = max_staleness {
-            self.routing_history
-                .lock()
-                .lookup_failover
-                .end_failover(max_staleness);
+            self.routing_history.lock().lookup_failover.end_failover(max_staleness);
         }
     }
 }
@@ -333,10 +315,7 @@ mod tests {
         let origins = OriginRegions {
             own_region: Some("eu".into()),
             excluded_regions: Vec::new(),
-            other_regions: other_regions
-                .iter()
-                .map(|id| (RegionId(*id), id.to_string()))
-                .collect(),
+            other_regions: other_regions.iter().map(|id| (RegionId(*id), id.to_string())).collect(),
         };
         let max_staleness = max_staleness_micros.map(Duration::from_micros);
         let actual = is_preferred(status, max_staleness, &origins, NOW_MICROS);
@@ -359,18 +338,8 @@ mod tests {
 
     #[test]
     fn primary_is_always_preferred_and_joining_or_stale_read_replicas_never() {
-        check(
-            &replica_status(ReplicaRole::Primary, 50, None),
-            Some(1),
-            &[2],
-            true,
-        );
-        check(
-            &replica_status(ReplicaRole::Joining, 1, Some(1)),
-            None,
-            &[],
-            false,
-        );
+        check(&replica_status(ReplicaRole::Primary, 50, None), Some(1), &[2], true);
+        check(&replica_status(ReplicaRole::Joining, 1, Some(1)), None, &[], false);
         let read_replica = |staleness| replica_status(ReplicaRole::ReadReplica, staleness, Some(1));
         check(&read_replica(2_000_000), None, &[], true);
         check(&read_replica(2_000_001), None, &[], false);

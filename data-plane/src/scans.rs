@@ -63,13 +63,7 @@ impl ShardScanner {
         mesh: Arc<Mesh>,
         executor: BlockingExecutor,
     ) -> Self {
-        Self {
-            store,
-            reader,
-            region,
-            mesh,
-            blocking: executor,
-        }
+        Self { store, reader, region, mesh, blocking: executor }
     }
 
     /// The nodes that hold an in-sync replica of a shard, its primary first.
@@ -116,12 +110,8 @@ impl ViewScanner for ShardScanner {
                 }
                 continue;
             }
-            let remote = RemoteScan {
-                node,
-                mesh: Arc::clone(&self.mesh),
-                session: 0,
-                applied: Position(0),
-            };
+            let remote =
+                RemoteScan { node, mesh: Arc::clone(&self.mesh), session: 0, applied: Position(0) };
             match remote.open(view, shard).await {
                 Ok(records) => return Ok(Box::new(records)),
                 Err(failure) => last_error = failure.message,
@@ -149,9 +139,7 @@ struct LocalScan {
 #[async_trait]
 impl RecordStream for LocalScan {
     fn applied(&self) -> Position {
-        self.scan
-            .as_ref()
-            .map_or(self.applied, ViewScan::applied_position)
+        self.scan.as_ref().map_or(self.applied, ViewScan::applied_position)
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
@@ -186,10 +174,7 @@ struct RemoteScan {
 
 impl RemoteScan {
     async fn open(mut self, view: ViewId, shard: ShardId) -> Result<Self, ApiError> {
-        match self
-            .send_request(ShardScanRequest::Open { view, shard })
-            .await?
-        {
+        match self.send_request(ShardScanRequest::Open { view, shard }).await? {
             ShardScanResponse::Opened { session, applied } => {
                 (self.session, self.applied) = (session, applied);
                 Ok(self)
@@ -205,16 +190,9 @@ impl RemoteScan {
 
     async fn send_request(&self, request: ShardScanRequest) -> Result<ShardScanResponse, ApiError> {
         let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
-        let response = self.mesh.call(
-            self.node,
-            TrafficClass::Request,
-            call,
-            payload,
-            PAGE_TIMEOUT,
-        );
-        let response = response
-            .await
-            .map_err(|error| scan_error(&error.to_string()))?;
+        let response =
+            self.mesh.call(self.node, TrafficClass::Request, call, payload, PAGE_TIMEOUT);
+        let response = response.await.map_err(|error| scan_error(&error.to_string()))?;
         encoding::decode(&response).map_err(|error| scan_error(&error.to_string()))
     }
 }
@@ -227,10 +205,7 @@ impl RecordStream for RemoteScan {
 
     async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         let session = self.session;
-        match self
-            .send_request(ShardScanRequest::Next { session })
-            .await?
-        {
+        match self.send_request(ShardScanRequest::Next { session }).await? {
             ShardScanResponse::Page(records) => Ok(Some(records)),
             ShardScanResponse::End => Ok(None),
             ShardScanResponse::Failed(reason) => Err(scan_error(&reason)),

@@ -170,12 +170,12 @@ impl AccessGuard {
         headers: &HeaderMap,
         endpoint: &Endpoint,
     ) -> Result<Caller, RejectedCall> {
-        self.check_access(headers, endpoint.requirement)
-            .inspect_err(|RejectedCall { caller, failure }| {
+        self.check_access(headers, endpoint.requirement).inspect_err(
+            |RejectedCall { caller, failure }| {
                 let method = endpoint.api_method();
-                self.calls
-                    .record_refusal(method, caller, failure.reason, &failure.message);
-            })
+                self.calls.record_refusal(method, caller, failure.reason, &failure.message);
+            },
+        )
     }
 
     fn check_access(
@@ -192,10 +192,7 @@ impl AccessGuard {
         })?;
         match requirement.check(&caller) {
             Ok(()) => Ok(caller.with_trace(headers)),
-            Err(failure) => Err(RejectedCall {
-                caller,
-                failure: Box::new(failure),
-            }),
+            Err(failure) => Err(RejectedCall { caller, failure: Box::new(failure) }),
         }
     }
 
@@ -212,9 +209,9 @@ impl AccessGuard {
         };
         match token {
             Some(token) => self.check_expiry(token),
-            None => Err(unauthenticated(
-                "the token was revoked; ask an administrator for another one",
-            )),
+            None => {
+                Err(unauthenticated("the token was revoked; ask an administrator for another one"))
+            }
         }
     }
 
@@ -346,12 +343,7 @@ impl Caller {
     }
 
     const fn untraced(kind: CallerKind) -> Self {
-        Self {
-            kind,
-            trace: None,
-            is_recorded: None,
-            arrived_at: None,
-        }
+        Self { kind, trace: None, is_recorded: None, arrived_at: None }
     }
 
     /// Returns the caller of a call that can be refused before it reaches the gateway. Afterwards,
@@ -388,20 +380,14 @@ impl Caller {
     /// front of a service, the caller has no permissions.
     #[must_use]
     pub fn from_extensions(extensions: &axum::http::Extensions) -> Self {
-        extensions
-            .get()
-            .cloned()
-            .unwrap_or_else(Self::unauthenticated)
+        extensions.get().cloned().unwrap_or_else(Self::unauthenticated)
     }
 
     /// Returns the caller that access control attached to the request.
     #[must_use]
     pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
         let extensions = request.extensions();
-        extensions
-            .get()
-            .cloned()
-            .unwrap_or_else(Self::unauthenticated)
+        extensions.get().cloned().unwrap_or_else(Self::unauthenticated)
     }
 
     /// Returns the id of the caller's token, if it has one.
@@ -499,11 +485,7 @@ pub(crate) struct CallRecorder {
 
 impl CallRecorder {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self {
-            counts: RejectionMetrics::default(),
-            clock,
-            window: Arc::default(),
-        }
+        Self { counts: RejectionMetrics::default(), clock, window: Arc::default() }
     }
 
     pub const fn counts(&self) -> &RejectionMetrics {

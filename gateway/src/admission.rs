@@ -268,8 +268,7 @@ impl AdmissionController {
             let failure = ApiError::new(ErrorReason::Overloaded, message);
             return self.reject(class, failure.retry_after(Duration::from_secs(1)));
         }
-        self.pending_responses
-            .release_permits_of_slow_readers(now_micros);
+        self.pending_responses.release_permits_of_slow_readers(now_micros);
         let mut receiver = None;
         let create_sender = || {
             let (signal_sender, signal_receiver) = oneshot::channel();
@@ -279,8 +278,7 @@ impl AdmissionController {
         let mut queue = self.queue(class).lock();
         match class {
             RequestClass::Lookup | RequestClass::Write => {
-                self.last_foreground_micros
-                    .store(now_micros, Ordering::Relaxed);
+                self.last_foreground_micros.store(now_micros, Ordering::Relaxed);
             }
             RequestClass::Bulk if self.has_foreground_calls(now_micros) => {
                 queue.set_concurrency_cap(yielding_bulk_limit());
@@ -378,12 +376,7 @@ impl AdmissionController {
             return response;
         };
         response.map(|body| {
-            Body::new(TrackedResponseBody::new(
-                self,
-                bytes as usize,
-                Some(permit),
-                body,
-            ))
+            Body::new(TrackedResponseBody::new(self, bytes as usize, Some(permit), body))
         })
     }
 
@@ -407,12 +400,7 @@ impl AdmissionController {
         admitted_at_micros: u64,
         deadline_micros: u64,
     ) -> AdmissionPermit {
-        AdmissionPermit {
-            controller: Arc::clone(self),
-            class,
-            admitted_at_micros,
-            deadline_micros,
-        }
+        AdmissionPermit { controller: Arc::clone(self), class, admitted_at_micros, deadline_micros }
     }
 
     /// Returns whether bulk loads must yield to recent lookups or writes.
@@ -442,9 +430,7 @@ fn notify(dequeued: DequeuedCalls<AdmissionSender>) -> usize {
         let _ = sender.send(AdmissionSignal::Expired);
     }
     let admitted = dequeued.admitted.into_iter();
-    admitted
-        .filter_map(|sender| sender.send(AdmissionSignal::Admitted).err())
-        .count()
+    admitted.filter_map(|sender| sender.send(AdmissionSignal::Admitted).err()).count()
 }
 
 fn yielding_bulk_limit() -> usize {
@@ -498,10 +484,8 @@ impl Drop for AdmissionPermit {
         };
         // While other calls are served, bulk loads may work half of the time: the permit is
         // returned only after a pause as long as the call.
-        let (controller, delay_micros) = (
-            Arc::clone(&self.controller),
-            duration_micros.min(MAX_RELEASE_DELAY_MICROS),
-        );
+        let (controller, delay_micros) =
+            (Arc::clone(&self.controller), duration_micros.min(MAX_RELEASE_DELAY_MICROS));
         runtime.spawn(async move {
             sleep(Duration::from_micros(delay_micros)).await;
             controller.release(class, duration_micros);
@@ -523,18 +507,13 @@ pub(crate) struct QueuedCall {
 impl QueuedCall {
     fn create_permit(&self) -> AdmissionPermit {
         let now_micros = self.controller.clock.now().monotonic_micros();
-        self.controller
-            .create_permit(self.class, now_micros, self.deadline_micros)
+        self.controller.create_permit(self.class, now_micros, self.deadline_micros)
     }
 
     /// The error for a call that was not admitted within its time limit.
     fn rejection_error(&self) -> ApiError {
         let failure = if self.controller.clock.now().monotonic_micros() < self.deadline_micros {
-            let retry_micros = self
-                .controller
-                .queue(self.class)
-                .lock()
-                .retry_after_micros();
+            let retry_micros = self.controller.queue(self.class).lock().retry_after_micros();
             overloaded_error(self.class, retry_micros)
         } else {
             deadline_error()
@@ -554,19 +533,13 @@ impl Future for QueuedCall {
             )));
         };
         let Poll::Ready(signal) = Pin::new(receiver).poll(context) else {
-            return self
-                .timeout
-                .as_mut()
-                .poll(context)
-                .map(|()| Err(self.rejection_error()));
+            return self.timeout.as_mut().poll(context).map(|()| Err(self.rejection_error()));
         };
         self.signal = None;
         Poll::Ready(match signal {
             Ok(AdmissionSignal::Admitted) => Ok(self.create_permit()),
             Ok(AdmissionSignal::Expired) => Err(self.rejection_error()),
-            Err(_) => Err(ApiError::internal(
-                "admission control stopped while a call was waiting",
-            )),
+            Err(_) => Err(ApiError::internal("admission control stopped while a call was waiting")),
         })
     }
 }

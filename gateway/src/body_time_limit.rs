@@ -14,9 +14,7 @@ const BYTES_PER_SECOND: usize = 256 << 10;
 /// Returns the time limit, counted from the start of the body, for the next bytes of a body of
 /// which `received_bytes` have arrived.
 pub const fn time_limit(received_bytes: usize) -> Duration {
-    MIN_TIME_LIMIT.saturating_add(Duration::from_secs(
-        (received_bytes / BYTES_PER_SECOND) as u64,
-    ))
+    MIN_TIME_LIMIT.saturating_add(Duration::from_secs((received_bytes / BYTES_PER_SECOND) as u64))
 }
 
 /// Creates the error for a body that exceeds its time limit.

@@ -65,11 +65,7 @@ impl SlowLog {
     /// Logs calls that take `threshold` or longer.
     #[must_use]
     pub fn new(threshold: Option<Duration>, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            threshold,
-            clock,
-            window: Mutex::default(),
-        }
+        Self { threshold, clock, window: Mutex::default() }
     }
 
     /// Returns `None` if a call of this duration gets no line, otherwise the number of lines that
@@ -107,10 +103,7 @@ impl SlowLog {
         let Some(omitted_lines) = self.next_line(elapsed) else {
             return;
         };
-        let (project, selection) = (
-            &request.project,
-            describe_selection(request.select.as_ref()),
-        );
+        let (project, selection) = (&request.project, describe_selection(request.select.as_ref()));
         let (took_ms, trace) = (in_millis(elapsed), format_trace(trace));
         match outcome {
             Ok((profile, totals)) => tracing::warn!(
@@ -179,12 +172,7 @@ impl SlowLog {
 }
 
 fn describe_slowest_shard(slowest: Option<SlowestShard>) -> String {
-    let Some(SlowestShard {
-        shard,
-        primary,
-        elapsed,
-    }) = slowest
-    else {
+    let Some(SlowestShard { shard, primary, elapsed }) = slowest else {
         return "none".into();
     };
     let primary = primary.map_or_else(|| "no primary".to_owned(), |node| node.to_string());
@@ -233,12 +221,7 @@ impl fmt::Display for FetchAttemptProfile {
             write!(f, ", sent after {} ms", millis(self.sent_after_micros))?;
         }
         match self.elapsed_micros {
-            Some(elapsed) => write!(
-                f,
-                ", {} ms, {} used)",
-                millis(elapsed),
-                self.used_shard_count
-            ),
+            Some(elapsed) => write!(f, ", {} ms, {} used)", millis(elapsed), self.used_shard_count),
             None => f.write_str(", no response)"),
         }
     }

@@ -144,9 +144,7 @@ impl GatewayView {
     #[must_use]
     pub fn find_feature(&self, name: &str) -> Option<FeatureId> {
         let found = self.feature_ids_by_name.get(name);
-        found
-            .or_else(|| self.feature_ids_by_former_name.get(name))
-            .copied()
+        found.or_else(|| self.feature_ids_by_former_name.get(name)).copied()
     }
 
     /// Like [`Self::find_feature`], with an error that suggests names.
@@ -206,11 +204,7 @@ impl GatewayCatalog {
 impl GatewayProject {
     /// The project's quota, with the name and id that it applies to.
     pub(crate) fn quota(&self) -> ProjectQuota<'_> {
-        ProjectQuota {
-            id: self.id,
-            name: &self.name,
-            quota: &self.quota,
-        }
+        ProjectQuota { id: self.id, name: &self.name, quota: &self.quota }
     }
 
     /// Finds a view by a reference: `view@version`, or `view` for the newest version that is not
@@ -221,37 +215,23 @@ impl GatewayProject {
             None => (reference, None),
         };
         let unknown = |message| ApiError::for_field(ErrorReason::UnknownView, reference, message);
-        let versions = self
-            .views
-            .get(name)
-            .filter(|versions| !versions.is_empty())
-            .ok_or_else(|| {
+        let versions =
+            self.views.get(name).filter(|versions| !versions.is_empty()).ok_or_else(|| {
                 let hint =
                     suggestion::suggest_names(name, self.views.keys().map(Name::as_str), "views");
-                unknown(format!(
-                    "project {} has no view {name:?}; {hint}",
-                    self.name
-                ))
+                unknown(format!("project {} has no view {name:?}; {hint}", self.name))
             })?;
         let Some(version) = version else {
-            return Ok(versions
-                .last()
-                .expect("the catalog has no views without a version"));
+            return Ok(versions.last().expect("the catalog has no views without a version"));
         };
         let requested = version.parse().ok();
-        versions
-            .iter()
-            .find(|view| Some(view.version) == requested)
-            .ok_or_else(|| {
-                let known: Vec<String> = versions
-                    .iter()
-                    .map(|view| view.version.to_string())
-                    .collect();
-                unknown(format!(
-                    "view {name} has no version {version:?}; its versions are {}",
-                    known.join(", ")
-                ))
-            })
+        versions.iter().find(|view| Some(view.version) == requested).ok_or_else(|| {
+            let known: Vec<String> = versions.iter().map(|view| view.version.to_string()).collect();
+            unknown(format!(
+                "view {name} has no version {version:?}; its versions are {}",
+                known.join(", ")
+            ))
+        })
     }
 
     /// Like [`Self::view`], for a write or deletion. Refuses a name without a version while a service
@@ -269,11 +249,7 @@ impl GatewayProject {
                      and write both while services read both",
                     view.version, other.version
                 );
-                return Err(ApiError::for_field(
-                    ErrorReason::InvalidRequest,
-                    "view",
-                    message,
-                ));
+                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message));
             }
         }
         Ok(view)
@@ -294,10 +270,7 @@ impl GatewayProject {
         self.services.get(name).map(Vec::as_slice).ok_or_else(|| {
             let hint =
                 suggestion::suggest_names(name, self.services.keys().map(Name::as_str), "services");
-            let message = format!(
-                "project {} has no feature service {name:?}; {hint}",
-                self.name
-            );
+            let message = format!("project {} has no feature service {name:?}; {hint}", self.name);
             ApiError::for_field(ErrorReason::UnknownService, "service", message)
         })
     }
@@ -311,11 +284,7 @@ impl GatewayProject {
                 let message = format!(
                     "{reference:?} is not a feature; write view:feature, or view:* for all of a view"
                 );
-                return Err(ApiError::for_field(
-                    ErrorReason::InvalidRequest,
-                    "features",
-                    message,
-                ));
+                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "features", message));
             };
             let view = self.view(view_reference)?;
             let mut push = |feature: FeatureId, name: &str| {
@@ -328,11 +297,8 @@ impl GatewayProject {
                 });
             };
             if feature == "*" {
-                let selected = view
-                    .features
-                    .iter()
-                    .zip(0..)
-                    .filter(|(feature, _)| !feature.is_deprecated);
+                let selected =
+                    view.features.iter().zip(0..).filter(|(feature, _)| !feature.is_deprecated);
                 selected.for_each(|(feature, index)| push(FeatureId(index), feature.name.as_str()));
             } else {
                 push(view.feature(feature)?, feature);

@@ -14,10 +14,8 @@ pub fn build_receipt(
 ) -> Result<packed::EraseResponse, ApiError> {
     let response = completed_erasure.response;
     if let Some(rejected) = response.rejected.first() {
-        let message = format!(
-            "rows of a view were not erased: {}; repeat the request",
-            rejected.message
-        );
+        let message =
+            format!("rows of a view were not erased: {}; repeat the request", rejected.message);
         let reason = ErrorReason::from_name(&rejected.reason);
         let error = RequestError::new(reason.unwrap_or(ErrorReason::Internal), message);
         return Err(error.into());
@@ -26,9 +24,7 @@ pub fn build_receipt(
     let are_results_known = response.unknown.is_empty();
     let confirmed =
         |region: &str| are_results_known && response.confirmed.iter().any(|other| other == region);
-    let mut holding_regions = retentions
-        .iter()
-        .filter(|remains| remains.cache_retention.is_none());
+    let mut holding_regions = retentions.iter().filter(|remains| remains.cache_retention.is_none());
     let is_confirmed_by_all = holding_regions.all(|remains| confirmed(&remains.region));
     let micros_after = |span: Duration| {
         let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
@@ -97,10 +93,8 @@ mod tests {
 
     #[test]
     fn only_regions_that_confirmed_have_dates() {
-        let mut response = packed::WriteResponse {
-            confirmed: vec!["eu".into()],
-            ..Default::default()
-        };
+        let mut response =
+            packed::WriteResponse { confirmed: vec!["eu".into()], ..Default::default() };
         let eu = [Some(1_000_000), Some(11_000_000), None];
         assert_eq!(receipt_of(response.clone()), [eu, [None; 3]]);
         response.confirmed.push("us".into());
@@ -141,10 +135,7 @@ mod tests {
             message: "the row cannot be read".into(),
             ..Default::default()
         };
-        let response = packed::WriteResponse {
-            rejected: vec![rejected],
-            ..Default::default()
-        };
+        let response = packed::WriteResponse { rejected: vec![rejected], ..Default::default() };
         let failure = build_receipt(completed_erasure(response), &retentions(), 1).unwrap_err();
         assert_eq!(failure.reason, ErrorReason::Damaged);
     }

@@ -55,17 +55,14 @@ pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
             .max_decoding_message_size(MESSAGE_BYTES)
             .max_encoding_message_size(MESSAGE_BYTES);
     let mut routes = RoutesBuilder::default();
-    routes
-        .add_service(features)
-        .add_service(registry)
-        .add_service(tonic_health::pb::health_server::HealthServer::new(
-            health::GrpcHealthHandler::new(gateway.readiness(), gateway.client_traffic()),
-        ));
+    routes.add_service(features).add_service(registry).add_service(
+        tonic_health::pb::health_server::HealthServer::new(health::GrpcHealthHandler::new(
+            gateway.readiness(),
+            gateway.client_traffic(),
+        )),
+    );
     add_reflection(&mut routes);
-    GrpcServices {
-        gateway: Some(Arc::clone(gateway)),
-        routes: routes.routes(),
-    }
+    GrpcServices { gateway: Some(Arc::clone(gateway)), routes: routes.routes() }
 }
 
 /// The services of a process that is not in a cluster yet: its health check says that it does not
@@ -77,10 +74,7 @@ pub fn not_ready_services(readiness: &watch::Receiver<Readiness>) -> GrpcService
         health::GrpcHealthHandler::new(readiness, ClientTraffic::Accepted),
     ));
     add_reflection(&mut routes);
-    GrpcServices {
-        gateway: None,
-        routes: routes.routes(),
-    }
+    GrpcServices { gateway: None, routes: routes.routes() }
 }
 
 impl GrpcServices {
@@ -128,13 +122,5 @@ pub async fn serve<Connection, Fault>(
     let limiter = admission.start_limiter().clone();
     services.routes = services.routes.prepare();
     let service = Middleware::new(services, guard, admission);
-    server::serve(
-        service,
-        connections,
-        max_connections,
-        pending,
-        limiter,
-        shutdown,
-    )
-    .await;
+    server::serve(service, connections, max_connections, pending, limiter, shutdown).await;
 }

@@ -79,9 +79,7 @@ pub fn not_ready_router(readiness: watch::Receiver<Readiness>) -> Router {
             checked.map(|()| "ready\n").map_err(HttpError::from)
         }
     };
-    Router::new()
-        .route("/healthz", get(alive))
-        .fallback(not_ready)
+    Router::new().route("/healthz", get(alive)).fallback(not_ready)
 }
 
 async fn handle_lookup(

@@ -91,15 +91,9 @@ fn find_form(column: &packed::KeyColumn) -> Result<KeyColumnForm, RequestError> 
         (KeyColumnForm::Ints, !column.ints.is_empty()),
         (KeyColumnForm::Strings, !column.strings.is_empty()),
         (KeyColumnForm::Blobs, !column.blobs.is_empty()),
-        (
-            KeyColumnForm::Joined,
-            !column.joined.is_empty() || !column.ends.is_empty(),
-        ),
+        (KeyColumnForm::Joined, !column.joined.is_empty() || !column.ends.is_empty()),
     ];
-    let mut forms = filled
-        .into_iter()
-        .filter(|(_, filled)| *filled)
-        .map(|(form, _)| form);
+    let mut forms = filled.into_iter().filter(|(_, filled)| *filled).map(|(form, _)| form);
     let first = forms.next().unwrap_or(KeyColumnForm::Nothing);
     if forms.next().is_some() {
         return Err(invalid_column_error(
@@ -154,11 +148,7 @@ pub fn parse_values(
             ));
         }
     };
-    Ok(KeyValues {
-        name: &column.name,
-        ty,
-        data,
-    })
+    Ok(KeyValues { name: &column.name, ty, data })
 }
 
 impl KeyValues<'_> {
@@ -192,31 +182,20 @@ impl KeyValues<'_> {
                 self.name,
                 self.ty.as_str()
             );
-            return Err(RequestError::for_field(
-                ErrorReason::WrongType,
-                self.name,
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::WrongType, self.name, message));
         }
-        key.push_number(number)
-            .map_err(|error| self.new_row_error(&error))
+        key.push_number(number).map_err(|error| self.new_row_error(&error))
     }
 
     fn push_bytes(&self, bytes: &[u8], key: &mut EntityKey) -> Result<(), RequestError> {
         if self.ty == ScalarType::Bytes {
-            return key
-                .push_bytes(bytes)
-                .map_err(|error| self.new_row_error(&error));
+            return key.push_bytes(bytes).map_err(|error| self.new_row_error(&error));
         }
         let text = std::str::from_utf8(bytes).map_err(|_| {
-            let message = format!(
-                "join key {} is a string, and a value is not UTF-8",
-                self.name
-            );
+            let message = format!("join key {} is a string, and a value is not UTF-8", self.name);
             RequestError::for_field(ErrorReason::WrongType, self.name, message)
         })?;
-        key.push_string(text)
-            .map_err(|error| self.new_row_error(&error))
+        key.push_string(text).map_err(|error| self.new_row_error(&error))
     }
 
     fn new_row_error(&self, error: &KeyError) -> RequestError {
@@ -265,8 +244,7 @@ impl ShardLocator<'_> {
             append_join_key(key_index, key)?;
         }
         let shard_of = |shard_key: &EntityKey| {
-            self.sharding
-                .shard_of(self.project, shard_key, self.entity.distribution)
+            self.sharding.shard_of(self.project, shard_key, self.entity.distribution)
         };
         if self.entity.is_sharded_by_whole_key() {
             return Ok(shard_of(key));
@@ -291,15 +269,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn ints(numbers: &[i64]) -> packed::KeyColumn {
-        let bytes: Vec<u8> = numbers
-            .iter()
-            .flat_map(|number| number.to_le_bytes())
-            .collect();
-        packed::KeyColumn {
-            name: "id".into(),
-            ints: vec![bytes.into()],
-            ..Default::default()
-        }
+        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+        packed::KeyColumn { name: "id".into(), ints: vec![bytes.into()], ..Default::default() }
     }
 
     #[test]
@@ -327,10 +298,7 @@ mod tests {
                 .unwrap();
             assert_eq!(left, right);
         }
-        assert_eq!(
-            (count_values(&strings), count_values(&joined)),
-            (Ok(2), Ok(2))
-        );
+        assert_eq!((count_values(&strings), count_values(&joined)), (Ok(2), Ok(2)));
     }
 
     #[test]
@@ -339,21 +307,10 @@ mod tests {
         assert_eq!(error.message, "join key id is string, and ints are given");
         let mut both = ints(&[1]);
         both.blobs.push(Bytes::new());
-        assert!(
-            count_values(&both)
-                .unwrap_err()
-                .message
-                .contains("more than one")
-        );
-        let column = packed::KeyColumn {
-            joined: "abc".into(),
-            ends: vec![2, 1],
-            ..Default::default()
-        };
-        assert_eq!(
-            count_values(&column).unwrap_err().reason,
-            ErrorReason::InvalidRequest
-        );
+        assert!(count_values(&both).unwrap_err().message.contains("more than one"));
+        let column =
+            packed::KeyColumn { joined: "abc".into(), ends: vec![2, 1], ..Default::default() };
+        assert_eq!(count_values(&column).unwrap_err().reason, ErrorReason::InvalidRequest);
     }
 
     #[test]
@@ -362,18 +319,12 @@ mod tests {
         let keys = parse_values(&column, ScalarType::Int32).unwrap();
         assert!(keys.append_to_key(0, &mut EntityKey::new()).is_ok());
         let error = keys.append_to_key(1, &mut EntityKey::new()).unwrap_err();
-        assert_eq!(
-            (error.reason, error.field.as_str()),
-            (ErrorReason::WrongType, "id")
-        );
+        assert_eq!((error.reason, error.field.as_str()), (ErrorReason::WrongType, "id"));
     }
 
     #[test]
     fn entities_with_the_same_shard_key_values_share_a_shard() {
-        let join_key = |name: &str, ty| GatewayJoinKey {
-            name: Name::new(name).unwrap(),
-            ty,
-        };
+        let join_key = |name: &str, ty| GatewayJoinKey { name: Name::new(name).unwrap(), ty };
         let customer = join_key("customer_id", ScalarType::Int64);
         let entity = |keys: Vec<GatewayJoinKey>, shard_by: &[usize]| GatewayEntity {
             id: EntityId(1),
@@ -383,21 +334,12 @@ mod tests {
             distribution: EntityDistribution::Sharded,
         };
         let customer_entity = entity(vec![customer], &[0]);
-        let keys = vec![
-            join_key("item", ScalarType::String),
-            join_key("customer_id", ScalarType::Int64),
-        ];
+        let keys =
+            vec![join_key("item", ScalarType::String), join_key("customer_id", ScalarType::Int64)];
         let item_entity = entity(keys, &[1]);
-        let sharding = Sharding {
-            shards: 64,
-            seed: 1,
-            algorithm: ShardHashAlgorithm::Xxh3Multiply,
-        };
-        let locator = |entity| ShardLocator {
-            project: ProjectId(1),
-            entity,
-            sharding: &sharding,
-        };
+        let sharding =
+            Sharding { shards: 64, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply };
+        let locator = |entity| ShardLocator { project: ProjectId(1), entity, sharding: &sharding };
         let mut shards = BTreeSet::new();
         for number in 0..20 {
             let push_customer = |_: usize, key: &mut EntityKey| key.push_number(number);
@@ -411,9 +353,6 @@ mod tests {
             assert_eq!(key.as_bytes()[0], 2, "the key keeps the entity's order");
             shards.insert(shard);
         }
-        assert!(
-            shards.len() > 10,
-            "customers spread over shards: {shards:?}"
-        );
+        assert!(shards.len() > 10, "customers spread over shards: {shards:?}");
     }
 }

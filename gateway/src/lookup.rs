@@ -155,10 +155,8 @@ impl LookupExecutor {
         for (shard, error) in &fetch_response.failed_shards {
             tracing::debug!(%shard, reason = %error.reason, "the rows of a shard could not be read: {error}");
         }
-        let mut rows = fetch::validate_rows(
-            std::mem::take(&mut fetch_response.node_rows),
-            &fetch_request,
-        );
+        let mut rows =
+            fetch::validate_rows(std::mem::take(&mut fetch_response.node_rows), &fetch_request);
         let now = EventTime::saturating(after_fetch.wall_micros);
         let options = LookupOptions {
             include_defaults: !request.no_defaults,
@@ -190,26 +188,12 @@ impl LookupExecutor {
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
         profile.row_count = plan.row_count;
         profile.shard_count = fetch_request.shards.len();
-        profile.key_count = fetch_request
-            .groups
-            .iter()
-            .map(|group| group.keys.len())
-            .sum();
-        profile.view_count = fetch_request
-            .groups
-            .iter()
-            .map(|group| group.views.len())
-            .sum();
+        profile.key_count = fetch_request.groups.iter().map(|group| group.keys.len()).sum();
+        profile.view_count = fetch_request.groups.iter().map(|group| group.views.len()).sum();
         profile.plan_micros = plan_ended.saturating_sub(started);
         profile.fetch_micros = fetch_ended.saturating_sub(plan_ended);
         profile.assemble_micros = assemble_ended.saturating_sub(fetch_ended);
-        Ok(CompletedLookup {
-            response,
-            value_counts,
-            selection,
-            profile,
-            ages,
-        })
+        Ok(CompletedLookup { response, value_counts, selection, profile, ages })
     }
 }
 
@@ -235,8 +219,7 @@ impl EncodedResponse {
     /// Completes a message. `bytes` has space for the header, and then the encoded columns. `rest`
     /// has all other fields.
     fn new(mut bytes: Vec<u8>, rest: &packed::LookupResponse) -> Result<Self, ApiError> {
-        rest.encode(&mut bytes)
-            .expect("a vector has space for any message");
+        rest.encode(&mut bytes).expect("a vector has space for any message");
         let length = bytes.len() - FRAME_HEADER_BYTES;
         if length > MESSAGE_BYTES {
             return Err(response_too_large_error());
@@ -303,14 +286,11 @@ fn respond(
     if is_stale && on_stale == packed::OnStale::Fail {
         return Err(stale_error(&stale_origins, &fetch_response.failed_shards));
     }
-    let staleness = fetch_response
-        .complete_as_of
-        .into_iter()
-        .map(|(origin, moment)| {
-            let micros =
-                staleness_of(moment).map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-            packed::OriginStaleness { origin, micros }
-        });
+    let staleness = fetch_response.complete_as_of.into_iter().map(|(origin, moment)| {
+        let micros =
+            staleness_of(moment).map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+        packed::OriginStaleness { origin, micros }
+    });
     let region = fetch_response.regions.first();
     let region = region.map_or(context.region, String::as_str).to_owned();
     let mut fetched_from = fetch_response.regions;

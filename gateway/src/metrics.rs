@@ -73,9 +73,8 @@ const AGE_BUCKETS: [f64; 13] = [
     2_592_000.0,
 ];
 
-const ROW_COUNT_BUCKETS: [f64; 10] = [
-    0.0, 1.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 10_000.0,
-];
+const ROW_COUNT_BUCKETS: [f64; 10] =
+    [0.0, 1.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 10_000.0];
 
 /// A family whose labels are names of definitions, so that it has no series at first. It is exported
 /// all the same, so that people and `check.sh` can find its name.
@@ -138,11 +137,7 @@ impl GatewayMetrics {
             "Values served, by status",
             metrics.lookup_values.clone(),
         );
-        registry.register(
-            "atoll_lookup_rows",
-            "Rows of a lookup",
-            metrics.lookup_rows.clone(),
-        );
+        registry.register("atoll_lookup_rows", "Rows of a lookup", metrics.lookup_rows.clone());
         registry.register_collector(Box::new(FamilyOfDefinitions {
             name: "atoll_lookup_defaults",
             help: "Values filled by defaults",
@@ -170,9 +165,11 @@ impl GatewayMetrics {
         }));
         let build = ConstGauge::new(1_i64);
         let version = [("version".into(), env!("CARGO_PKG_VERSION").into())];
-        registry
-            .sub_registry_with_labels(version.into_iter())
-            .register("atoll_build_info", "The running build", build);
+        registry.sub_registry_with_labels(version.into_iter()).register(
+            "atoll_build_info",
+            "The running build",
+            build,
+        );
         metrics
     }
 
@@ -193,13 +190,8 @@ impl GatewayMetrics {
 
     /// Records the duration of a lookup.
     pub fn record_lookup(&self, project: &str, service: &str, elapsed: Duration) {
-        let labels = ServiceLabels {
-            project: project.to_owned(),
-            service: service.to_owned(),
-        };
-        self.lookup_duration
-            .get_or_create(&labels)
-            .observe(elapsed.as_secs_f64());
+        let labels = ServiceLabels { project: project.to_owned(), service: service.to_owned() };
+        self.lookup_duration.get_or_create(&labels).observe(elapsed.as_secs_f64());
     }
 
     /// Records the rows and values of a response, and returns how many values have each status.
@@ -217,9 +209,7 @@ impl GatewayMetrics {
         for (status, count) in ValueStatus::ALL.into_iter().zip(counts.total.by_status) {
             if count > 0 {
                 self.lookup_values
-                    .get_or_create(&StatusLabels {
-                        status: status.as_str(),
-                    })
+                    .get_or_create(&StatusLabels { status: status.as_str() })
                     .inc_by(count);
             }
         }
@@ -235,10 +225,7 @@ impl GatewayMetrics {
     ) {
         for (view, age) in ages {
             let view = selection.views[*view].view.name.as_str();
-            let labels = ViewLabels {
-                project: project.to_owned(),
-                view: view.to_owned(),
-            };
+            let labels = ViewLabels { project: project.to_owned(), view: view.to_owned() };
             let ages = self.value_age.get_or_create(&labels);
             ages.observe(age.as_secs_f64());
         }
@@ -247,10 +234,7 @@ impl GatewayMetrics {
     fn record_defaults(&self, project: &str, view: &str, count: u64) {
         if count > 0 {
             self.lookup_defaults
-                .get_or_create(&ViewLabels {
-                    project: project.to_owned(),
-                    view: view.to_owned(),
-                })
+                .get_or_create(&ViewLabels { project: project.to_owned(), view: view.to_owned() })
                 .inc_by(count);
         }
     }
@@ -267,9 +251,7 @@ impl GatewayMetrics {
             ("unknown", response.unknown.len() as u64),
         ];
         for (result, count) in results.into_iter().filter(|(_, count)| *count > 0) {
-            self.write_rows
-                .get_or_create(&ResultLabels { result })
-                .inc_by(count);
+            self.write_rows.get_or_create(&ResultLabels { result }).inc_by(count);
         }
         let names = || ErrorReason::ALL.iter().map(|reason| reason.as_str());
         for rejected in &response.rejected {

@@ -66,8 +66,7 @@ pub struct ShardScan {
 fn find_shards(sharding: &Sharding, distribution: EntityDistribution) -> Vec<ShardId> {
     let is_reference = distribution == EntityDistribution::EveryNode;
     let all = sharding.shard_ids();
-    all.filter(|shard| sharding.is_reference(*shard) == is_reference)
-        .collect()
+    all.filter(|shard| sharding.is_reference(*shard) == is_reference).collect()
 }
 
 impl ShardScan {
@@ -147,9 +146,7 @@ impl ShardScan {
             let schema = schemas.schema(view.id, record.schema_version());
             let schema =
                 schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
-            staging
-                .push_record(&record, schema)
-                .map_err(unreadable_row)?;
+            staging.push_record(&record, schema).map_err(unreadable_row)?;
             let values = EntityKey::from_canonical(record.key()).values(&scalars);
             for (column, value) in keys.iter_mut().zip(values.map_err(unreadable_row)?) {
                 column.push(value);
@@ -165,10 +162,7 @@ impl ShardScan {
         let names = view.entity.keys.iter().map(|key| key.name.as_str());
         Ok(packed::ScanPage {
             row_count: times.len() as u32,
-            keys: names
-                .zip(keys)
-                .map(|(name, values)| new_key_column(name, values))
-                .collect(),
+            keys: names.zip(keys).map(|(name, values)| new_key_column(name, values)).collect(),
             columns: columns.columns,
             statuses: columns.statuses,
             times: columns.times,
@@ -206,17 +200,11 @@ fn unreadable_row(fault: impl std::fmt::Display) -> ApiError {
 }
 
 fn encode_integers(values: impl Iterator<Item = i64>) -> Bytes {
-    values
-        .flat_map(i64::to_le_bytes)
-        .collect::<Vec<u8>>()
-        .into()
+    values.flat_map(i64::to_le_bytes).collect::<Vec<u8>>().into()
 }
 
 fn new_key_column(name: &str, values: Vec<TypedValue>) -> packed::KeyColumn {
-    let mut column = packed::KeyColumn {
-        name: name.to_owned(),
-        ..Default::default()
-    };
+    let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
     let (mut ints, mut joined, mut ends) = (Vec::new(), Vec::new(), Vec::new());
     for value in values {
         match value {

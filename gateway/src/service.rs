@@ -319,13 +319,10 @@ impl Gateway {
     /// value is dropped.
     pub(crate) fn count_conversion(&self, bytes: usize) -> Result<LookupMemory, ApiError> {
         let memory = LookupMemory::new(self.admission.pending_responses());
-        memory
-            .add(bytes)
-            .map_err(ApiError::from)
-            .inspect_err(|failure| {
-                let calls = self.guard.calls().counts();
-                calls.record_rejection(ApiMethod::Lookup, failure.reason);
-            })?;
+        memory.add(bytes).map_err(ApiError::from).inspect_err(|failure| {
+            let calls = self.guard.calls().counts();
+            calls.record_rejection(ApiMethod::Lookup, failure.reason);
+        })?;
         Ok(memory)
     }
 
@@ -341,43 +338,33 @@ impl Gateway {
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
                 let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
-                self.lookup_within_quota(&catalog, request, deadline, trace)
-                    .await
+                self.lookup_within_quota(&catalog, request, deadline, trace).await
             }
             Err(failure) => Err(failure),
         };
         let calls = self.guard.calls();
         calls.record_call(ApiMethod::Lookup, caller, &completed_lookup);
         let elapsed = self.elapsed_since(started_micros);
-        let CompletedLookup {
-            response,
-            value_counts,
-            selection,
-            profile,
-            ages,
-        } = completed_lookup.inspect_err(|failure| {
-            self.slow_lookups
-                .record_lookup(request, caller.trace(), elapsed, Err(failure));
-        })?;
+        let CompletedLookup { response, value_counts, selection, profile, ages } = completed_lookup
+            .inspect_err(|failure| {
+                self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
+            })?;
         // Only service names of the registry become metric labels: callers could invent any number
         // of other names.
         let service = match &request.select {
             Some(Select::Service(name)) => name,
             Some(Select::Features(_)) | None => "",
         };
-        self.metrics
-            .record_lookup(&request.project, service, elapsed);
+        self.metrics.record_lookup(&request.project, service, elapsed);
         let totals = self.metrics.record_values(
             &request.project,
             &selection,
             profile.row_count,
             &value_counts,
         );
-        self.metrics
-            .record_value_ages(&request.project, &selection, &ages);
+        self.metrics.record_value_ages(&request.project, &selection, &ages);
         let outcome = Ok((&profile, totals));
-        self.slow_lookups
-            .record_lookup(request, caller.trace(), elapsed, outcome);
+        self.slow_lookups.record_lookup(request, caller.trace(), elapsed, outcome);
         Ok(response)
     }
 
@@ -394,22 +381,14 @@ impl Gateway {
         let completed_write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
                 let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
-                let write = self
-                    .writes
-                    .write(&catalog, request, already_rejected, deadline, trace);
-                self.write_within_quota(&catalog, &request.project, request, write)
-                    .await
+                let write = self.writes.write(&catalog, request, already_rejected, deadline, trace);
+                self.write_within_quota(&catalog, &request.project, request, write).await
             }
             Err(failure) => Err(failure),
         };
         let calls = self.guard.calls();
         calls.record_call(ApiMethod::Write, caller, &completed_write);
-        self.record_write(
-            &request.project,
-            caller.trace(),
-            started_micros,
-            completed_write,
-        )
+        self.record_write(&request.project, caller.trace(), started_micros, completed_write)
     }
 
     /// Executes a deletion. The protocol handler has already rejected the rows `already_rejected`.
@@ -426,10 +405,8 @@ impl Gateway {
             Ok(catalog) => {
                 let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
                 let delete =
-                    self.writes
-                        .delete(&catalog, request, already_rejected, deadline, trace);
-                self.write_within_quota(&catalog, &request.project, request, delete)
-                    .await
+                    self.writes.delete(&catalog, request, already_rejected, deadline, trace);
+                self.write_within_quota(&catalog, &request.project, request, delete).await
             }
             Err(failure) => Err(failure),
         };
@@ -512,10 +489,7 @@ impl Gateway {
         self.quotas.check(project, &units, now, gateways)?;
         // A lookup counts even if it fails, because it costs as much.
         self.quotas.consume(project, &[(QuotaUnit::Lookups, 1)]);
-        let lookup = self
-            .lookups
-            .lookup(catalog, request, deadline, trace)
-            .await?;
+        let lookup = self.lookups.lookup(catalog, request, deadline, trace).await?;
         let bytes = lookup.response.message_bytes() as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         Ok(lookup)
@@ -553,8 +527,7 @@ impl Gateway {
         result: Result<CompletedWrite, ApiError>,
     ) -> Result<packed::WriteResponse, ApiError> {
         let elapsed = self.elapsed_since(started_micros);
-        self.slow_writes
-            .record_write(project, trace, elapsed, result.as_ref());
+        self.slow_writes.record_write(project, trace, elapsed, result.as_ref());
         let CompletedWrite { response, .. } = result?;
         self.metrics.record_write(&response, elapsed);
         Ok(response)

@@ -77,12 +77,7 @@ impl WriteExecutor {
         entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
-        Self {
-            writer,
-            clock,
-            entropy,
-            region,
-        }
+        Self { writer, clock, entropy, region }
     }
 
     /// Executes one write with the definitions of `catalog`. The protocol handler has already
@@ -163,11 +158,7 @@ impl WriteExecutor {
         if count_rows(&request.keys)? != 1 {
             let message =
                 "an erasure needs exactly one entity key: give one value for each join key";
-            return Err(ApiError::for_field(
-                ErrorReason::InvalidRequest,
-                "keys",
-                message,
-            ));
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "keys", message));
         }
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
@@ -180,18 +171,13 @@ impl WriteExecutor {
         };
         let (parser, mut rows) = (RowParser { catalog, project }, ParsedRows::default());
         for (write_index, view) in (0..).zip(&views) {
-            parser
-                .parse_erasures(write_index, view, &request.keys, &mut rows)
-                .await?;
+            parser.parse_erasures(write_index, view, &request.keys, &mut rows).await?;
         }
         Ok(CompletedErasure {
             revision: catalog.definitions_revision,
             view_count: views.len(),
             residencies: views.iter().map(|view| view.residency).collect(),
-            response: self
-                .execute(catalog, project, rows, context)
-                .await?
-                .response,
+            response: self.execute(catalog, project, rows, context).await?.response,
         })
     }
 
@@ -200,11 +186,7 @@ impl WriteExecutor {
         catalog: &GatewayCatalog,
         requested_region: &str,
     ) -> Result<RegionId, ApiError> {
-        let name = if requested_region.is_empty() {
-            &self.region
-        } else {
-            requested_region
-        };
+        let name = if requested_region.is_empty() { &self.region } else { requested_region };
         catalog.region(name, "value_region")
     }
 
@@ -215,20 +197,8 @@ impl WriteExecutor {
         rows: ParsedRows,
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
-        let ParsedRows {
-            rows: routed_rows,
-            rejected,
-            ..
-        } = rows;
-        let WriteContext {
-            id,
-            ack,
-            token,
-            value_region,
-            deadline,
-            trace,
-            row_counts,
-        } = context;
+        let ParsedRows { rows: routed_rows, rejected, .. } = rows;
+        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts } = context;
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
             project: project.id,
@@ -283,11 +253,7 @@ fn find_views_to_delete<'a>(
         Some(DeleteTarget::View(reference)) => Ok(vec![project.view_to_write(reference)?]),
         Some(DeleteTarget::Entity(name)) => {
             let entity = project.entity(name)?.id;
-            let views = project
-                .views
-                .values()
-                .flatten()
-                .filter(|view| view.entity.id == entity);
+            let views = project.views.values().flatten().filter(|view| view.entity.id == entity);
             Ok(views.collect())
         }
     }
@@ -300,10 +266,7 @@ fn parse_request_id(
     entropy: &dyn Entropy,
 ) -> Result<RequestId, ApiError> {
     if given.is_empty() {
-        return Ok(RequestId::from_parts(
-            clock.now().wall_millis(),
-            entropy.bits(),
-        ));
+        return Ok(RequestId::from_parts(clock.now().wall_millis(), entropy.bits()));
     }
     RequestId::from_bytes(given).map_err(|error| {
         ApiError::for_field(ErrorReason::InvalidRequest, "request_id", error.to_string())
@@ -360,9 +323,5 @@ pub fn check_row_total(total: usize) -> Result<(), ApiError> {
     }
     let message =
         format!("a write has at most {ROWS_PER_WRITE} rows, and {total} are given; split it");
-    Err(ApiError::for_field(
-        ErrorReason::TooManyRows,
-        "writes",
-        message,
-    ))
+    Err(ApiError::for_field(ErrorReason::TooManyRows, "writes", message))
 }

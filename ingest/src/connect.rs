@@ -35,15 +35,13 @@ pub fn find_semantic_type(name: &str) -> Option<SemanticType> {
 /// A time as a value. One that cannot be represented remains a number.
 #[must_use]
 pub fn timestamp_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
-    unit.to_micros(number)
-        .map_or(FieldValue::Integer(number), FieldValue::Timestamp)
+    unit.to_micros(number).map_or(FieldValue::Integer(number), FieldValue::Timestamp)
 }
 
 /// Like [`timestamp_from`], for a time without a zone.
 #[must_use]
 pub fn local_time_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
-    unit.to_micros(number)
-        .map_or(FieldValue::Integer(number), FieldValue::LocalTime)
+    unit.to_micros(number).map_or(FieldValue::Integer(number), FieldValue::LocalTime)
 }
 
 /// The first moment of a day as a value.
@@ -86,12 +84,8 @@ fn apply_type<'a>(schema: &FieldValue<'_>, value: FieldValue<'a>) -> FieldValue<
             let Ok(bytes) = value_text::decode_bytes(&text) else {
                 return FieldValue::Text(text);
             };
-            let scale = schema
-                .field("parameters")
-                .and_then(|all| all.field("scale"));
-            let scale = scale
-                .and_then(FieldValue::as_text)
-                .and_then(|scale| scale.parse().ok());
+            let scale = schema.field("parameters").and_then(|all| all.field("scale"));
+            let scale = scale.and_then(FieldValue::as_text).and_then(|scale| scale.parse().ok());
             let digits = match (semantic, scale) {
                 (Some(SemanticType::Decimal), Some(scale)) => decimal_digits(&bytes, scale),
                 _ => None,
@@ -107,22 +101,19 @@ fn apply_type<'a>(schema: &FieldValue<'_>, value: FieldValue<'a>) -> FieldValue<
             let Some(FieldValue::List(types)) = schema.field("fields") else {
                 return FieldValue::Record(fields);
             };
-            let fields = fields
-                .into_iter()
-                .enumerate()
-                .map(|(index, (name, value))| {
-                    let has_name = |ty: &&FieldValue<'_>| {
-                        ty.field("field").and_then(FieldValue::as_text) == Some(&*name)
-                    };
-                    // Connect writes fields in the order of the schema.
-                    let ty = types.get(index).filter(has_name);
-                    let ty = ty.or_else(|| types.iter().find(has_name));
-                    let value = match ty {
-                        Some(ty) => apply_type(ty, value),
-                        None => value,
-                    };
-                    (name, value)
-                });
+            let fields = fields.into_iter().enumerate().map(|(index, (name, value))| {
+                let has_name = |ty: &&FieldValue<'_>| {
+                    ty.field("field").and_then(FieldValue::as_text) == Some(&*name)
+                };
+                // Connect writes fields in the order of the schema.
+                let ty = types.get(index).filter(has_name);
+                let ty = ty.or_else(|| types.iter().find(has_name));
+                let value = match ty {
+                    Some(ty) => apply_type(ty, value),
+                    None => value,
+                };
+                (name, value)
+            });
             FieldValue::Record(fields.collect())
         }
         (_, value, _) => value,

@@ -56,10 +56,7 @@ impl ContentsReader {
         record: &SourceRecord<'a>,
         value: &'a [u8],
     ) -> Result<Option<NamedSchema<'a>>, RequestError> {
-        if matches!(
-            self.format,
-            RecordFormat::Long | RecordFormat::Double | RecordFormat::String
-        ) {
+        if matches!(self.format, RecordFormat::Long | RecordFormat::Double | RecordFormat::String) {
             return Ok(None);
         }
         let in_headers = framing::find_schema_in_headers(record, RecordPart::Value, value);
@@ -101,10 +98,7 @@ impl ContentsReader {
         if let Some(schema) = &self.fixed_schema {
             let contents = schema.read(value, Some(&[]), encoding);
             return contents.map_err(|error| {
-                invalid(format!(
-                    "the value does not match the source's schema: {error}"
-                ))
-                .into()
+                invalid(format!("the value does not match the source's schema: {error}")).into()
             });
         }
         if matches!(self.format, RecordFormat::Avro | RecordFormat::Protobuf) {
@@ -132,11 +126,7 @@ impl ContentsReader {
         named: NamedSchema<'a>,
         encoding: AvroEncoding,
     ) -> Result<DecodedContents<'a>, RecordError> {
-        let NamedSchema {
-            reference,
-            header_rest,
-            contents,
-        } = named;
+        let NamedSchema { reference, header_rest, contents } = named;
         // JSON is read without its schema. No value of another format is a JSON object too.
         if contents.first() == Some(&b'{')
             && let Ok(contents) = read_json(contents)
@@ -178,9 +168,7 @@ impl ContentsReader {
             && record.headers.is_empty();
         let digits = record.key.filter(|key| is_text && !key.is_empty())?;
         digits.iter().try_fold(0_i64, |number, digit| {
-            number
-                .checked_mul(10)?
-                .checked_add(char::from(*digit).to_digit(10)?.into())
+            number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
         })
     }
 
@@ -194,22 +182,17 @@ impl ContentsReader {
             || framing::find_schema_in_prefix(key).filter(|_| self.key_schema.is_none());
         if let Some(named) = named.or_else(in_prefix) {
             let contents = self.read_named(named, AvroEncoding::Standard);
-            return contents
-                .map(|contents| contents.value)
-                .map_err(|error| match error {
-                    RecordError::Refused(error) => {
-                        invalid(error.message.replacen("the value", "the key", 1)).into()
-                    }
-                    other => other,
-                });
+            return contents.map(|contents| contents.value).map_err(|error| match error {
+                RecordError::Refused(error) => {
+                    invalid(error.message.replacen("the value", "the key", 1)).into()
+                }
+                other => other,
+            });
         }
         if let Some(schema) = &self.key_schema {
             let contents = schema.read(key, Some(&[]), AvroEncoding::Standard);
-            let mismatch = |error| {
-                invalid(format!(
-                    "the key does not match the source's key_schema: {error}"
-                ))
-            };
+            let mismatch =
+                |error| invalid(format!("the key does not match the source's key_schema: {error}"));
             return Ok(contents.map_err(mismatch)?.value);
         }
         if self.key_format == KeyFormat::Json {
@@ -241,8 +224,7 @@ impl ContentsReader {
 
 /// Binary numbers and Avro's strings are often valid UTF-8, but have control characters.
 fn is_plain_text(text: &str) -> bool {
-    text.bytes()
-        .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
+    text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
 }
 
 /// Reads a value of one of Kafka's own serializers. `None` for other formats.
@@ -282,9 +264,7 @@ fn read_windowed_key(key: &[u8]) -> Result<FieldValue<'_>, RequestError> {
 
 fn read_text<'a>(bytes: &'a [u8], part: &str) -> Result<&'a str, RequestError> {
     std::str::from_utf8(bytes).map_err(|_| {
-        invalid(format!(
-            "the {part} is not a text in UTF-8; correct its format in the source"
-        ))
+        invalid(format!("the {part} is not a text in UTF-8; correct its format in the source"))
     })
 }
 

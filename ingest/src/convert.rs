@@ -101,26 +101,26 @@ fn convert_scalar(
             "the schema has no name for the value {number} of this enum; give the source the schema that its producer uses"
         ))),
         (ScalarType::Bool, FieldValue::Bool(value)) => Ok(TypedValue::Bool(*value)),
-        (ScalarType::Int32, value) => read_number(value, name, rules)?
-            .to_integer(name)
-            .map(TypedValue::Int32),
+        (ScalarType::Int32, value) => {
+            read_number(value, name, rules)?.to_integer(name).map(TypedValue::Int32)
+        }
         (ScalarType::Int64, FieldValue::Integer(value)) => Ok(TypedValue::Int64(*value)),
-        (ScalarType::Int64, value) => read_number(value, name, rules)?
-            .to_integer(name)
-            .map(TypedValue::Int64),
+        (ScalarType::Int64, value) => {
+            read_number(value, name, rules)?.to_integer(name).map(TypedValue::Int64)
+        }
         (ScalarType::Float32, FieldValue::Float32(value)) => Ok(TypedValue::Float32(*value)),
         (ScalarType::Float32, FieldValue::Text(text)) if !rules.may_have_base64_decimals => {
             value_text::parse_scalar(scalar, text)
         }
-        (ScalarType::Float32, value) => read_number(value, name, rules)?
-            .to_float32()
-            .map(TypedValue::Float32),
+        (ScalarType::Float32, value) => {
+            read_number(value, name, rules)?.to_float32().map(TypedValue::Float32)
+        }
         (ScalarType::Float64, FieldValue::Text(text)) if !rules.may_have_base64_decimals => {
             value_text::parse_scalar(scalar, text)
         }
-        (ScalarType::Float64, value) => Ok(TypedValue::Float64(
-            read_number(value, name, rules)?.to_float64(),
-        )),
+        (ScalarType::Float64, value) => {
+            Ok(TypedValue::Float64(read_number(value, name, rules)?.to_float64()))
+        }
         (ScalarType::String, FieldValue::Text(text)) => Ok(TypedValue::String(text.to_string())),
         (ScalarType::String, FieldValue::Bytes(bytes)) => std::str::from_utf8(bytes)
             .map(|text| TypedValue::String(text.to_owned()))
@@ -161,10 +161,7 @@ fn read_time(value: &FieldValue<'_>, rules: &ConversionRules) -> Result<i64, Inv
                 read_number(value, &name, rules)?.to_integer(&name)?
             };
             unit.to_micros(number).ok_or_else(|| {
-                InvalidValueError(format!(
-                    "{number} {} after 1970 is out of range",
-                    unit.symbol()
-                ))
+                InvalidValueError(format!("{number} {} after 1970 is out of range", unit.symbol()))
             })
         }
         (FieldValue::Integer(number), None) => {
@@ -269,19 +266,12 @@ mod tests {
             let value = sample(cells.next().unwrap());
             for (types, cell) in header.iter().zip(cells) {
                 let unit = (cell == "with a unit").then_some(TimeUnit::Seconds);
-                let rules = ConversionRules {
-                    unit,
-                    ..Default::default()
-                };
+                let rules = ConversionRules { unit, ..Default::default() };
                 for ty in types.split(',') {
                     let ty: FeatureType = ty.trim().trim_matches('`').parse().unwrap();
                     let converted = convert(&value, ty, &rules);
                     let is_accepted = converted.is_ok();
-                    assert_eq!(
-                        is_accepted,
-                        cell != "refused",
-                        "{value} as {ty}: {converted:?}"
-                    );
+                    assert_eq!(is_accepted, cell != "refused", "{value} as {ty}: {converted:?}");
                     checked += 1;
                 }
             }
@@ -290,10 +280,7 @@ mod tests {
     }
 
     fn assert_time(value: FieldValue<'_>, unit: Option<TimeUnit>, expected: Result<i64, &str>) {
-        let rules = ConversionRules {
-            unit,
-            ..Default::default()
-        };
+        let rules = ConversionRules { unit, ..Default::default() };
         let time = convert(&value, FeatureType::Scalar(ScalarType::Timestamp), &rules);
         match (time, expected) {
             (Ok(time), expected) => assert_eq!(Ok(time), expected.map(TypedValue::Timestamp)),
@@ -321,16 +308,9 @@ mod tests {
 
     #[test]
     fn text_is_no_number_where_it_can_be_encoded_bytes() {
-        let rules = ConversionRules {
-            may_have_base64_decimals: true,
-            ..Default::default()
-        };
+        let rules = ConversionRules { may_have_base64_decimals: true, ..Default::default() };
         for ty in ["int32", "int64", "float32", "float64"] {
-            let error = convert(
-                &FieldValue::Text("1234".into()),
-                ty.parse().unwrap(),
-                &rules,
-            );
+            let error = convert(&FieldValue::Text("1234".into()), ty.parse().unwrap(), &rules);
             let error = error.unwrap_err().0;
             assert!(error.contains("decimal.handling.mode"), "{error}");
         }

@@ -18,10 +18,7 @@ const ENCODED_PLACEHOLDER: &str = "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==";
 pub enum ChangeEvent<'v, 'a> {
     /// The row has these values now. `before` are those that an update replaced; null if the table's
     /// replica identity does not have them.
-    Write {
-        row: &'v FieldValue<'a>,
-        before: Option<&'v FieldValue<'a>>,
-    },
+    Write { row: &'v FieldValue<'a>, before: Option<&'v FieldValue<'a>> },
     /// The row was deleted. It has at least the columns of its primary key.
     Delete { row: &'v FieldValue<'a> },
     /// A message in the database's log, which concerns no row.
@@ -56,10 +53,7 @@ pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
 /// Whether a row is a flattened change event that does not say that it is an insertion.
 #[must_use]
 pub fn may_be_flat_update(row: &FieldValue<'_>) -> bool {
-    is_flat_event(row)
-        && row
-            .field("__op")
-            .is_none_or(|operation| operation.as_text() == Some("u"))
+    is_flat_event(row) && row.field("__op").is_none_or(|operation| operation.as_text() == Some("u"))
 }
 
 /// Whether a row is a deletion that the connector flattened, as an added field or header says.
@@ -112,26 +106,19 @@ impl<'v, 'a> ChangeEvent<'v, 'a> {
     pub fn read(value: &'v FieldValue<'a>) -> Result<Self, RequestError> {
         let operation = value.field("op").and_then(FieldValue::as_text);
         let row = |name| {
-            let row = value
-                .field(name)
-                .filter(|row| matches!(row, FieldValue::Record(_)));
+            let row = value.field(name).filter(|row| matches!(row, FieldValue::Record(_)));
             row.ok_or_else(|| {
                 let message = format!("the change event has no row in {name}");
                 RequestError::for_field(ErrorReason::InvalidRequest, name, message)
             })
         };
         match operation.unwrap_or_default() {
-            "c" | "r" => Ok(Self::Write {
-                row: row("after")?,
-                before: None,
-            }),
+            "c" | "r" => Ok(Self::Write { row: row("after")?, before: None }),
             "u" => Ok(Self::Write {
                 row: row("after")?,
                 before: Some(value.field("before").unwrap_or(&FieldValue::Null)),
             }),
-            "d" => Ok(Self::Delete {
-                row: row("before")?,
-            }),
+            "d" => Ok(Self::Delete { row: row("before")? }),
             "m" => Ok(Self::Message),
             "t" => Err(RequestError::for_field(
                 ErrorReason::InvalidRequest,

@@ -79,10 +79,7 @@ impl DescribedRow<'_, '_> {
 
     /// Whether it is from a table whose deleted rows may have defaults in place of their values.
     pub fn may_lack_columns(&self) -> bool {
-        self.event.map_or_else(
-            || debezium::is_flat_event(self.row),
-            debezium::may_lack_columns,
-        )
+        self.event.map_or_else(|| debezium::is_flat_event(self.row), debezium::may_lack_columns)
     }
 }
 
@@ -98,10 +95,8 @@ impl RecordDecoder {
         let parse = |setting: &str, text: &Option<String>| {
             let schema = text.as_deref().map(RecordSchema::parse_fixed).transpose();
             schema.map(|schema| schema.map(Arc::new)).map_err(|error| {
-                let message = format!(
-                    "the {setting} for topic {} is invalid: {error}",
-                    settings.topic
-                );
+                let message =
+                    format!("the {setting} for topic {} is invalid: {error}", settings.topic);
                 RequestError::for_field(ErrorReason::InvalidDefinition, setting, message)
             })
         };
@@ -152,11 +147,7 @@ impl RecordDecoder {
 
     /// Records that an earlier decoder of the view found [`Self::has_whole_rows`], unless this one knows better.
     pub fn record_whole_rows(&self) {
-        if !self
-            .observations
-            .has_update_without_previous_row
-            .load(Ordering::Relaxed)
-        {
+        if !self.observations.has_update_without_previous_row.load(Ordering::Relaxed) {
             self.observations.deleted_keys.record_whole_row();
         }
     }
@@ -185,16 +176,10 @@ impl RecordDecoder {
         });
         let flags = [
             (&self.observations.has_skipped_tombstone, OTHER_KEY_WARNING),
-            (
-                &self.observations.has_update_without_previous_row,
-                PREVIOUS_ROW_WARNING,
-            ),
+            (&self.observations.has_update_without_previous_row, PREVIOUS_ROW_WARNING),
         ];
-        let raised = flags
-            .into_iter()
-            .filter(|(flag, _)| flag.load(Ordering::Relaxed));
-        lost.chain(raised.map(|(_, warning)| warning.to_owned()))
-            .collect()
+        let raised = flags.into_iter().filter(|(flag, _)| flag.load(Ordering::Relaxed));
+        lost.chain(raised.map(|(_, warning)| warning.to_owned())).collect()
     }
 
     /// Adds a schema that [`IngestOutcome::SchemaNeeded`] asked for. If it is invalid, its records are
@@ -249,9 +234,7 @@ impl RecordDecoder {
         }
         let check = self.key_check();
         if check == KeyCheck::Different {
-            self.observations
-                .has_skipped_tombstone
-                .store(true, Ordering::Relaxed);
+            self.observations.has_skipped_tombstone.store(true, Ordering::Relaxed);
             return Err(SkipReason::OtherKey.into());
         }
         let key = self.reader.read_key(record)?;
@@ -316,17 +299,12 @@ impl RecordDecoder {
         let described = self.find_row(record, &contents.value)?;
         let record_key = self.needs_record_key.then(|| self.reader.read_key(record));
         let record_key = record_key.transpose()?;
-        let fields = RecordFields {
-            value: described.row,
-            key: record_key.as_ref(),
-        };
+        let fields = RecordFields { value: described.row, key: record_key.as_ref() };
         if described.is_deleted {
             return self.apply_deletion(record, fields, &described, now);
         }
         // The row that an update replaced, if the view had taken it.
-        let before = described
-            .before
-            .map(|value| RecordFields { value, ..fields });
+        let before = described.before.map(|value| RecordFields { value, ..fields });
         let before = before.filter(|before| self.mapping.matches_filters(*before) == Some(true));
         let previous_key = before.and_then(|before| self.mapping.read_key(before).ok());
         let key = self.mapping.read_key(fields);
@@ -346,45 +324,28 @@ impl RecordDecoder {
                 |event| event.field("source").is_some(),
             );
         let cells =
-            self.mapping
-                .read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
-                    debezium::is_left_out(feature, value, described.before)
-                });
+            self.mapping.read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
+                debezium::is_left_out(feature, value, described.before)
+            });
         let key = key.map_err(|error| {
-            let is_absent = self
-                .mapping
-                .keys
-                .iter()
-                .any(|key| fields.find(&key.path).is_none());
-            if is_absent {
-                RecordError::Unrelated(error)
-            } else {
-                error.into()
-            }
+            let is_absent = self.mapping.keys.iter().any(|key| fields.find(&key.path).is_none());
+            if is_absent { RecordError::Unrelated(error) } else { error.into() }
         })?;
         self.check_kafka_key(record, Some(&key))?;
         if self.key_check() == KeyCheck::Different {
             self.observe_table_row(record, &key, &described);
         }
         let cells = cells?;
-        if matches!(
-            contents.format,
-            ContentsFormat::Avro | ContentsFormat::Protobuf
-        ) {
-            self.observations
-                .record_fields(&self.mapping, fields, cells.count().into());
+        if matches!(contents.format, ContentsFormat::Avro | ContentsFormat::Protobuf) {
+            self.observations.record_fields(&self.mapping, fields, cells.count().into());
         }
         if cells.count() == 0 {
             return Err(SkipReason::NoValue.into());
         }
         let timestamp = record.timestamp_ms;
-        let event_time = self
-            .mapping
-            .read_event_time(fields, described.event, timestamp, now)?;
+        let event_time = self.mapping.read_event_time(fields, described.event, timestamp, now)?;
         Ok(IngestOutcome::Write(RecordRow {
-            previous_key: previous_key
-                .filter(|previous| *previous != key)
-                .map(Box::new),
+            previous_key: previous_key.filter(|previous| *previous != key).map(Box::new),
             key,
             event_time,
             cells,
@@ -398,11 +359,8 @@ impl RecordDecoder {
         key: &EntityKey,
         described: &DescribedRow<'_, '_>,
     ) {
-        let TopicObservations {
-            deleted_keys,
-            has_update_without_previous_row,
-            ..
-        } = &*self.observations;
+        let TopicObservations { deleted_keys, has_update_without_previous_row, .. } =
+            &*self.observations;
         if let Some(record_key) = record.key.filter(|_| described.may_lack_columns()) {
             deleted_keys.record_write(record_key, key.as_bytes());
         }
@@ -452,19 +410,13 @@ impl RecordDecoder {
         let is_in_kafka_key =
             kafka_key.is_some_and(|it| self.mapping.find_join_keys(it).is_ok_and(|it| it == key));
         let is_only_row = self.key_check() != KeyCheck::Different
-            && kafka_key.is_some_and(|it| {
-                self.mapping
-                    .read_key_of_tombstone(it)
-                    .is_ok_and(|it| it == key)
-            });
+            && kafka_key
+                .is_some_and(|it| self.mapping.read_key_of_tombstone(it).is_ok_and(|it| it == key));
         if let Some(record_key) = record.key
             && may_be_filled
             && !is_in_kafka_key
             && !(is_only_row && self.key_check() == KeyCheck::Same)
-            && !self
-                .observations
-                .deleted_keys
-                .was_written(record_key, key.as_bytes())
+            && !self.observations.deleted_keys.was_written(record_key, key.as_bytes())
             && (has_zero || !self.differs_from_default(&key))
         {
             return Err(invalid(FILLED_KEY_ERROR).into());
@@ -480,10 +432,7 @@ impl RecordDecoder {
     fn differs_from_default(&self, deleted_key: &EntityKey) -> bool {
         // Keys of several columns can differ in one that the primary key has, although another is filled in.
         match self.mapping.keys.len() {
-            1 => self
-                .observations
-                .deleted_keys
-                .differs_from_default(deleted_key.as_bytes()),
+            1 => self.observations.deleted_keys.differs_from_default(deleted_key.as_bytes()),
             _ => self.has_whole_rows(),
         }
     }
@@ -491,9 +440,7 @@ impl RecordDecoder {
     /// Whether a field of a deleted row contradicts `from.where`. Null and zero may stand for any value.
     fn is_deleted_row_filtered(&self, fields: RecordFields<'_, '_>) -> bool {
         self.mapping.filters.iter().any(|filter| {
-            let field = fields
-                .find(&filter.path)
-                .filter(|field| **field != FieldValue::Null);
+            let field = fields.find(&filter.path).filter(|field| **field != FieldValue::Null);
             field.is_some_and(|field| !debezium::is_zero(field) && !filter.matches(field))
         })
     }
@@ -520,20 +467,13 @@ impl RecordDecoder {
                     || debezium::is_flat_deletion(record, value),
             });
         }
-        self.observations
-            .has_change_events
-            .store(true, Ordering::Relaxed);
+        self.observations.has_change_events.store(true, Ordering::Relaxed);
         let (row, before, is_deleted) = match ChangeEvent::read(value)? {
             ChangeEvent::Write { row, before } => (row, before, false),
             ChangeEvent::Delete { row } => (row, None, true),
             ChangeEvent::Message => return Err(SkipReason::LogMessage.into()),
         };
-        Ok(DescribedRow {
-            row,
-            event: Some(value),
-            before,
-            is_deleted,
-        })
+        Ok(DescribedRow { row, event: Some(value), before, is_deleted })
     }
 
     /// Finds the event time of a deletion. The deleted row has that of its last update, or none. The

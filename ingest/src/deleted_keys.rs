@@ -44,9 +44,8 @@ impl DeletedKeys {
     }
 
     pub fn record_write(&self, kafka_key: &[u8], join_key: &[u8]) {
-        let rows = self
-            .recent_rows
-            .get_or_init(|| (0..RECENT_ROWS).map(|_| AtomicU64::new(0)).collect());
+        let rows =
+            self.recent_rows.get_or_init(|| (0..RECENT_ROWS).map(|_| AtomicU64::new(0)).collect());
         rows[slot(kafka_key)].store(hash((kafka_key, join_key)), Relaxed);
     }
 

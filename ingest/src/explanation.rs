@@ -92,9 +92,7 @@ impl RecordDecoder {
 
     fn build_explanation(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
         let outcome = self.decode(record, now, &mut CellListBuilder::new(1, 1));
-        let contents = record
-            .value
-            .and_then(|value| self.reader.read_value(record, value).ok());
+        let contents = record.value.and_then(|value| self.reader.read_value(record, value).ok());
         let value = contents.as_ref().map(|contents| &contents.value);
         RecordExplanation {
             format: self.describe_format(record, contents.as_ref()),
@@ -133,30 +131,19 @@ impl RecordDecoder {
         let described = self.find_row(record, value).ok();
         let described = described.filter(|described| !described.is_deleted)?;
         let key = self.reader.read_key(record).ok();
-        let fields = RecordFields {
-            value: described.row,
-            key: key.as_ref(),
-        };
+        let fields = RecordFields { value: described.row, key: key.as_ref() };
         let features = self.mapping.features.iter();
-        let found = features
-            .clone()
-            .filter(|feature| fields.find_feature(feature) != Ok(None));
+        let found = features.clone().filter(|feature| fields.find_feature(feature) != Ok(None));
         let time_features = features.filter(|feature| has_times(feature.ty));
         let event_time = self.mapping.event_time.as_ref().map(|time| &time.path);
-        let time_paths = event_time
-            .into_iter()
-            .chain(time_features.flat_map(MappedFeature::paths));
+        let time_paths = event_time.into_iter().chain(time_features.flat_map(MappedFeature::paths));
         let find_times = |is_wanted: &dyn Fn(&FieldValue<'_>) -> bool| {
-            let paths = time_paths
-                .clone()
-                .filter(|path| fields.find(path).is_some_and(is_wanted));
+            let paths = time_paths.clone().filter(|path| fields.find(path).is_some_and(is_wanted));
             paths.map(|path| path.text.clone()).collect()
         };
         let is_from_database = debezium::is_change_event(value) || debezium::is_flat_event(value);
         let is_used = |name: &str| {
-            self.mapping
-                .paths()
-                .any(|path| path.names.first().is_some_and(|first| first == name))
+            self.mapping.paths().any(|path| path.names.first().is_some_and(|first| first == name))
         };
         Some(RowFacts {
             found_features: found.map(|feature| feature.id).collect(),
@@ -189,9 +176,7 @@ impl RecordDecoder {
     fn describe_key(&self, key: &EntityKey, event_time: Option<EventTime>) -> Map<String, Json> {
         let keys = &self.mapping.keys;
         let types: Vec<_> = keys.iter().map(|key| key.ty).collect();
-        let values = key
-            .values(&types)
-            .expect("the key was built with these types");
+        let values = key.values(&types).expect("the key was built with these types");
         let names = keys.iter().map(|key| key.name.clone());
         let mut fields: Map<_, _> = names.zip(values.iter().map(value_json::render)).collect();
         let event_time = event_time.and_then(|time| i64::try_from(time.micros()).ok());

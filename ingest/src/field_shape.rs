@@ -29,24 +29,18 @@ pub enum FieldProblem {
 impl FieldShape {
     pub(crate) fn text_samples() -> Vec<FieldValue<'static>> {
         let texts = ["text", "1", "2026-11-20T10:00:00Z", ""];
-        texts
-            .map(|text| FieldValue::Text(Cow::Borrowed(text)))
-            .into()
+        texts.map(|text| FieldValue::Text(Cow::Borrowed(text))).into()
     }
 
     pub(crate) fn bytes_samples() -> Vec<FieldValue<'static>> {
         let values: [&'static [u8]; 2] = [b"text", &[0xff]];
-        values
-            .map(|bytes| FieldValue::Bytes(Cow::Borrowed(bytes)))
-            .into()
+        values.map(|bytes| FieldValue::Bytes(Cow::Borrowed(bytes))).into()
     }
 
     pub(crate) fn decimal_samples(scale: i64) -> Vec<FieldValue<'static>> {
         let digits: &[&str] = if scale > 0 { &["1.0", "0.5"] } else { &["1"] };
         let digits = digits.iter();
-        digits
-            .map(|digits| FieldValue::Decimal((*digits).to_owned()))
-            .collect()
+        digits.map(|digits| FieldValue::Decimal((*digits).to_owned())).collect()
     }
 
     pub(crate) fn list_samples(items: Vec<FieldValue<'static>>) -> Vec<FieldValue<'static>> {

@@ -86,10 +86,7 @@ impl<'a> FieldValue<'a> {
             Self::Bool(value) => Json::from(*value),
             Self::Integer(value) => Json::from(*value),
             Self::Unsigned(value) => Json::from(*value),
-            Self::Float32(value) => value
-                .to_string()
-                .parse::<f64>()
-                .map_or(Json::Null, Json::from),
+            Self::Float32(value) => value.to_string().parse::<f64>().map_or(Json::Null, Json::from),
             Self::Float64(value) => Json::from(*value),
             Self::Decimal(digits) => Json::from(digits.as_str()),
             Self::Timestamp(micros) => Json::from(value_text::format_micros(*micros)),
@@ -100,10 +97,9 @@ impl<'a> FieldValue<'a> {
             Self::Text(text) => Json::from(text.as_ref()),
             Self::Bytes(bytes) => Json::from(value_text::encode_bytes(bytes)),
             Self::List(items) => items.iter().map(Self::to_json).collect(),
-            Self::Record(fields) => fields
-                .iter()
-                .map(|(name, value)| (name.to_string(), value.to_json()))
-                .collect(),
+            Self::Record(fields) => {
+                fields.iter().map(|(name, value)| (name.to_string(), value.to_json())).collect()
+            }
         }
     }
 }

@@ -38,16 +38,10 @@ pub fn find_schema_in_headers<'a>(
     contents: &'a [u8],
 ) -> Result<Option<NamedSchema<'a>>, RequestError> {
     let (confluent, content_id, global_id) = match part {
-        RecordPart::Key => (
-            "__key_schema_id",
-            "apicurio.key.contentId",
-            "apicurio.key.globalId",
-        ),
-        RecordPart::Value => (
-            "__value_schema_id",
-            "apicurio.value.contentId",
-            "apicurio.value.globalId",
-        ),
+        RecordPart::Key => ("__key_schema_id", "apicurio.key.contentId", "apicurio.key.globalId"),
+        RecordPart::Value => {
+            ("__value_schema_id", "apicurio.value.contentId", "apicurio.value.globalId")
+        }
     };
     let invalid = |header: &str, message: &str| {
         RequestError::for_field(ErrorReason::InvalidRequest, header, message)
@@ -55,11 +49,7 @@ pub fn find_schema_in_headers<'a>(
     if let Some(name) = find_header(record, confluent) {
         let (reference, rest) = read_schema_name(name)
             .ok_or_else(|| invalid(confluent, "the header does not name a schema"))?;
-        return Ok(Some(NamedSchema {
-            reference,
-            header_rest: Some(rest),
-            contents,
-        }));
+        return Ok(Some(NamedSchema { reference, header_rest: Some(rest), contents }));
     }
     if let Some(id) = find_header(record, content_id) {
         let id = <[u8; 8]>::try_from(id).ok().map(u64::from_be_bytes);
@@ -87,11 +77,7 @@ pub fn find_schema_in_prefix(contents: &[u8]) -> Option<NamedSchema<'_>> {
     if reference == SchemaReference::Id(0) {
         return None;
     }
-    Some(NamedSchema {
-        reference,
-        header_rest: None,
-        contents: rest,
-    })
+    Some(NamedSchema { reference, header_rest: None, contents: rest })
 }
 
 /// Reads a zero and an id of 4 bytes, or a one and a GUID of 16 bytes, and returns the bytes after

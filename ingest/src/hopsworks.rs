@@ -39,9 +39,5 @@ pub fn find_schema<'a>(
         let message = "the record of Hopsworks' client has no schema id; give the source the schema of the feature group";
         RequestError::for_field(ErrorReason::InvalidRequest, SCHEMA_ID, message)
     })?;
-    Ok(NamedSchema {
-        reference: SchemaReference::Id(id),
-        header_rest: Some(&[]),
-        contents,
-    })
+    Ok(NamedSchema { reference: SchemaReference::Id(id), header_rest: Some(&[]), contents })
 }

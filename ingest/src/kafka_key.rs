@@ -17,13 +17,8 @@ impl CompiledMapping {
     /// Whether a Kafka key has each join key under the name of the key or of its field.
     #[must_use]
     pub fn names_join_keys(&self, key: &FieldValue<'_>) -> bool {
-        let is_named = |mapped: &MappedKey| {
-            mapped
-                .path
-                .find_in(key)
-                .or(key.field(&mapped.name))
-                .is_some()
-        };
+        let is_named =
+            |mapped: &MappedKey| mapped.path.find_in(key).or(key.field(&mapped.name)).is_some();
         matches!(key, FieldValue::Record(_)) && self.keys.iter().all(is_named)
     }
 
@@ -78,14 +73,12 @@ impl CompiledMapping {
             let ends_with_name = |path: &RecordPath| {
                 path.text == *name || path.names.last().is_some_and(|last| last == name)
             };
-            let is_used = self
-                .keys
-                .iter()
-                .any(|key| key.name == *name || ends_with_name(&key.path))
-                || self
-                    .filters
-                    .iter()
-                    .any(|filter| filter.values.len() == 1 && ends_with_name(&filter.path));
+            let is_used =
+                self.keys.iter().any(|key| key.name == *name || ends_with_name(&key.path))
+                    || self
+                        .filters
+                        .iter()
+                        .any(|filter| filter.values.len() == 1 && ends_with_name(&filter.path));
             match value {
                 _ if is_used => used.push(value),
                 FieldValue::Null => {}

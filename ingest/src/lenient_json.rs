@@ -5,11 +5,8 @@ use crate::field_value::FieldValue;
 use std::borrow::Cow;
 
 /// The numbers that JSON lacks, as Python's `json.dumps` writes them.
-const NON_FINITE: [(&str, f64); 3] = [
-    ("NaN", f64::NAN),
-    ("Infinity", f64::INFINITY),
-    ("-Infinity", f64::NEG_INFINITY),
-];
+const NON_FINITE: [(&str, f64); 3] =
+    [("NaN", f64::NAN), ("Infinity", f64::INFINITY), ("-Infinity", f64::NEG_INFINITY)];
 /// Such a number is rewritten to an object with this one field.
 const NUMBER_FIELD: &str = "$non-finite number";
 
@@ -37,9 +34,7 @@ fn rewrite(mut rest: &str, replace: impl Fn(&str) -> Option<(usize, String)>) ->
 pub fn remove_comments(text: &str) -> String {
     rewrite(text, |rest| {
         let length = match rest.strip_prefix("/*") {
-            Some(comment) => comment
-                .find("*/")
-                .map_or(rest.len(), |end| end + "/**/".len()),
+            Some(comment) => comment.find("*/").map_or(rest.len(), |end| end + "/**/".len()),
             None if rest.starts_with("//") => rest.find('\n').unwrap_or(rest.len()),
             None => return None,
         };
@@ -97,10 +92,7 @@ mod tests {
         let text = br#"{"a": "\" NaN \\", "b": [-Infinity, 1]}"#;
         let value = parse_with_non_finite(text).unwrap();
         assert_eq!(value.field("a").unwrap().as_text(), Some("\" NaN \\"));
-        let numbers = vec![
-            FieldValue::Float64(f64::NEG_INFINITY),
-            FieldValue::Integer(1),
-        ];
+        let numbers = vec![FieldValue::Float64(f64::NEG_INFINITY), FieldValue::Integer(1)];
         assert_eq!(value.field("b"), Some(&FieldValue::List(numbers)));
         let schema = "/* \" */{\"doc\": \"a//b\"} // end";
         assert_eq!(remove_comments(schema).trim(), "{\"doc\": \"a//b\"}");

@@ -123,12 +123,7 @@ impl ViewFeature {
     /// A feature that is in use and was never renamed.
     #[must_use]
     pub fn new(name: &str, ty: FeatureType) -> Self {
-        Self {
-            name: name.to_owned(),
-            ty,
-            former_names: Vec::new(),
-            is_deprecated: false,
-        }
+        Self { name: name.to_owned(), ty, former_names: Vec::new(), is_deprecated: false }
     }
 }
 
@@ -149,10 +144,7 @@ pub enum IngestOutcome {
     /// It sets features of a row.
     Write(RecordRow),
     /// It deletes a row.
-    Delete {
-        key: EntityKey,
-        event_time: Option<EventTime>,
-    },
+    Delete { key: EntityKey, event_time: Option<EventTime> },
     /// It changes nothing, which is no error.
     Skip(SkipReason),
     /// It cannot be used. The error names the field of the record.

@@ -163,11 +163,7 @@ impl<'v, 'a> RecordFields<'v, 'a> {
     /// Finds a field in the value or in the key.
     #[must_use]
     pub fn find(&self, path: &RecordPath) -> Option<&'v FieldValue<'a>> {
-        path.find_in(if path.is_in_key {
-            self.key?
-        } else {
-            self.value
-        })
+        path.find_in(if path.is_in_key { self.key? } else { self.value })
     }
 
     /// Finds the field of a feature. Of the fields with its names, it is the one that is not null.
@@ -217,26 +213,13 @@ impl CompiledMapping {
         let key_names = view.keys.iter().map(|(name, _)| name.as_str());
         check_names(&view.view, "keys", "join key", &mapping.keys, key_names)?;
         let features = view.features.iter().map(|feature| feature.name.as_str());
-        check_names(
-            &view.view,
-            "features",
-            "feature",
-            &mapping.features,
-            features,
-        )?;
+        check_names(&view.view, "features", "feature", &mapping.features, features)?;
         let zone = settings.time_zone.as_deref().map(TimeZone::get).transpose();
         let zone = zone.map_err(|error| {
-            RequestError::for_field(
-                ErrorReason::InvalidDefinition,
-                "time_zone",
-                error.to_string(),
-            )
+            RequestError::for_field(ErrorReason::InvalidDefinition, "time_zone", error.to_string())
         })?;
-        let rules_with = |unit| ConversionRules {
-            unit,
-            zone: zone.clone(),
-            may_have_base64_decimals: false,
-        };
+        let rules_with =
+            |unit| ConversionRules { unit, zone: zone.clone(), may_have_base64_decimals: false };
         let path_of = |fields: &BTreeMap<String, String>, name: &str, ty| {
             let field = match fields.get(name).map_or(name, String::as_str) {
                 RECORD_KEY if settings.key_format == KeyFormat::KafkaStreamsWindow => "$key.key",
@@ -247,20 +230,12 @@ impl CompiledMapping {
         };
         let keys = view.keys.iter().map(|(name, ty)| {
             let (path, rules) = path_of(&mapping.keys, name, FeatureType::Scalar(*ty));
-            MappedKey {
-                name: name.clone(),
-                ty: *ty,
-                path,
-                rules,
-            }
+            MappedKey { name: name.clone(), ty: *ty, path, rules }
         });
         let features = (0..).zip(&view.features).map(|(id, feature)| {
             let (path, rules) = path_of(&mapping.features, &feature.name, feature.ty);
             let is_explicitly_mapped = mapping.features.contains_key(&feature.name);
-            let former_names = feature
-                .former_names
-                .iter()
-                .filter(|_| !is_explicitly_mapped);
+            let former_names = feature.former_names.iter().filter(|_| !is_explicitly_mapped);
             MappedFeature {
                 id: FeatureId(id),
                 name: feature.name.clone(),
@@ -300,9 +275,7 @@ impl CompiledMapping {
     #[must_use]
     pub fn matches_filters(&self, fields: RecordFields<'_, '_>) -> Option<bool> {
         self.filters.iter().try_fold(true, |is_match, filter| {
-            let field = fields
-                .find(&filter.path)
-                .filter(|field| **field != FieldValue::Null)?;
+            let field = fields.find(&filter.path).filter(|field| **field != FieldValue::Null)?;
             Some(is_match && filter.matches(field))
         })
     }
@@ -339,9 +312,7 @@ impl CompiledMapping {
             };
             let typed = convert(value, FeatureType::Scalar(key.ty), &key.rules);
             let typed = typed.map_err(|error| wrong_type(error.0))?;
-            entity_key
-                .push(key.ty, &typed)
-                .map_err(|error| wrong_type(error.to_string()))?;
+            entity_key.push(key.ty, &typed).map_err(|error| wrong_type(error.to_string()))?;
         }
         Ok(entity_key)
     }
@@ -384,20 +355,15 @@ impl CompiledMapping {
                     cells.push(feature.id, Some(text.as_bytes()));
                 }
                 _ => {
-                    let rules = ConversionRules {
-                        may_have_base64_decimals,
-                        ..feature.rules.clone()
-                    };
+                    let rules =
+                        ConversionRules { may_have_base64_decimals, ..feature.rules.clone() };
                     cells
                         .push_encoded(feature.id, |out| encode_cell(feature, value, &rules, out))?;
                 }
             }
         }
         if !has_field {
-            let names = self
-                .features
-                .iter()
-                .map(|feature| feature.path.text.as_str());
+            let names = self.features.iter().map(|feature| feature.path.text.as_str());
             let names: Vec<&str> = names.take(5).collect();
             let message = format!(
                 "the record has no field of the view's features ({}); name the fields in from.features, or set from.missing: null if its \
@@ -427,16 +393,12 @@ impl CompiledMapping {
         let value = fields.find(&event_time.path);
         let value = value.or_else(|| event_time.path.find_in(envelope?));
         let value = value.ok_or_else(|| {
-            wrong_type(format!(
-                "the record has no {field}, which is the event time"
-            ))
+            wrong_type(format!("the record has no {field}, which is the event time"))
         })?;
         match convert(value, TIMESTAMP, &event_time.rules) {
             Ok(TypedValue::Timestamp(micros)) => {
                 let event_time = check_event_time(micros, field, now);
-                event_time
-                    .map(Some)
-                    .map_err(|error| add_unit_hint(error, value, unit))
+                event_time.map(Some).map_err(|error| add_unit_hint(error, value, unit))
             }
             Ok(_) => Err(wrong_type("the event time is null".to_owned())),
             Err(error) => Err(wrong_type(format!("the event time: {error}"))),
@@ -451,29 +413,21 @@ fn check_names<'a>(
     fields: &BTreeMap<String, String>,
     names: impl Iterator<Item = &'a str> + Clone,
 ) -> Result<(), RequestError> {
-    let Some(unknown) = fields
-        .keys()
-        .find(|field| !names.clone().any(|name| name == *field))
+    let Some(unknown) = fields.keys().find(|field| !names.clone().any(|name| name == *field))
     else {
         return Ok(());
     };
     let hint = suggest_names(unknown, names, &format!("{kind}s of the view"));
     let message = format!("view {view} has no {kind} {unknown:?}; {hint}");
     let field = format!("from.{section}.{unknown}");
-    Err(RequestError::for_field(
-        ErrorReason::InvalidDefinition,
-        field,
-        message,
-    ))
+    Err(RequestError::for_field(ErrorReason::InvalidDefinition, field, message))
 }
 
 /// Splits a field such as `seen_at:ms`, whose numbers are times in this unit. Other types than
 /// timestamps have no unit, and their fields can have a colon in their name.
 fn split_unit(field: &str, ty: FeatureType) -> (&str, Option<TimeUnit>) {
     let with_unit = field.rsplit_once(':').and_then(|(path, symbol)| {
-        let unit = TimeUnit::ALL
-            .into_iter()
-            .find(|unit| unit.symbol() == symbol);
+        let unit = TimeUnit::ALL.into_iter().find(|unit| unit.symbol() == symbol);
         Some((path, Some(unit.filter(|_| has_times(ty))?)))
     });
     with_unit.unwrap_or((field, None))
@@ -504,11 +458,7 @@ fn encode_cell(
     if size > CELL_BYTES {
         let message =
             format!("feature {name} takes {size} bytes, and a value may take {CELL_BYTES}");
-        return Err(RequestError::for_field(
-            ErrorReason::TooLarge,
-            path.text.as_str(),
-            message,
-        ));
+        return Err(RequestError::for_field(ErrorReason::TooLarge, path.text.as_str(), message));
     }
     Ok(())
 }

@@ -68,9 +68,7 @@ impl RecordDecoder {
         report.unwrap_or_else(|panic| MappingReport {
             format: "unknown".to_owned(),
             fields: Vec::new(),
-            warnings: vec![format!(
-                "the fields were not compared with the schema: {panic}"
-            )],
+            warnings: vec![format!("the fields were not compared with the schema: {panic}")],
         })
     }
 
@@ -90,9 +88,7 @@ impl RecordDecoder {
         let schema = schema.map(CheckedSchema::new);
         let mut warnings = Vec::new();
         if let Some(RecordSchema::Invalid(error)) = &parsed {
-            warnings.push(format!(
-                "the newest schema of the topic is invalid: {error}"
-            ));
+            warnings.push(format!("the newest schema of the topic is invalid: {error}"));
         }
         let has_events = schema.as_ref().is_some_and(|schema| schema.has_events)
             || sample.iter().any(|record| record.is_change_event);
@@ -105,23 +101,17 @@ impl RecordDecoder {
             let IngestOutcome::Write(row) = &record.outcome else {
                 return None;
             };
-            Some((
-                row.key.as_bytes(),
-                row.event_time,
-                record.row.as_ref()?.window.as_ref()?,
-            ))
+            Some((row.key.as_bytes(), row.event_time, record.row.as_ref()?.window.as_ref()?))
         });
         warnings.extend(warn_about_windows(windows, now));
         if self.key_check() == KeyCheck::Different {
             if self.tombstones == TombstoneHandling::Delete && !has_events {
                 warnings.push(OTHER_KEY_WARNING.to_owned());
             }
-            if sample.iter().any(|record| {
-                record
-                    .row
-                    .as_ref()
-                    .is_some_and(|row| row.lacks_previous_row)
-            }) {
+            if sample
+                .iter()
+                .any(|record| record.row.as_ref().is_some_and(|row| row.lacks_previous_row))
+            {
                 warnings.push(PREVIOUS_ROW_WARNING.to_owned());
             }
         }
@@ -157,11 +147,7 @@ impl RecordDecoder {
             format.push_str("; recent records: ");
             format.push_str(&Vec::from_iter(found).join(" and "));
         }
-        MappingReport {
-            format,
-            fields: self.check_fields(schema.as_ref()),
-            warnings,
-        }
+        MappingReport { format, fields: self.check_fields(schema.as_ref()), warnings }
     }
 
     fn check_fields(&self, schema: Option<&CheckedSchema<'_>>) -> Vec<FieldReport> {
@@ -201,10 +187,8 @@ impl RecordDecoder {
 
     /// A record need not have the field of each feature, so nothing else reveals a misspelled field.
     fn warn_about_missing_fields(&self, sample: &[RecordExplanation]) -> Vec<String> {
-        let rows: Vec<_> = sample
-            .iter()
-            .filter_map(|record| Some(&record.row.as_ref()?.found_features))
-            .collect();
+        let rows: Vec<_> =
+            sample.iter().filter_map(|record| Some(&record.row.as_ref()?.found_features)).collect();
         let is_missing = |feature: &&MappedFeature| {
             let is_found = rows.iter().any(|found| found.contains(&feature.id));
             let is_expected =
@@ -225,10 +209,8 @@ impl RecordDecoder {
 
     fn warn_about_local_times(&self, sample: &[RecordExplanation]) -> Option<String> {
         let list = |fields: fn(&RowFacts) -> &[String]| {
-            let fields: BTreeSet<&str> = written_rows(sample)
-                .flat_map(fields)
-                .map(String::as_str)
-                .collect();
+            let fields: BTreeSet<&str> =
+                written_rows(sample).flat_map(fields).map(String::as_str).collect();
             (!fields.is_empty()).then(|| Vec::from_iter(fields).join(", "))
         };
         Some(match self.time_zone.as_deref() {
@@ -261,19 +243,14 @@ impl RecordDecoder {
 }
 
 fn written_rows(sample: &[RecordExplanation]) -> impl Iterator<Item = &RowFacts> {
-    let written = sample
-        .iter()
-        .filter(|record| matches!(record.outcome, IngestOutcome::Write(_)));
+    let written = sample.iter().filter(|record| matches!(record.outcome, IngestOutcome::Write(_)));
     written.filter_map(|record| record.row.as_ref())
 }
 
 impl<'a> CheckedSchema<'a> {
     fn new(schema: &'a RecordSchema) -> Self {
         let has_field = |name| schema.field_shape(&[name]).is_some();
-        Self {
-            schema,
-            has_events: ["op", "after", "before"].into_iter().all(has_field),
-        }
+        Self { schema, has_events: ["op", "after", "before"].into_iter().all(has_field) }
     }
 
     fn find(&self, path: &RecordPath) -> Option<FieldShape> {
@@ -299,10 +276,7 @@ fn check_field(
     let shape = schema.and_then(|schema| schema.find(path));
     // Only these schemas list all fields.
     let is_complete = schema.is_some_and(|schema| {
-        matches!(
-            schema.schema,
-            RecordSchema::Avro(_) | RecordSchema::Protobuf(_)
-        )
+        matches!(schema.schema, RecordSchema::Avro(_) | RecordSchema::Protobuf(_))
     });
     let problem = match &shape {
         Some(shape) => shape.find_problem(ty, rules),

@@ -93,9 +93,7 @@ impl TopicObservations {
 
     pub fn seen_features(&self) -> Vec<u64> {
         let to_word = |flags: &[AtomicBool]| {
-            flags
-                .iter()
-                .rfold(0, |word, flag| word << 1 | u64::from(flag.load(Relaxed)))
+            flags.iter().rfold(0, |word, flag| word << 1 | u64::from(flag.load(Relaxed)))
         };
         self.is_seen.chunks(64).map(to_word).collect()
     }

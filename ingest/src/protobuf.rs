@@ -26,14 +26,8 @@ const ROOT_FILE: &str = "schema of the record";
 
 /// The files that registries have built in.
 const BUILT_IN_FILES: [(&str, &str); 2] = [
-    (
-        "confluent/meta.proto",
-        include_str!("protobuf/confluent_meta.proto"),
-    ),
-    (
-        "confluent/type/decimal.proto",
-        include_str!("protobuf/confluent_decimal.proto"),
-    ),
+    ("confluent/meta.proto", include_str!("protobuf/confluent_meta.proto")),
+    ("confluent/type/decimal.proto", include_str!("protobuf/confluent_decimal.proto")),
 ];
 
 /// A parsed schema.
@@ -82,18 +76,13 @@ impl ProtobufSchema {
             let text = text.trim_start_matches('\u{feff}');
             let rewritten = editions::to_proto2(text)?;
             edition_files.extend(rewritten.is_some().then_some(name));
-            files.insert(
-                name.to_owned(),
-                rewritten.unwrap_or_else(|| text.to_owned()),
-            );
+            files.insert(name.to_owned(), rewritten.unwrap_or_else(|| text.to_owned()));
         }
         let mut compiler = Compiler::with_file_resolver(SchemaFileResolver {
             files,
             google: GoogleFileResolver::new(),
         });
-        compiler
-            .open_file(ROOT_FILE)
-            .map_err(|error| error.to_string())?;
+        compiler.open_file(ROOT_FILE).map_err(|error| error.to_string())?;
         let pool = compiler.descriptor_pool();
         let messages = pool.all_messages().map(|message| {
             let shape = MessageShape {
@@ -103,15 +92,9 @@ impl ProtobufSchema {
             };
             (message.full_name().to_owned(), shape)
         });
-        let file = pool
-            .get_file_by_name(ROOT_FILE)
-            .expect("the compiler added it");
+        let file = pool.get_file_by_name(ROOT_FILE).expect("the compiler added it");
         let described_message = file.messages().next();
-        Ok(Self {
-            messages: messages.collect(),
-            described_message,
-            file,
-        })
+        Ok(Self { messages: messages.collect(), described_message, file })
     }
 
     /// Describes the message of the file that has the most of `paths` instead of the first one. A
@@ -198,15 +181,10 @@ impl ProtobufSchema {
                 FieldValue::List(items.map(|item| self.convert_value(item, kind)).collect())
             }
             Value::Map(entries) => {
-                let value_field = kind
-                    .as_message()
-                    .map(MessageDescriptor::map_entry_value_field);
+                let value_field = kind.as_message().map(MessageDescriptor::map_entry_value_field);
                 let value_kind = value_field.map_or_else(|| kind.clone(), |field| field.kind());
                 let entries = entries.into_iter().map(|(key, value)| {
-                    (
-                        Cow::<str>::Owned(key_text(key)),
-                        self.convert_value(value, &value_kind),
-                    )
+                    (Cow::<str>::Owned(key_text(key)), self.convert_value(value, &value_kind))
                 });
                 let mut entries: Vec<_> = entries.collect();
                 entries.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
@@ -221,15 +199,9 @@ impl ProtobufSchema {
         let field = find_field(self.described_message.as_ref()?, path)?;
         let (ty, samples) = self.describe_kind(&field.kind());
         Some(if field.is_map() {
-            FieldShape {
-                ty: "map".to_owned(),
-                samples: vec![FieldValue::Record(Vec::new())],
-            }
+            FieldShape { ty: "map".to_owned(), samples: vec![FieldValue::Record(Vec::new())] }
         } else if field.is_list() {
-            FieldShape {
-                ty: format!("repeated {ty}"),
-                samples: FieldShape::list_samples(samples),
-            }
+            FieldShape { ty: format!("repeated {ty}"), samples: FieldShape::list_samples(samples) }
         } else {
             FieldShape { ty, samples }
         })
@@ -242,18 +214,11 @@ impl ProtobufSchema {
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => ("int32", integers(&[i32::MAX.into()])),
             Kind::Uint32 | Kind::Fixed32 => ("uint32", integers(&[0, u32::MAX.into()])),
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => ("int64", integers(&[0, i64::MAX])),
-            Kind::Uint64 | Kind::Fixed64 => (
-                "uint64",
-                vec![FieldValue::Integer(0), FieldValue::Unsigned(u64::MAX)],
-            ),
-            Kind::Float => (
-                "float",
-                vec![FieldValue::Float32(1.0), FieldValue::Float32(0.5)],
-            ),
-            Kind::Double => (
-                "double",
-                vec![FieldValue::Float64(1.0), FieldValue::Float64(0.5)],
-            ),
+            Kind::Uint64 | Kind::Fixed64 => {
+                ("uint64", vec![FieldValue::Integer(0), FieldValue::Unsigned(u64::MAX)])
+            }
+            Kind::Float => ("float", vec![FieldValue::Float32(1.0), FieldValue::Float32(0.5)]),
+            Kind::Double => ("double", vec![FieldValue::Float64(1.0), FieldValue::Float64(0.5)]),
             Kind::String => ("string", FieldShape::text_samples()),
             Kind::Bytes => ("bytes", FieldShape::bytes_samples()),
             Kind::Enum(_) => ("enum", vec![FieldValue::Text(Cow::Borrowed("TEXT"))]),

@@ -62,10 +62,7 @@ impl RecordSchema {
         let parsed = catch_decoder_panic(|| {
             #[cfg(test)]
             crate::injected_panics::panic_at(text.as_bytes());
-            if remove_comments(text)
-                .trim_start()
-                .starts_with(['{', '[', '"'])
-            {
+            if remove_comments(text).trim_start().starts_with(['{', '[', '"']) {
                 AvroSchema::parse(text, []).map(Self::Avro)
             } else {
                 ProtobufSchema::parse(text, []).map(Self::Protobuf)
@@ -212,10 +209,7 @@ pub fn parse_json(bytes: &[u8]) -> Result<DecodedContents<'_>, serde_json::Error
             value: connect::apply_schema(value),
         }
     } else {
-        DecodedContents {
-            format: ContentsFormat::Json,
-            value,
-        }
+        DecodedContents { format: ContentsFormat::Json, value }
     })
 }
 

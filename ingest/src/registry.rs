@@ -109,10 +109,7 @@ impl SchemaRegistryClient {
     /// header `Authorization` if the registry needs it.
     #[must_use]
     pub fn new(url: &str, http: Client) -> Self {
-        Self {
-            url: url.trim_end_matches('/').to_owned(),
-            http,
-        }
+        Self { url: url.trim_end_matches('/').to_owned(), http }
     }
 
     /// Fetches the schema that a record names.
@@ -124,8 +121,7 @@ impl SchemaRegistryClient {
         let response = match reference {
             SchemaReference::Id(id) => self.get(&["schemas", "ids", &id.to_string()], &label).await,
             SchemaReference::Guid(guid) => {
-                self.get(&["schemas", "guids", &guid.to_string()], &label)
-                    .await
+                self.get(&["schemas", "guids", &guid.to_string()], &label).await
             }
         };
         self.complete(response?, label).await
@@ -138,10 +134,7 @@ impl SchemaRegistryClient {
     ) -> Result<Option<RegisteredSchema>, SchemaRegistryError> {
         let subject = format!("{topic}-value");
         let path = ["subjects", &subject, "versions", "latest"];
-        let response = match self
-            .get(&path, &format!("the newest schema of {subject}"))
-            .await
-        {
+        let response = match self.get(&path, &format!("the newest schema of {subject}")).await {
             Err(SchemaRegistryError::NotFound(..)) => return Ok(None),
             response => response?,
         };
@@ -178,18 +171,10 @@ impl SchemaRegistryClient {
             let version = reference.version.to_string();
             let path = ["subjects", &reference.subject, "versions", &version];
             let imported = self.get(&path, &label).await?;
-            let import = SchemaImport {
-                name: reference.name,
-                text: imported.schema,
-            };
+            let import = SchemaImport { name: reference.name, text: imported.schema };
             stack.push((Some(import), imported.references));
         }
-        Ok(RegisteredSchema {
-            kind: response.kind,
-            text: response.schema,
-            imports,
-            label,
-        })
+        Ok(RegisteredSchema { kind: response.kind, text: response.schema, imports, label })
     }
 
     async fn get(&self, path: &[&str], label: &str) -> Result<SchemaResponse, SchemaRegistryError> {

@@ -34,9 +34,8 @@ impl RecordWindow {
     pub fn find(fields: RecordFields<'_, '_>, event_time: Option<&RecordPath>) -> Option<Self> {
         let find = |field| fields.find(&RecordPath::new(field));
         // Many records have an end. Only one with a start too may be a window.
-        let mut candidates = WINDOW_FIELDS
-            .into_iter()
-            .filter(|field| *field != "end" || find("start").is_some());
+        let mut candidates =
+            WINDOW_FIELDS.into_iter().filter(|field| *field != "end" || find("start").is_some());
         let (field, bound) = candidates.find_map(|field| Some((field, find(field)?)))?;
         let is_bound =
             |path: &RecordPath| path.text == "start" || WINDOW_FIELDS.contains(&&*path.text);

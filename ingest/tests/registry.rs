@@ -37,9 +37,8 @@ async fn respond(
 async fn start(responses: &[(&str, Value)]) -> String {
     let responses = responses.iter();
     let responses = responses.map(|(path, response)| ((*path).to_owned(), response.clone()));
-    let router = Router::new()
-        .route("/api/{*path}", get(respond))
-        .with_state(Arc::new(responses.collect()));
+    let router =
+        Router::new().route("/api/{*path}", get(respond)).with_state(Arc::new(responses.collect()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async { axum::serve(listener, router).await });
@@ -75,34 +74,17 @@ async fn schemas_are_fetched_with_all_that_they_refer_to() {
     let address = start(&responses);
     let registry = connect(&format!("{}/api/", address.await));
     let schema = registry.fetch(SchemaReference::Id(7)).await.unwrap();
-    assert_eq!(
-        (schema.kind, schema.text.as_str()),
-        (SchemaKind::Protobuf, "click")
-    );
-    let imports: Vec<_> = schema
-        .imports
-        .iter()
-        .map(|import| import.text.as_str())
-        .collect();
-    assert_eq!(
-        imports,
-        ["id", "page", "user"],
-        "each is after those that it needs"
-    );
+    assert_eq!((schema.kind, schema.text.as_str()), (SchemaKind::Protobuf, "click"));
+    let imports: Vec<_> = schema.imports.iter().map(|import| import.text.as_str()).collect();
+    assert_eq!(imports, ["id", "page", "user"], "each is after those that it needs");
 
     let guid = SchemaReference::Guid(GUID.parse().unwrap());
     assert_eq!(registry.fetch(guid).await.unwrap().kind, SchemaKind::Avro);
     let newest = registry.newest("clicks").await.unwrap().unwrap();
-    assert_eq!(
-        newest.to_string(),
-        "JSON, schema 7, version 3 of clicks-value"
-    );
+    assert_eq!(newest.to_string(), "JSON, schema 7, version 3 of clicks-value");
     assert_eq!(registry.newest("views").await, Ok(None));
     let missing = registry.fetch(SchemaReference::Id(8)).await.unwrap_err();
-    assert!(
-        matches!(missing, SchemaRegistryError::NotFound(..)),
-        "{missing}"
-    );
+    assert!(matches!(missing, SchemaRegistryError::NotFound(..)), "{missing}");
 }
 
 #[tokio::test]
@@ -110,19 +92,9 @@ async fn registry_that_does_not_answer_is_no_missing_schema() {
     let address = start(&[]).await;
     // Nothing listens on this port.
     let unused = "http://127.0.0.1:1";
-    for (url, part) in [
-        (address.as_str(), "404"),
-        (unused, "refused"),
-        ("localhost", "URL"),
-    ] {
-        let error = connect(url)
-            .fetch(SchemaReference::Id(1))
-            .await
-            .unwrap_err();
-        assert!(
-            matches!(error, SchemaRegistryError::Unavailable(..)),
-            "{error}"
-        );
+    for (url, part) in [(address.as_str(), "404"), (unused, "refused"), ("localhost", "URL")] {
+        let error = connect(url).fetch(SchemaReference::Id(1)).await.unwrap_err();
+        assert!(matches!(error, SchemaRegistryError::Unavailable(..)), "{error}");
         assert!(error.to_string().contains(part), "{error}");
     }
 }

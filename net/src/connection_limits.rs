@@ -56,10 +56,7 @@ impl ConnectionTasks {
     /// `max_count` is the maximum number of connections.
     #[must_use]
     pub fn new(max_count: usize) -> Self {
-        Self {
-            max_count,
-            table: Arc::default(),
-        }
+        Self { max_count, table: Arc::default() }
     }
 
     /// Returns a slot for a new connection. At the limit, it closes the oldest connection without a
@@ -67,11 +64,8 @@ impl ConnectionTasks {
     #[must_use]
     pub fn reserve(&self) -> Option<ConnectionSlot> {
         let mut table = self.table.lock();
-        let replaced = if table.count < self.max_count {
-            None
-        } else {
-            Some(table.unused.pop_first()?)
-        };
+        let replaced =
+            if table.count < self.max_count { None } else { Some(table.unused.pop_first()?) };
         table.count += 1;
         table.last_number += 1;
         let number = table.last_number;
@@ -234,10 +228,7 @@ pub struct WriteTimeoutConnection<C> {
 impl<C> WriteTimeoutConnection<C> {
     /// Wraps a connection that was just accepted.
     pub const fn new(connection: C) -> Self {
-        Self {
-            connection,
-            deadline: None,
-        }
+        Self { connection, deadline: None }
     }
 
     /// Passes on the result of a write; an error if writes were blocked for too long.
@@ -250,9 +241,7 @@ impl<C> WriteTimeoutConnection<C> {
             self.deadline = None;
             return polled;
         }
-        let deadline = self
-            .deadline
-            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
         match deadline.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
@@ -335,20 +324,13 @@ mod tests {
         tokio::task::yield_now().await;
         let mut third = open(&tasks, true).unwrap();
         first.await.unwrap_err();
-        assert!(
-            second
-                .try_recv()
-                .is_err_and(|error| error == oneshot::error::TryRecvError::Empty)
-        );
+        assert!(second.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Empty));
         open(&tasks, true).unwrap();
         second.await.unwrap_err();
         tokio::task::yield_now().await;
         assert!(open(&tasks, true).is_none(), "all connections are in use");
         for connection in [&mut used, &mut third] {
-            assert_eq!(
-                connection.try_recv(),
-                Err(oneshot::error::TryRecvError::Empty)
-            );
+            assert_eq!(connection.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         }
     }
 
@@ -374,10 +356,7 @@ mod tests {
     async fn stalled_client_times_out_and_slow_client_does_not() {
         // A thousand bytes, each after half of the timeout: hours.
         assert_eq!(write_response(WRITE_TIMEOUT / 2).await, Ok(()));
-        assert_eq!(
-            write_response(WRITE_TIMEOUT * 2).await,
-            Err(io::ErrorKind::TimedOut)
-        );
+        assert_eq!(write_response(WRITE_TIMEOUT * 2).await, Err(io::ErrorKind::TimedOut));
     }
 
     #[tokio::test(start_paused = true)]

@@ -37,10 +37,7 @@ pub enum ObjectStoreError {
     InvalidUrl(String),
     /// The object store returned an error, or its configuration in the environment is invalid.
     #[error("cannot use {url}: {}{}", describe(.cause), settings_hint(.url))]
-    Store {
-        url: String,
-        cause: object_store::Error,
-    },
+    Store { url: String, cause: object_store::Error },
     /// A file on this machine could not be read or written.
     #[error("cannot copy {url} to this machine: {cause}")]
     Io { url: String, cause: std::io::Error },
@@ -97,10 +94,7 @@ impl ObjectLocation {
     /// Like [`Self::open`], but an `endpoint` given here overrides the one from the environment.
     pub fn open_with_endpoint(url: &str, endpoint: Option<&str>) -> Result<Self, ObjectStoreError> {
         let invalid_url = || ObjectStoreError::InvalidUrl(url.to_owned());
-        let store_error = |cause| ObjectStoreError::Store {
-            url: url.to_owned(),
-            cause,
-        };
+        let store_error = |cause| ObjectStoreError::Store { url: url.to_owned(), cause };
         let (scheme, rest) = url.split_once("://").ok_or_else(invalid_url)?;
         let (bucket, path) = match scheme {
             "file" => ("", rest),
@@ -140,10 +134,8 @@ impl ObjectLocation {
         if is_url(text) {
             return Self::open(text);
         }
-        let path = std::path::absolute(text).map_err(|cause| ObjectStoreError::Io {
-            url: text.to_owned(),
-            cause,
-        })?;
+        let path = std::path::absolute(text)
+            .map_err(|cause| ObjectStoreError::Io { url: text.to_owned(), cause })?;
         Self::open(&format!("file://{}", path.display()))
     }
 
@@ -156,18 +148,11 @@ impl ObjectLocation {
     #[must_use]
     pub fn join(&self, name: &str) -> Self {
         let path = name.split('/').fold(self.path.clone(), ObjectPath::join);
-        Self {
-            store: Arc::clone(&self.store),
-            path,
-            url: format!("{}/{name}", self.url),
-        }
+        Self { store: Arc::clone(&self.store), path, url: format!("{}/{name}", self.url) }
     }
 
     fn store_error(&self, cause: object_store::Error) -> ObjectStoreError {
-        ObjectStoreError::Store {
-            url: self.url.clone(),
-            cause,
-        }
+        ObjectStoreError::Store { url: self.url.clone(), cause }
     }
 
     /// Writes the object atomically: readers never see a part of it.
@@ -186,11 +171,7 @@ impl ObjectLocation {
     /// objects.
     pub async fn get(&self) -> Result<Option<Bytes>, ObjectStoreError> {
         match self.store.get(&self.path).await {
-            Ok(found) => found
-                .bytes()
-                .await
-                .map(Some)
-                .map_err(|error| self.store_error(error)),
+            Ok(found) => found.bytes().await.map(Some).map_err(|error| self.store_error(error)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.store_error(error)),
         }
@@ -198,14 +179,9 @@ impl ObjectLocation {
 
     /// Copies the object to a file on this machine.
     pub async fn download(&self, mut file: &File) -> Result<(), ObjectStoreError> {
-        let io_error = |cause| ObjectStoreError::Io {
-            url: self.url.clone(),
-            cause,
-        };
+        let io_error = |cause| ObjectStoreError::Io { url: self.url.clone(), cause };
         let object = self.store.get(&self.path).await;
-        let mut bytes = object
-            .map_err(|error| self.store_error(error))?
-            .into_stream();
+        let mut bytes = object.map_err(|error| self.store_error(error))?.into_stream();
         while let Some(chunk) = bytes.next().await {
             let chunk = chunk.map_err(|error| self.store_error(error))?;
             file.write_all(&chunk).map_err(io_error)?;
@@ -224,10 +200,8 @@ impl ObjectLocation {
     /// Lists the names of all objects in this folder, sorted.
     pub async fn list(&self) -> Result<Vec<String>, ObjectStoreError> {
         let objects = self.store.list(Some(&self.path));
-        let objects: Vec<_> = objects
-            .try_collect()
-            .await
-            .map_err(|error| self.store_error(error))?;
+        let objects: Vec<_> =
+            objects.try_collect().await.map_err(|error| self.store_error(error))?;
         let name = |meta: &object_store::ObjectMeta| {
             let parts = meta.location.prefix_match(&self.path)?;
             let parts: Vec<String> = parts.map(|part| part.as_ref().to_owned()).collect();

@@ -21,10 +21,7 @@ pub struct CredentialsError {
 pub fn credentials_error<E: std::fmt::Display>(
     action: &'static str,
 ) -> impl FnOnce(E) -> CredentialsError {
-    move |error| CredentialsError {
-        action,
-        reason: error.to_string(),
-    }
+    move |error| CredentialsError { action, reason: error.to_string() }
 }
 
 /// The cryptography of all TLS connections: ring.
@@ -58,9 +55,7 @@ pub fn client_config_without_roots() -> Result<ClientConfig, CredentialsError> {
         .with_safe_default_protocol_versions()
         .map_err(credentials_error("set TLS up"))?;
     let no_roots = RootCertStore::empty();
-    Ok(builder
-        .with_root_certificates(no_roots)
-        .with_no_client_auth())
+    Ok(builder.with_root_certificates(no_roots).with_no_client_auth())
 }
 
 /// Creates a configuration that trusts certificates of these authorities (PEM). Their validity is
@@ -85,9 +80,7 @@ pub fn client_config(
             let key = key.map_err(credentials_error("read the client's key"))?;
             let chain = certificates(&certificate.certificate)?;
             let config = builder.with_client_auth_cert(chain, key);
-            config.map_err(credentials_error(
-                "use the client's certificate with its key",
-            ))?
+            config.map_err(credentials_error("use the client's certificate with its key"))?
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];

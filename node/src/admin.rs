@@ -134,12 +134,7 @@ impl AdminService for AdminHandler {
             _ => "accepting data loss",
         };
         let note = AuditNote::from_request(&request);
-        let v1::RecoverRequest {
-            region,
-            shards,
-            group,
-            ..
-        } = recover_request;
+        let v1::RecoverRequest { region, shards, group, .. } = recover_request;
         let response = if group.is_empty() {
             note.write(format!("region {region}, shards {shards:?}, {mode}"));
             self.recover_shards(recover_request).await?
@@ -208,10 +203,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::AddRegionRequest>,
     ) -> Result<Response<v1::RegionOperation>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
         let operation = self.add_region(&caller, &note, request.into_inner()).await;
         operation.map(Response::new).map_err(to_status)
     }
@@ -220,13 +212,8 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::OperateRegionRequest>,
     ) -> Result<Response<v1::RegionOperation>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
-        let operation = self
-            .operate_region(&caller, &note, request.into_inner())
-            .await;
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
+        let operation = self.operate_region(&caller, &note, request.into_inner()).await;
         operation.map(Response::new).map_err(to_status)
     }
 
@@ -246,9 +233,7 @@ impl AdminService for AdminHandler {
         let is_full = request.get_ref().full;
         let scope = if is_full { "full check" } else { "check" };
         AuditNote::from_request(&request).write(scope.to_owned());
-        Ok(Response::new(
-            self.consistency_checker.check_all_shards(is_full).await,
-        ))
+        Ok(Response::new(self.consistency_checker.check_all_shards(is_full).await))
     }
 
     async fn lag(
@@ -263,10 +248,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
         let response = self.tokens.create(&caller, &note, request.into_inner());
         response.await.map(Response::new).map_err(to_status)
     }
@@ -275,17 +257,12 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::SetQuotaRequest>,
     ) -> Result<Response<v1::SetQuotaResponse>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
         let response =
             registry_handler::set_quota(&self.global, &caller, &note, request.into_inner()).await;
         let response = response.map_err(to_status)?;
         // The caller's next request through this gateway sees the new quota.
-        self.catalog_feed
-            .wait_for_revision(Revision(response.revision))
-            .await;
+        self.catalog_feed.wait_for_revision(Revision(response.revision)).await;
         Ok(Response::new(response))
     }
 
@@ -324,10 +301,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::BeginRestoreRequest>,
     ) -> Result<Response<v1::RestoreState>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
         note.write(format!("restore from backup {}", request.get_ref().backup));
         let state = self.restore(&caller, request.into_inner()).await;
         state.map(Response::new).map_err(to_status)
@@ -348,9 +322,7 @@ impl AdminService for AdminHandler {
         request: Request<v1::ReportRestoreProgressRequest>,
     ) -> Result<Response<v1::RestoreState>, Status> {
         let caller = Caller::from_request(&request);
-        let state = self
-            .record_restored_part(&caller, request.into_inner())
-            .await;
+        let state = self.record_restored_part(&caller, request.into_inner()).await;
         state.map(Response::new).map_err(to_status)
     }
 
@@ -358,10 +330,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        let (caller, note) = (
-            Caller::from_request(&request),
-            AuditNote::from_request(&request),
-        );
+        let (caller, note) = (Caller::from_request(&request), AuditNote::from_request(&request));
         let response = self.tokens.revoke(&caller, &note, request.into_inner());
         response.await.map(Response::new).map_err(to_status)
     }
@@ -389,10 +358,8 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::SourceStatus>, Status> {
         let caller = Caller::from_request(&request);
         let operation = request.get_ref();
-        AuditNote::from_request(&request).write(format!(
-            "{} source {}",
-            operation.operation, operation.source
-        ));
+        AuditNote::from_request(&request)
+            .write(format!("{} source {}", operation.operation, operation.source));
         let response = self.source_operator.operate(&caller, operation).await;
         response.map(Response::new).map_err(to_status)
     }
@@ -437,9 +404,7 @@ const fn dry_run_suffix(dry_run: bool) -> &'static str {
 impl AdminHandler {
     /// Asks every node that stores rows for the positions of its replicas.
     async fn collect_positions(&self, placement: &Placement) -> BTreeMap<NodeId, PositionReport> {
-        self.position_collector
-            .collect(nodes_with_store(placement))
-            .await
+        self.position_collector.collect(nodes_with_store(placement)).await
     }
 
     /// Asks nodes for the lag of their shards.
@@ -465,10 +430,7 @@ impl AdminHandler {
         alive: &BTreeSet<NodeId>,
     ) -> Vec<String> {
         let catalog = self.global.catalog();
-        if lag::writing_regions(catalog.registry(), self.region.id())
-            .next()
-            .is_none()
-        {
+        if lag::writing_regions(catalog.registry(), self.region.id()).next().is_none() {
             return Vec::new();
         }
         let mut nodes = nodes_with_store(placement);
@@ -501,10 +463,7 @@ impl AdminHandler {
     /// The metadata groups that this node knows, by name.
     pub(crate) fn groups(&self) -> [(String, RaftGroupStatus); 2] {
         let region = format!("region {}", self.region.name());
-        [
-            ("global".into(), self.global.group().status()),
-            (region, self.regional.status()),
-        ]
+        [("global".into(), self.global.group().status()), (region, self.regional.status())]
     }
 
     /// The members that are alive by gossip, and always this node.

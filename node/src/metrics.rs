@@ -52,10 +52,8 @@ impl fmt::Debug for CatchUpMetrics {
 impl Collector for CatchUpMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Bytes sent to replicas that catch up, by source: the log or a snapshot";
-        let sources = [
-            ("log", self.table.catch_up_bytes()),
-            ("snapshot", self.progress.sent_bytes()),
-        ];
+        let sources =
+            [("log", self.table.catch_up_bytes()), ("snapshot", self.progress.sent_bytes())];
         let kind = ConstCounter::new(0_u64).metric_type();
         let mut family = encoder.encode_descriptor("atoll_catch_up_bytes", help, None, kind)?;
         for (source, bytes) in sources {
@@ -117,11 +115,7 @@ impl Collector for StoreMetrics {
         let bytes = gauge(used);
         let mut family =
             encoder.encode_descriptor("atoll_store_bytes", help, None, bytes.metric_type())?;
-        for (kind, value) in [
-            ("used", used),
-            ("live", live),
-            ("tail", self.0.tail_bytes()),
-        ] {
+        for (kind, value) in [("used", used), ("live", live), ("tail", self.0.tail_bytes())] {
             gauge(value).encode(family.encode_family(&[("kind", kind)])?)?;
         }
         let (free, total) = self.0.free_and_total_bytes();
@@ -136,10 +130,7 @@ impl Collector for StoreMetrics {
         let help = "The limits of the store: the size of its files, and the memory of its index";
         let name = "atoll_store_limit_bytes";
         let mut family = encoder.encode_descriptor(name, help, None, bytes.metric_type())?;
-        for (kind, limit) in [
-            ("disk", total),
-            ("index", self.0.settings().index_memory_bytes),
-        ] {
+        for (kind, limit) in [("disk", total), ("index", self.0.settings().index_memory_bytes)] {
             gauge(limit).encode(family.encode_family(&[("kind", kind)])?)?;
         }
         let index = gauge(self.0.index_bytes());
@@ -194,10 +185,7 @@ impl fmt::Debug for ProcessMetrics {
 impl ProcessMetrics {
     /// Creates the metrics of a node that starts now.
     pub fn new(clock: &dyn Clock, security: PeerSecurity) -> Self {
-        Self {
-            start_seconds: clock.now().wall_millis() as f64 / 1e3,
-            security,
-        }
+        Self { start_seconds: clock.now().wall_millis() as f64 / 1e3, security }
     }
 }
 
@@ -220,16 +208,12 @@ impl Collector for ProcessMetrics {
         encode(
             "process_max_fds",
             "The maximum number of open file descriptors",
-            getrlimit(Resource::Nofile)
-                .current
-                .map(|limit| limit as f64),
+            getrlimit(Resource::Nofile).current.map(|limit| limit as f64),
         )?;
         encode(
             "atoll_certificate_expiry_timestamp_seconds",
             "When the node's certificate expires, in seconds since 1970; absent in an insecure cluster",
-            self.security
-                .certificate_expiry_millis()
-                .map(|millis| millis as f64 / 1e3),
+            self.security.certificate_expiry_millis().map(|millis| millis as f64 / 1e3),
         )
     }
 }

@@ -8,11 +8,8 @@ const MAX_NAMED_SHARDS: usize = 12;
 /// Lists shards for a message, such as "shards 1, 2 and 8 more".
 #[must_use]
 pub fn format_shards(shards: &[ShardId]) -> String {
-    let numbers: Vec<String> = shards
-        .iter()
-        .take(MAX_NAMED_SHARDS)
-        .map(ToString::to_string)
-        .collect();
+    let numbers: Vec<String> =
+        shards.iter().take(MAX_NAMED_SHARDS).map(ToString::to_string).collect();
     let omitted = shards.len().saturating_sub(MAX_NAMED_SHARDS);
     match (shards.len(), omitted) {
         (1, _) => format!("shard {}", numbers[0]),

@@ -131,14 +131,8 @@ async fn run(
     }
 
     // 2. Bind the addresses, and wait until the node belongs to a cluster.
-    let (peering, groups, client_listeners, gossip_socket) = join_cluster(
-        environment,
-        cluster_config,
-        &storage,
-        &files,
-        &mut background,
-    )
-    .await?;
+    let (peering, groups, client_listeners, gossip_socket) =
+        join_cluster(environment, cluster_config, &storage, &files, &mut background).await?;
 
     // 3. Let other nodes join, register this node in its region, and follow the registry.
     let region_directory = peer_runtime::register_membership_handlers(
@@ -179,13 +173,7 @@ async fn run(
     .await?;
 
     // 6. Start the tasks that act while this node leads a metadata group.
-    start_leader_tasks(
-        environment,
-        &cluster,
-        &runtime.mesh,
-        &liveness,
-        &mut background,
-    );
+    start_leader_tasks(environment, &cluster, &runtime.mesh, &liveness, &mut background);
 
     // 7. Serve clients and administrators.
     let readiness = runtime.watch_readiness(settings, &cluster, &mut background);
@@ -197,13 +185,8 @@ async fn run(
         &*storage,
         &mut background,
     )?;
-    let (grpc, http) = gateway.serve(
-        client_listeners,
-        &runtime,
-        readiness.clone(),
-        admin,
-        &mut background,
-    );
+    let (grpc, http) =
+        gateway.serve(client_listeners, &runtime, readiness.clone(), admin, &mut background);
 
     Ok(RunningNode {
         grpc,
@@ -317,9 +300,7 @@ fn open_data_directory(
 ) -> Result<(Arc<dyn NodeStorage>, NodeFiles), StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let new_node_id = NodeId(components.entropy.id());
-    let storage = components
-        .storage
-        .open(&settings.node.data_dir, new_node_id)?;
+    let storage = components.storage.open(&settings.node.data_dir, new_node_id)?;
     let storage: Arc<dyn NodeStorage> = Arc::from(storage);
     let disk = storage.disk().map_err(io("open the data directory"))?;
     let store_id_candidates =
@@ -344,16 +325,7 @@ fn open_data_directory(
     let (hlc_bound, first_hlc) =
         HlcBound::open(&*disk).map_err(io("read the upper bound of the clock"))?;
     let clock = HybridClock::starting_at(first_hlc);
-    Ok((
-        storage,
-        NodeFiles {
-            disk,
-            store,
-            store_id,
-            hlc_bound,
-            clock,
-        },
-    ))
+    Ok((storage, NodeFiles { disk, store, store_id, hlc_bound, clock }))
 }
 
 fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreConfig {
@@ -378,27 +350,14 @@ async fn join_cluster(
     storage: &Arc<dyn NodeStorage>,
     files: &NodeFiles,
     background: &mut BackgroundTasks,
-) -> Result<
-    (
-        PeerRuntime,
-        MetadataGroups,
-        ClientListeners,
-        Box<dyn Socket>,
-    ),
-    StartError,
-> {
+) -> Result<(PeerRuntime, MetadataGroups, ClientListeners, Box<dyn Socket>), StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let listeners = bound_listeners::bind(settings, components, &**storage).await?;
     let pre_join_servers = PreJoinServers::start(&listeners, components);
     let max_handshakes = listeners.limits.handshakes;
     let (mut client_listeners, peer_listener, gossip_socket) = listeners.split();
-    let peering = peer_runtime::connect(
-        environment,
-        &**storage,
-        peer_listener,
-        max_handshakes,
-        background,
-    )?;
+    let peering =
+        peer_runtime::connect(environment, &**storage, peer_listener, max_handshakes, background)?;
     let mut init_requests = peering.accept_init_requests();
     let startup = MetadataStartup {
         settings,
@@ -447,13 +406,7 @@ fn check_segments(store: &Store, placement: &Placement) -> Result<(), StartError
         true => "unknown ones, as in a copy that was not made at one instant".into(),
         false => segments.join(", "),
     };
-    if placement
-        .nodes
-        .values()
-        .filter(|node| node.store.is_some())
-        .count()
-        == 1
-    {
+    if placement.nodes.values().filter(|node| node.store.is_some()).count() == 1 {
         return Err(StartError::MissingSegments(segments));
     }
     tracing::error!(
@@ -498,20 +451,16 @@ async fn start_gossip(
         GossipAuthentication::Disabled => socket,
         GossipAuthentication::Keyed(_) => {
             drop(socket);
-            let authenticated = dependencies
-                .datagrams
-                .open(listen, &dependencies.authentication)
-                .await;
+            let authenticated =
+                dependencies.datagrams.open(listen, &dependencies.authentication).await;
             authenticated.map_err(io(format!(
                 "listen for gossip on {listen}, the address in the setting listen.gossip"
             )))?
         }
     };
     let liveness = gossip::start(dependencies, socket, background);
-    background.spawn(usage::report_nearly_full_nodes(
-        liveness.clone(),
-        runtime.shard_events.clone(),
-    ));
+    background
+        .spawn(usage::report_nearly_full_nodes(liveness.clone(), runtime.shard_events.clone()));
     background.spawn(usage::report_storage_quotas(
         liveness.clone(),
         cluster.global.catalogs(),

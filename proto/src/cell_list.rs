@@ -24,11 +24,7 @@ impl CellList {
     /// Takes the bytes of `count` cells, whose form the caller has checked.
     #[must_use]
     pub fn from_checked_bytes(count: u16, bytes: Bytes) -> Self {
-        let mut cells = Self {
-            count,
-            has_null: false,
-            bytes,
-        };
+        let mut cells = Self { count, has_null: false, bytes };
         let has_null = cells.iter().any(|(_, value)| value.is_none());
         cells.has_null = has_null;
         cells
@@ -197,16 +193,10 @@ mod tests {
         builder.push(FeatureId(3), Some(b""));
         let second = builder.finish_row();
         let cells: Vec<_> = first.iter().collect();
-        assert_eq!(
-            cells,
-            [(FeatureId(0), Some(&b"ab"[..])), (FeatureId(7), None)]
-        );
+        assert_eq!(cells, [(FeatureId(0), Some(&b"ab"[..])), (FeatureId(7), None)]);
         assert_eq!(first.to_values().collect::<CellList>(), first);
         let cells: Vec<_> = second.iter().collect();
-        assert_eq!(
-            (cells, second.count()),
-            (vec![(FeatureId(3), Some(&b""[..]))], 1)
-        );
+        assert_eq!((cells, second.count()), (vec![(FeatureId(3), Some(&b""[..]))], 1));
         assert_eq!(CellList::default().iter().count(), 0);
     }
 }

@@ -60,10 +60,7 @@ fn date_deletion(
     position: ChangelogPosition,
     last_deleted_at: Option<EventTime>,
 ) -> Row {
-    let mut mark = DeletionMark {
-        position,
-        newest_raised: EventTime::default(),
-    };
+    let mut mark = DeletionMark { position, newest_raised: EventTime::default() };
     let mut deleted_at = version.event_time;
     if change.has_cells() {
         mark.newest_raised = version.event_time;
@@ -74,11 +71,7 @@ fn date_deletion(
         // A cell that is written again loses against the same event time with a later write time.
         let is_overwritten = matches!(change.cells.get(index), Some(Some(Cell::Latest { .. })));
         let time = cell.version().event_time;
-        deleted_at = deleted_at.max(if is_overwritten {
-            time.minus(TICK)
-        } else {
-            time
-        });
+        deleted_at = deleted_at.max(if is_overwritten { time.minus(TICK) } else { time });
     }
     let deleted_at = deleted_at.max(last_deleted_at.unwrap_or_default());
     set_event_times(&mut change, deleted_at.plus(TICK));
@@ -95,10 +88,7 @@ fn raise_row(
 ) -> Option<Row> {
     set_event_times(&mut change, deleted_at.plus(TICK));
     if version.event_time >= mark.newest_raised && change.has_cells() {
-        let mark = DeletionMark {
-            newest_raised: version.event_time,
-            ..mark
-        };
+        let mark = DeletionMark { newest_raised: version.event_time, ..mark };
         return Some(with_deletion(change, version, deleted_at, mark));
     }
     // A late event sets only the features that no newer one has set.
@@ -112,14 +102,7 @@ fn raise_row(
 }
 
 fn with_deletion(row: Row, version: CellVersion, event_time: EventTime, mark: DeletionMark) -> Row {
-    Row {
-        deletion: Some(CellVersion {
-            event_time,
-            ..version
-        }),
-        deletion_mark: Some(mark),
-        ..row
-    }
+    Row { deletion: Some(CellVersion { event_time, ..version }), deletion_mark: Some(mark), ..row }
 }
 
 fn set_event_times(row: &mut Row, event_time: EventTime) {
@@ -164,10 +147,7 @@ mod tests {
 
     fn value(row: &Row) -> Option<usize> {
         match row.cell(FeatureId(0))? {
-            Cell::Latest {
-                content: CellValue::Value(bytes),
-                ..
-            } => Some(bytes[0].into()),
+            Cell::Latest { content: CellValue::Value(bytes), .. } => Some(bytes[0].into()),
             other => panic!("{other:?}"),
         }
     }
@@ -191,18 +171,12 @@ mod tests {
                     && records.get(offset + 1).is_some_and(|next| !next.1);
                 let last = offset + usize::from(is_pair);
                 let version = self.version(records[last].0);
-                let mut change = Row {
-                    deletion: is_deletion.then_some(version),
-                    ..Row::default()
-                };
+                let mut change = Row { deletion: is_deletion.then_some(version), ..Row::default() };
                 if !records[last].1 {
                     let content = CellValue::Value(vec![last as u8].into());
                     change.set(FeatureId(0), Cell::Latest { version, content });
                 }
-                let position = ChangelogPosition {
-                    changelog: 1,
-                    offset: offset as u64,
-                };
+                let position = ChangelogPosition { changelog: 1, offset: offset as u64 };
                 if let Some(change) = date_change(&self.row, change, version, position) {
                     self.row = merge(self.row.clone(), change.clone(), &schema());
                     self.shipped.push(change);
@@ -239,13 +213,7 @@ mod tests {
 
     #[test]
     fn deletion_of_another_writer_hides_older_rows_of_the_changelog() {
-        let records = [
-            (10, false),
-            (20, true),
-            (10, false),
-            (30, true),
-            (11, false),
-        ];
+        let records = [(10, false), (20, true), (10, false), (30, true), (11, false)];
         for are_pairs_joined in [false, true] {
             let mut primary = Primary::default();
             primary.read(&records[..3], 0, are_pairs_joined);

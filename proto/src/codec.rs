@@ -24,29 +24,22 @@ impl<'a> ByteReader<'a> {
     /// Starts at the first byte of `bytes`. Errors name `format`.
     #[must_use]
     pub const fn new(bytes: &'a [u8], format: &'static str) -> Self {
-        Self {
-            rest: bytes,
-            format,
-        }
+        Self { rest: bytes, format }
     }
 
     /// The next `count` bytes.
     #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let (head, rest) = self
-            .rest
-            .split_at_checked(count)
-            .ok_or_else(|| self.malformed("it ends too early"))?;
+        let (head, rest) =
+            self.rest.split_at_checked(count).ok_or_else(|| self.malformed("it ends too early"))?;
         self.rest = rest;
         Ok(head)
     }
 
     /// The next `N` bytes as an array.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (head, rest) = self
-            .rest
-            .split_first_chunk()
-            .ok_or_else(|| self.malformed("it ends too early"))?;
+        let (head, rest) =
+            self.rest.split_first_chunk().ok_or_else(|| self.malformed("it ends too early"))?;
         self.rest = rest;
         Ok(*head)
     }
@@ -84,19 +77,12 @@ impl<'a> ByteReader<'a> {
     /// Creates an error about this format.
     #[must_use]
     pub const fn malformed(&self, fault: &'static str) -> DecodeError {
-        DecodeError {
-            format: self.format,
-            fault,
-        }
+        DecodeError { format: self.format, fault }
     }
 
     /// Checks that no bytes remain.
     pub fn finish(self) -> Result<(), DecodeError> {
-        if self.rest.is_empty() {
-            Ok(())
-        } else {
-            Err(self.malformed("it has bytes past its end"))
-        }
+        if self.rest.is_empty() { Ok(()) } else { Err(self.malformed("it has bytes past its end")) }
     }
 }
 
@@ -134,9 +120,7 @@ pub fn decode_skipping_corruption<'a, T>(
 /// The `N` bytes at offset `offset`. For formats whose length was checked when they were parsed.
 #[must_use]
 pub(crate) fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    *bytes[offset..]
-        .first_chunk()
-        .expect("the length was checked when the format was parsed")
+    *bytes[offset..].first_chunk().expect("the length was checked when the format was parsed")
 }
 
 /// Rounds `length` up to a multiple of 16, the alignment of stored records.

@@ -33,10 +33,8 @@ fn parse_terms(mut text: &str) -> Option<Duration> {
     let mut total = Duration::ZERO;
     loop {
         let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
-        let (unit, rest) = rest.split_at(
-            rest.find(|c: char| c.is_ascii_digit())
-                .unwrap_or(rest.len()),
-        );
+        let (unit, rest) =
+            rest.split_at(rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len()));
         total = total.checked_add(parse_term(number.trim_end(), unit.trim_end())?)?;
         if rest.is_empty() {
             return Some(total);
@@ -55,10 +53,7 @@ fn parse_term(number: &str, unit: &str) -> Option<Duration> {
     let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let nanos = digits.parse::<u128>().ok()?.checked_mul(unit_nanos)? / scale;
     let seconds = u64::try_from(nanos / 1_000_000_000).ok()?;
-    Some(Duration::new(
-        seconds,
-        u32::try_from(nanos % 1_000_000_000).ok()?,
-    ))
+    Some(Duration::new(seconds, u32::try_from(nanos % 1_000_000_000).ok()?))
 }
 
 /// Formats a duration in seconds with at most 6 fractional digits, as `0.008s`.

@@ -211,9 +211,8 @@ impl EntryBuilder {
     /// If the extras exceed an entry's size limit. The code that writes extras bounds them.
     #[must_use]
     pub fn with_capacity(header: EntryHeader, extras: Option<&[u8]>, record_bytes: usize) -> Self {
-        let records_offset = extras.map_or(HEADER_BYTES, |extras| {
-            align16(HEADER_BYTES + 4 + extras.len())
-        });
+        let records_offset =
+            extras.map_or(HEADER_BYTES, |extras| align16(HEADER_BYTES + 4 + extras.len()));
         let mut bytes = Vec::with_capacity(records_offset + record_bytes);
         bytes.resize(HEADER_BYTES, 0);
         if let Some(extras) = extras {
@@ -222,12 +221,7 @@ impl EntryBuilder {
             bytes.extend_from_slice(extras);
             bytes.resize(records_offset, 0);
         }
-        Self {
-            bytes,
-            flags: if extras.is_some() { FLAG_EXTRAS } else { 0 },
-            records: 0,
-            header,
-        }
+        Self { bytes, flags: if extras.is_some() { FLAG_EXTRAS } else { 0 }, records: 0, header }
     }
 
     /// Whether a record of `length` bytes fits into the entry.
@@ -251,9 +245,8 @@ impl EntryBuilder {
         let length = u32::try_from(self.bytes.len()).expect("entries are bounded");
         let header = self.header.write(self.flags, self.records, length);
         self.bytes[..HEADER_BYTES].copy_from_slice(&header);
-        let crc = EntryView::parse(&self.bytes)
-            .expect("the builder writes valid entries")
-            .compute_crc();
+        let crc =
+            EntryView::parse(&self.bytes).expect("the builder writes valid entries").compute_crc();
         self.bytes[..4].copy_from_slice(&crc.to_le_bytes());
         self.bytes.into()
     }
@@ -268,10 +261,7 @@ pub struct EntryView<'a> {
 }
 
 const fn malformed(fault: &'static str) -> DecodeError {
-    DecodeError {
-        format: "entry",
-        fault,
-    }
+    DecodeError { format: "entry", fault }
 }
 
 /// The length of the entry at the start of `bytes`, if there can be one.
@@ -289,19 +279,14 @@ impl<'a> EntryView<'a> {
         let kind = EntryKind::from_number(bytes[12]).ok_or(malformed("its kind is unknown"))?;
         let mut records_offset = HEADER_BYTES;
         if bytes[13] & FLAG_EXTRAS != 0 {
-            let extras = bytes[HEADER_BYTES..]
-                .first_chunk()
-                .ok_or(malformed("its extras are truncated"))?;
+            let extras =
+                bytes[HEADER_BYTES..].first_chunk().ok_or(malformed("its extras are truncated"))?;
             records_offset = align16(HEADER_BYTES + 4 + u32::from_le_bytes(*extras) as usize);
         }
         if records_offset > length {
             return Err(malformed("its extras are truncated"));
         }
-        let view = Self {
-            bytes,
-            header: EntryHeader::read(bytes, kind),
-            records_offset,
-        };
+        let view = Self { bytes, header: EntryHeader::read(bytes, kind), records_offset };
         view.check_records()?;
         Ok(view)
     }
@@ -377,9 +362,8 @@ impl<'a> EntryView<'a> {
 
     fn compute_crc(&self) -> u32 {
         let head = crc32c::crc32c(&self.bytes[4..self.records_offset]);
-        self.records().fold(head, |crc, (_, record)| {
-            crc32c::crc32c_append(crc, &record.bytes()[..4])
-        })
+        self.records()
+            .fold(head, |crc, (_, record)| crc32c::crc32c_append(crc, &record.bytes()[..4]))
     }
 }
 

@@ -19,11 +19,7 @@ impl ClockReading {
     /// A reading of a wall clock that counts.
     #[must_use]
     pub const fn new(monotonic: Duration, wall_micros: u64) -> Self {
-        Self {
-            monotonic,
-            wall_micros,
-            may_assign_timestamps: true,
-        }
+        Self { monotonic, wall_micros, may_assign_timestamps: true }
     }
 
     /// Milliseconds since 1970 UTC.

@@ -98,12 +98,7 @@ impl HybridClock {
     /// before the bound is raised.
     #[must_use]
     pub const fn starting_at(bound: Hlc) -> Self {
-        Self {
-            last: bound,
-            bound,
-            max_offset: MAX_CLOCK_OFFSET,
-            is_stopped: false,
-        }
+        Self { last: bound, bound, max_offset: MAX_CLOCK_OFFSET, is_stopped: false }
     }
 
     /// Sets how far a remote timestamp may be ahead of the wall clock.
@@ -163,9 +158,7 @@ impl HybridClock {
     pub fn largest_adoptable(&self, wall_millis: u64) -> Hlc {
         let max_offset_millis =
             u64::try_from(self.max_offset.as_millis()).unwrap_or(u64::MAX >> 16);
-        self.last.max(Hlc::from_millis(
-            wall_millis.saturating_add(max_offset_millis),
-        ))
+        self.last.max(Hlc::from_millis(wall_millis.saturating_add(max_offset_millis)))
     }
 
     /// Advances the clock to `timestamp`, the timestamp of an entry, a closed timestamp or a token.
@@ -213,9 +206,8 @@ mod tests {
     fn timestamps_rise_while_the_wall_clock_stops_or_goes_back() {
         let mut clock = HybridClock::starting_at(Hlc::ZERO);
         clock.raise_bound(Hlc::from_millis(1_000));
-        let timestamps: Vec<_> = [5, 5, 3, 9]
-            .map(|wall| clock.next_timestamp(wall).unwrap())
-            .into();
+        let timestamps: Vec<_> =
+            [5, 5, 3, 9].map(|wall| clock.next_timestamp(wall).unwrap()).into();
         assert_eq!(format!("{timestamps:?}"), "[5.0, 5.1, 5.2, 9.0]");
     }
 
@@ -225,10 +217,7 @@ mod tests {
         before.raise_bound(Hlc::from_millis(2_000));
         let last = before.next_timestamp(1_999).unwrap();
         let mut after = HybridClock::starting_at(before.bound());
-        assert!(
-            after.next_timestamp(10).is_err(),
-            "it issues nothing before the bound is raised"
-        );
+        assert!(after.next_timestamp(10).is_err(), "it issues nothing before the bound is raised");
         after.raise_bound(after.next_bound(10, Duration::from_secs(1)));
         assert!(after.next_timestamp(10).unwrap() > last);
     }
@@ -239,9 +228,7 @@ mod tests {
         clock.raise_bound(Hlc::from_millis(10));
         assert_eq!(
             clock.next_timestamp(10),
-            Err(NextTimestampError::BoundTooLow {
-                needed: Hlc::from_millis(10)
-            })
+            Err(NextTimestampError::BoundTooLow { needed: Hlc::from_millis(10) })
         );
         clock.observe(Hlc::from_millis(50), 1);
         assert!(clock.next_timestamp(1).is_err());

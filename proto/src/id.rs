@@ -171,8 +171,7 @@ pub struct ReplicaId {
 impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.node, self.store)?;
-        self.process_run
-            .map_or(Ok(()), |process_run| write!(f, "/{process_run}"))
+        self.process_run.map_or(Ok(()), |process_run| write!(f, "/{process_run}"))
     }
 }
 

@@ -95,10 +95,7 @@ impl EntityKey {
             | (ScalarType::Timestamp, TypedValue::Timestamp(number)) => self.push_number(*number),
             (ScalarType::String, TypedValue::String(text)) => self.push_string(text),
             (ScalarType::Bytes, TypedValue::Bytes(bytes)) => self.push_bytes(bytes),
-            _ => Err(KeyError::WrongType {
-                expected: scalar.as_str(),
-                given: value.kind(),
-            }),
+            _ => Err(KeyError::WrongType { expected: scalar.as_str(), given: value.kind() }),
         }
     }
 
@@ -116,11 +113,7 @@ impl EntityKey {
     }
 
     fn check_length(&self) -> Result<(), KeyError> {
-        if self.0.len() > KEY_BYTES {
-            Err(KeyError::TooLong)
-        } else {
-            Ok(())
-        }
+        if self.0.len() > KEY_BYTES { Err(KeyError::TooLong) } else { Ok(()) }
     }
 
     /// The key's values. `scalars` are the types of its join keys.
@@ -240,48 +233,26 @@ mod tests {
     #[test]
     fn canonical_bytes_and_hashes_are_stable() {
         let mut key = EntityKey::new();
-        key.push(ScalarType::Int64, &TypedValue::Int64(17_850))
-            .unwrap();
-        key.push(ScalarType::String, &TypedValue::String("85123A".into()))
-            .unwrap();
-        assert_eq!(
-            key.as_bytes(),
-            b"\x01\xba\x45\0\0\0\0\0\0\x02\x06\x0085123A"
-        );
+        key.push(ScalarType::Int64, &TypedValue::Int64(17_850)).unwrap();
+        key.push(ScalarType::String, &TypedValue::String("85123A".into())).unwrap();
+        assert_eq!(key.as_bytes(), b"\x01\xba\x45\0\0\0\0\0\0\x02\x06\x0085123A");
         assert_eq!(key.hash(ProjectId(1), EntityId(2)).0, 0xf7fd_75fa_855c_9fd1);
-        assert_eq!(
-            key.hash(ProjectId(1), EntityId(2)).with_view(ViewId(3)),
-            0xb812_6fe3_ebf5_ae50
-        );
+        assert_eq!(key.hash(ProjectId(1), EntityId(2)).with_view(ViewId(3)), 0xb812_6fe3_ebf5_ae50);
     }
 
     #[test]
     fn int32_key_equals_the_int64_key_of_equal_value() {
         let (mut narrow, mut wide) = (EntityKey::new(), EntityKey::new());
-        narrow
-            .push(ScalarType::Int32, &TypedValue::Int32(-7))
-            .unwrap();
-        wide.push(ScalarType::Int64, &TypedValue::Int64(-7))
-            .unwrap();
+        narrow.push(ScalarType::Int32, &TypedValue::Int32(-7)).unwrap();
+        wide.push(ScalarType::Int64, &TypedValue::Int64(-7)).unwrap();
         assert_eq!(narrow, wide);
     }
 
     #[test]
     fn keys_that_are_too_long_or_of_wrong_types_are_refused() {
-        assert_eq!(
-            EntityKey::new().push_string(&"x".repeat(KEY_BYTES)),
-            Err(KeyError::TooLong)
-        );
-        assert!(
-            EntityKey::new()
-                .push(ScalarType::Int64, &TypedValue::String("1".into()))
-                .is_err()
-        );
-        assert!(
-            EntityKey::new()
-                .push(ScalarType::String, &TypedValue::Null)
-                .is_err()
-        );
+        assert_eq!(EntityKey::new().push_string(&"x".repeat(KEY_BYTES)), Err(KeyError::TooLong));
+        assert!(EntityKey::new().push(ScalarType::Int64, &TypedValue::String("1".into())).is_err());
+        assert!(EntityKey::new().push(ScalarType::String, &TypedValue::Null).is_err());
     }
 
     proptest! {

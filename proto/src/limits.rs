@@ -76,18 +76,10 @@ pub const MAX_FUTURE: Duration = Duration::from_mins(5);
 pub const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
 
 const _: () = assert!(ROW_BYTES <= ENTRY_BYTES, "a row must fit an entry");
-const _: () = assert!(
-    CELL_BYTES + KEY_BYTES < ROW_BYTES,
-    "a cell and its key must fit a row"
-);
-const _: () = assert!(
-    ROWS_PER_ENTRY <= u16::MAX as usize,
-    "an entry counts its records in 16 bits"
-);
-const _: () = assert!(
-    VALUES_PER_LOOKUP * 8 <= MESSAGE_BYTES,
-    "a response must fit a message"
-);
+const _: () = assert!(CELL_BYTES + KEY_BYTES < ROW_BYTES, "a cell and its key must fit a row");
+const _: () =
+    assert!(ROWS_PER_ENTRY <= u16::MAX as usize, "an entry counts its records in 16 bits");
+const _: () = assert!(VALUES_PER_LOOKUP * 8 <= MESSAGE_BYTES, "a response must fit a message");
 const _: () = assert!(
     256 + LINK_CLOSED_TIMESTAMPS * 28 + LINK_ECHOES * 24 + LINK_REPORTS * 26 <= LINK_RECORD_BYTES,
     "a heartbeat must fit a record"

@@ -108,20 +108,13 @@ impl std::fmt::Display for UnsupportedField {
 }
 
 const fn malformed(fault: &'static str) -> DecodeError {
-    DecodeError {
-        format: FORMAT,
-        fault,
-    }
+    DecodeError { format: FORMAT, fault }
 }
 
 /// Decodes a record received over a region link, and verifies its checksum. Rows are not copied.
 pub fn decode(bytes: &Bytes) -> Result<LinkRecord, LinkRecordError> {
     let head = read_head(bytes)?;
-    let unknown = |field, number| LinkRecordError::Unsupported {
-        head,
-        what: field,
-        number,
-    };
+    let unknown = |field, number| LinkRecordError::Unsupported { head, what: field, number };
     let (version, kind) = (bytes[8], bytes[9]);
     if version != VERSION {
         return Err(unknown(UnsupportedField::Version, version));

@@ -30,11 +30,7 @@ pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
         let column = &schema.columns()[index];
         longer[index] = merge_optional_cells(longer[index].take(), other, column);
     }
-    let mut merged = Row {
-        deletion,
-        deletion_mark,
-        cells: longer,
-    };
+    let mut merged = Row { deletion, deletion_mark, cells: longer };
     merged.retain(|version| deletion.is_none_or(|deletion| *version > deletion));
     merged
 }
@@ -58,9 +54,7 @@ pub fn count_conflicts(left: &Row, right: &Row) -> usize {
         (left, right) => count_conflict(&left.version(), &right.version()),
     };
     let pairs = left.cells.iter().zip(&right.cells);
-    pairs
-        .filter_map(|(left, right)| Some(count_in_cell(left.as_ref()?, right.as_ref()?)))
-        .sum()
+    pairs.filter_map(|(left, right)| Some(count_in_cell(left.as_ref()?, right.as_ref()?))).sum()
 }
 
 /// Returns the cells and the deletion of `merged` that region `origin` wrote and that `before` does
@@ -78,10 +72,9 @@ pub fn changes_from_region(before: &Row, merged: &Row, origin: RegionId) -> Row 
             Some(Cell::Latest { version, .. }) => is_new(version, old_cell.map(Cell::version)),
             Some(Cell::Regional(values)) => {
                 let old_version = |region| match old_cell {
-                    Some(Cell::Regional(old)) => old
-                        .iter()
-                        .find(|value| value.region == region)
-                        .map(|value| value.version),
+                    Some(Cell::Regional(old)) => {
+                        old.iter().find(|value| value.region == region).map(|value| value.version)
+                    }
                     Some(Cell::Latest { .. }) | None => None,
                 };
                 values.retain(|value| is_new(&value.version, old_version(value.region)));
@@ -107,26 +100,15 @@ fn merge_optional_cells(left: Option<Cell>, right: Option<Cell>, column: &Column
 fn merge_cells(left: Cell, right: Cell, column: &Column) -> Cell {
     match (left, right) {
         (
-            Cell::Latest {
-                version: left_version,
-                content: left_content,
-            },
-            Cell::Latest {
-                version: right_version,
-                content: right_content,
-            },
+            Cell::Latest { version: left_version, content: left_content },
+            Cell::Latest { version: right_version, content: right_content },
         ) => {
-            let (version, content) = if is_below(
-                left_version,
-                &left_content,
-                right_version,
-                &right_content,
-                column,
-            ) {
-                (right_version, right_content)
-            } else {
-                (left_version, left_content)
-            };
+            let (version, content) =
+                if is_below(left_version, &left_content, right_version, &right_content, column) {
+                    (right_version, right_content)
+                } else {
+                    (left_version, left_content)
+                };
             Cell::Latest { version, content }
         }
         (Cell::Regional(a), Cell::Regional(b)) => {
@@ -149,13 +131,7 @@ fn merge_regional_values(
             Err(index) => left.insert(index, other),
             Ok(index) => {
                 let value = &mut left[index];
-                if is_below(
-                    value.version,
-                    &value.content,
-                    other.version,
-                    &other.content,
-                    column,
-                ) {
+                if is_below(value.version, &value.content, other.version, &other.content, column) {
                     *value = other;
                 }
             }
@@ -204,10 +180,7 @@ mod tests {
         let columns = vec![
             Column::new(first.parse().unwrap()),
             Column::new("string".parse().unwrap()),
-            Column {
-                ty: "int64".parse().unwrap(),
-                combine: Combine::Sum,
-            },
+            Column { ty: "int64".parse().unwrap(), combine: Combine::Sum },
         ];
         RowSchema::new(ViewId(1), SchemaVersion(1), columns)
     }
@@ -222,10 +195,7 @@ mod tests {
 
     fn cell(event: u64, value: i64) -> Cell {
         let content = CellValue::Value(value.to_le_bytes().to_vec().into());
-        Cell::Latest {
-            version: version(event, 1, 1),
-            content,
-        }
+        Cell::Latest { version: version(event, 1, 1), content }
     }
 
     fn row_of(feature: u16, cell: Cell) -> Row {
@@ -237,10 +207,7 @@ mod tests {
     #[test]
     fn older_event_after_a_newer_one_changes_nothing() {
         let newer = row_of(0, cell(20, 2));
-        assert_eq!(
-            merge(newer.clone(), row_of(0, cell(10, 1)), &schema("int64")),
-            newer
-        );
+        assert_eq!(merge(newer.clone(), row_of(0, cell(10, 1)), &schema("int64")), newer);
     }
 
     #[test]
@@ -251,15 +218,9 @@ mod tests {
             content: CellValue::Null,
         };
         let mut before = row_of(0, cell(10, 1));
-        before.set(
-            FeatureId(2),
-            Cell::Regional(smallvec![regional_value(1, 10, 1)]),
-        );
+        before.set(FeatureId(2), Cell::Regional(smallvec![regional_value(1, 10, 1)]));
         let mut row = row_of(0, cell(20, 2));
-        let other_origin = Cell::Latest {
-            version: version(30, 1, 2),
-            content: CellValue::Null,
-        };
+        let other_origin = Cell::Latest { version: version(30, 1, 2), content: CellValue::Null };
         row.set(FeatureId(1), other_origin);
         row.set(
             FeatureId(2),
@@ -273,10 +234,7 @@ mod tests {
         let merged = merge(before.clone(), row, &schema("int64"));
 
         let mut expected = row_of(0, cell(20, 2));
-        expected.set(
-            FeatureId(2),
-            Cell::Regional(smallvec![regional_value(2, 10, 1)]),
-        );
+        expected.set(FeatureId(2), Cell::Regional(smallvec![regional_value(2, 10, 1)]));
         expected.deletion = Some(version(5, 1, 1));
         assert_eq!(changes_from_region(&before, &merged, RegionId(1)), expected);
         assert!(changes_from_region(&merged, &merged, RegionId(1)).is_empty());
@@ -291,15 +249,9 @@ mod tests {
 
     #[test]
     fn partial_update_keeps_the_other_features() {
-        let text = Cell::Latest {
-            version: version(5, 1, 1),
-            content: CellValue::Value("a".into()),
-        };
-        let merged = merge(
-            row_of(1, text.clone()),
-            row_of(0, cell(10, 1)),
-            &schema("int64"),
-        );
+        let text =
+            Cell::Latest { version: version(5, 1, 1), content: CellValue::Value("a".into()) };
+        let merged = merge(row_of(1, text.clone()), row_of(0, cell(10, 1)), &schema("int64"));
         assert_eq!(
             (merged.cell(FeatureId(0)), merged.cell(FeatureId(1))),
             (Some(&cell(10, 1)), Some(&text))
@@ -312,11 +264,8 @@ mod tests {
         let rewritten = merge(deleted, row_of(0, cell(110, 1)), &schema("int64"));
         let late = merge(rewritten.clone(), row_of(0, cell(90, 2)), &schema("int64"));
         assert_eq!(late, rewritten);
-        let equal = merge(
-            Row::deleted(version(100, 1, 1)),
-            row_of(0, cell(100, 3)),
-            &schema("int64"),
-        );
+        let equal =
+            merge(Row::deleted(version(100, 1, 1)), row_of(0, cell(100, 3)), &schema("int64"));
         assert_eq!(
             equal,
             Row::deleted(version(100, 1, 1)),
@@ -359,27 +308,17 @@ mod tests {
 
     /// Valid rows: no cell is at or below the row's own deletion.
     fn rows(width: usize) -> impl Strategy<Value = Row> {
-        (
-            prop::option::weighted(0.3, versions()),
-            latest(width),
-            latest(1),
-            regional_cells(),
-        )
+        (prop::option::weighted(0.3, versions()), latest(width), latest(1), regional_cells())
             .prop_map(|(deletion, first, second, third)| {
-                let mut row = Row {
-                    deletion_mark: None,
-                    deletion,
-                    cells: vec![first, second, third],
-                };
+                let mut row =
+                    Row { deletion_mark: None, deletion, cells: vec![first, second, third] };
                 row.retain(|version| deletion.is_none_or(|deletion| *version > deletion));
                 row
             })
     }
 
     fn merge_all(rows: &[Row], schema: &RowSchema) -> Row {
-        rows.iter()
-            .cloned()
-            .fold(Row::default(), |merged, row| merge(merged, row, schema))
+        rows.iter().cloned().fold(Row::default(), |merged, row| merge(merged, row, schema))
     }
 
     proptest! {

@@ -29,10 +29,7 @@ impl Name {
     pub fn new(text: &str) -> Result<Self, InvalidNameError> {
         match find_fault(text) {
             None => Ok(Self(text.into())),
-            Some(fault) => Err(InvalidNameError {
-                given: text.chars().take(80).collect(),
-                fault,
-            }),
+            Some(fault) => Err(InvalidNameError { given: text.chars().take(80).collect(), fault }),
         }
     }
 
@@ -140,10 +137,7 @@ pub mod one_or_many {
             Names::One(name) => vec![name],
             Names::Many(names) => names,
         };
-        names
-            .iter()
-            .map(|name| Name::new(name).map_err(D::Error::custom))
-            .collect()
+        names.iter().map(|name| Name::new(name).map_err(D::Error::custom)).collect()
     }
 }
 
@@ -156,17 +150,7 @@ mod tests {
         for good in ["a", "customer_id", "x9", &"a".repeat(63)] {
             assert_eq!(Name::new(good).unwrap().as_str(), good);
         }
-        for bad in [
-            "",
-            "A",
-            "9a",
-            "_a",
-            "a-b",
-            "a b",
-            "é",
-            "event_time",
-            &"a".repeat(64),
-        ] {
+        for bad in ["", "A", "9a", "_a", "a-b", "a b", "é", "event_time", &"a".repeat(64)] {
             assert!(Name::new(bad).is_err(), "{bad:?} was accepted");
         }
     }

@@ -39,12 +39,10 @@ pub async fn catch_async_decoder_panic<T>(
     decode: impl Future<Output = T>,
 ) -> Result<T, DecoderPanicError> {
     let mut decode = pin!(decode);
-    poll_fn(
-        |context| match catch_decoder_panic(|| decode.as_mut().poll(context)) {
-            Ok(poll) => poll.map(Ok),
-            Err(panic) => Poll::Ready(Err(panic)),
-        },
-    )
+    poll_fn(|context| match catch_decoder_panic(|| decode.as_mut().poll(context)) {
+        Ok(poll) => poll.map(Ok),
+        Err(panic) => Poll::Ready(Err(panic)),
+    })
     .await
 }
 

@@ -206,11 +206,7 @@ pub struct RequestError {
 impl RequestError {
     /// Creates an error that concerns the complete request.
     pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            field: String::new(),
-            message: message.into(),
-        }
+        Self { reason, field: String::new(), message: message.into() }
     }
 
     /// Creates an error that concerns one field.
@@ -219,11 +215,7 @@ impl RequestError {
         field: impl Into<String>,
         message: impl Into<String>,
     ) -> Self {
-        Self {
-            reason,
-            field: field.into(),
-            message: message.into(),
-        }
+        Self { reason, field: field.into(), message: message.into() }
     }
 }
 

@@ -39,11 +39,7 @@ impl RequestId {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidRequestIdError> {
         let bytes: [u8; 16] = bytes.try_into().map_err(|_| InvalidRequestIdError)?;
         let is_version_7 = bytes[6] >> 4 == 7 && bytes[8] >> 6 == 0b10;
-        if is_version_7 {
-            Ok(Self(bytes))
-        } else {
-            Err(InvalidRequestIdError)
-        }
+        if is_version_7 { Ok(Self(bytes)) } else { Err(InvalidRequestIdError) }
     }
 
     /// Creates an id from the 16 bytes stored in an entry.
@@ -140,10 +136,7 @@ impl std::str::FromStr for RequestId {
             let pair_text = std::str::from_utf8(pair).map_err(|_| InvalidRequestIdError)?;
             u8::from_str_radix(pair_text, 16).map_err(|_| InvalidRequestIdError)
         };
-        let bytes: Vec<u8> = digits
-            .chunks_exact(2)
-            .map(parse_byte)
-            .collect::<Result<_, _>>()?;
+        let bytes: Vec<u8> = digits.chunks_exact(2).map(parse_byte).collect::<Result<_, _>>()?;
         Self::from_bytes(&bytes)
     }
 }
@@ -207,10 +200,7 @@ impl RequestFingerprint {
 
     /// Decodes a fingerprint.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            revision: Revision(reader.u64()?),
-            digest: reader.u64()?,
-        })
+        Ok(Self { revision: Revision(reader.u64()?), digest: reader.u64()? })
     }
 }
 
@@ -288,14 +278,7 @@ impl WriteOutcome {
         let rejected = (0..count & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES))
             .map(|_| decode_rejection(reader))
             .collect::<Result<_, _>>()?;
-        Ok(Self {
-            accepted,
-            superseded,
-            expired,
-            superseded_values,
-            superseded_by,
-            rejected,
-        })
+        Ok(Self { accepted, superseded, expired, superseded_values, superseded_by, rejected })
     }
 
     /// Adds the outcome for other rows of the same request.
@@ -303,17 +286,14 @@ impl WriteOutcome {
         self.accepted += other.accepted;
         self.superseded += other.superseded;
         self.expired += other.expired;
-        self.superseded_values = self
-            .superseded_values
-            .saturating_add(other.superseded_values);
+        self.superseded_values = self.superseded_values.saturating_add(other.superseded_values);
         self.superseded_by = self.superseded_by.max(other.superseded_by);
         self.rejected.extend(other.rejected);
     }
 
     /// Sorts the rejected rows as they are in the request.
     pub fn sort_rejected(&mut self) {
-        self.rejected
-            .sort_by_key(|rejection| (rejection.write, rejection.row));
+        self.rejected.sort_by_key(|rejection| (rejection.write, rejection.row));
     }
 }
 
@@ -324,15 +304,7 @@ fn decode_rejection(reader: &mut ByteReader<'_>) -> Result<RowRejection, DecodeE
     // that reason.
     let reason = ErrorReason::from_number(number).unwrap_or(ErrorReason::InvalidRequest);
     let (field, message) = (decode_text(reader)?, decode_text(reader)?);
-    Ok(RowRejection {
-        write,
-        row,
-        error: RequestError {
-            reason,
-            field,
-            message,
-        },
-    })
+    Ok(RowRejection { write, row, error: RequestError { reason, field, message } })
 }
 
 fn encode_text(text: &str, out: &mut Vec<u8>) {
@@ -370,10 +342,7 @@ mod tests {
         assert_eq!(request_ids.len(), 1_000);
         assert_eq!(id.for_piece(0), id);
         // These ids are stored in logs and must never change.
-        assert_eq!(
-            id.for_piece(1).to_string(),
-            "01a1ee56-5e7b-7f9b-8874-b1f7f67ee120"
-        );
+        assert_eq!(id.for_piece(1).to_string(), "01a1ee56-5e7b-7f9b-8874-b1f7f67ee120");
         for piece in request_ids {
             assert_eq!(piece.issued_millis(), id.issued_millis());
             assert_eq!(RequestId::from_bytes(piece.as_bytes()), Ok(piece));
@@ -382,11 +351,7 @@ mod tests {
 
     #[test]
     fn uuids_of_other_versions_are_refused() {
-        assert!(
-            "6ba7b810-9dad-11d1-80b4-00c04fd430c8"
-                .parse::<RequestId>()
-                .is_err()
-        );
+        assert!("6ba7b810-9dad-11d1-80b4-00c04fd430c8".parse::<RequestId>().is_err());
         assert!("not a uuid".parse::<RequestId>().is_err());
         assert!(RequestId::from_bytes(&[7; 15]).is_err());
     }
@@ -410,11 +375,7 @@ mod tests {
             expired: 2,
             superseded_values: 4,
             superseded_by: Some(EventTime::saturating(5)),
-            rejected: vec![RowRejection {
-                write: 0,
-                row: 7,
-                error,
-            }],
+            rejected: vec![RowRejection { write: 0, row: 7, error }],
         };
         let mut bytes = Vec::new();
         outcome.encode(&mut bytes);
@@ -426,24 +387,14 @@ mod tests {
             "messages are truncated at the limit"
         );
         assert_eq!(
-            WriteOutcome {
-                rejected: Vec::new(),
-                ..decoded
-            },
-            WriteOutcome {
-                rejected: Vec::new(),
-                ..outcome
-            }
+            WriteOutcome { rejected: Vec::new(), ..decoded },
+            WriteOutcome { rejected: Vec::new(), ..outcome }
         );
     }
 
     #[test]
     fn outcome_of_an_earlier_release_is_read() {
-        let outcome = WriteOutcome {
-            accepted: 3,
-            superseded: 1,
-            ..WriteOutcome::default()
-        };
+        let outcome = WriteOutcome { accepted: 3, superseded: 1, ..WriteOutcome::default() };
         let bytes = [3_u32, 1, 0].map(u32::to_le_bytes).concat();
         let mut reader = ByteReader::new(&bytes, "outcome");
         assert_eq!(WriteOutcome::decode(&mut reader).unwrap(), outcome);

@@ -88,11 +88,7 @@ impl Row {
     /// A row that was deleted and has no cells.
     #[must_use]
     pub const fn deleted(version: CellVersion) -> Self {
-        Self {
-            deletion: Some(version),
-            deletion_mark: None,
-            cells: Vec::new(),
-        }
+        Self { deletion: Some(version), deletion_mark: None, cells: Vec::new() }
     }
 
     /// Sets a cell, and extends the row if needed.
@@ -125,12 +121,7 @@ impl Row {
     /// The largest version of the row's cells; without cells, that of its deletion.
     #[must_use]
     pub fn version(&self) -> Option<CellVersion> {
-        self.cells
-            .iter()
-            .flatten()
-            .map(Cell::version)
-            .max()
-            .or(self.deletion)
+        self.cells.iter().flatten().map(Cell::version).max().or(self.deletion)
     }
 
     /// The largest write time of the row's cells and its deletion.
@@ -233,7 +224,5 @@ fn cell_values(cell: &mut Cell) -> impl Iterator<Item = &mut CellValue> {
         Cell::Latest { content, .. } => (Some(content), None),
         Cell::Regional(values) => (None, Some(values)),
     };
-    latest
-        .into_iter()
-        .chain(values.into_iter().flatten().map(|value| &mut value.content))
+    latest.into_iter().chain(values.into_iter().flatten().map(|value| &mut value.content))
 }

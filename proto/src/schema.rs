@@ -47,10 +47,7 @@ impl Column {
     /// Creates a column with one value.
     #[must_use]
     pub const fn new(ty: FeatureType) -> Self {
-        Self {
-            ty,
-            combine: Combine::Latest,
-        }
+        Self { ty, combine: Combine::Latest }
     }
 
     /// The size of the column in the fixed area.
@@ -100,9 +97,7 @@ impl RowSchema {
         Self {
             view,
             version,
-            combines_regions: columns
-                .iter()
-                .any(|column| column.combine != Combine::Latest),
+            combines_regions: columns.iter().any(|column| column.combine != Combine::Latest),
             has_variable_columns: columns.iter().any(Column::is_variable),
             columns,
             offsets,

@@ -74,11 +74,8 @@ impl Sharding {
 mod tests {
     use super::*;
 
-    const SHARDING: Sharding = Sharding {
-        shards: 64,
-        seed: 7,
-        algorithm: ShardHashAlgorithm::Xxh3Multiply,
-    };
+    const SHARDING: Sharding =
+        Sharding { shards: 64, seed: 7, algorithm: ShardHashAlgorithm::Xxh3Multiply };
 
     fn customer(number: i64) -> EntityKey {
         let mut key = EntityKey::new();
@@ -94,19 +91,13 @@ mod tests {
                 SHARDING.shard_of(ProjectId(1), &customer(number), EntityDistribution::Sharded);
             counts[usize::from(shard.0)] += 1;
         }
-        assert!(
-            counts.iter().all(|count| (850..1_150).contains(count)),
-            "{counts:?}"
-        );
+        assert!(counts.iter().all(|count| (850..1_150).contains(count)), "{counts:?}");
     }
 
     #[test]
     fn shard_of_a_key_is_stable() {
-        let shards = [1, 2, 17_850].map(|n| {
-            SHARDING
-                .shard_of(ProjectId(1), &customer(n), EntityDistribution::Sharded)
-                .0
-        });
+        let shards = [1, 2, 17_850]
+            .map(|n| SHARDING.shard_of(ProjectId(1), &customer(n), EntityDistribution::Sharded).0);
         assert_eq!(shards, [56, 38, 38]);
         let reference =
             SHARDING.shard_of(ProjectId(1), &customer(1), EntityDistribution::EveryNode);

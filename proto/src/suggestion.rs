@@ -8,11 +8,7 @@ pub fn suggest_names<'a>(given: &str, names: impl Iterator<Item = &'a str>, kind
     let is_prefix =
         |name: &str| given.len() > 2 && (name.starts_with(given) || given.starts_with(name));
     let count_edits = |name: &str| {
-        if is_prefix(name) {
-            1
-        } else {
-            edit_distance(given, name)
-        }
+        if is_prefix(name) { 1 } else { edit_distance(given, name) }
     };
     let mut all: Vec<(usize, &str)> = names.map(|name| (count_edits(name), name)).collect();
     all.sort_unstable();
@@ -29,11 +25,7 @@ pub fn suggest_names<'a>(given: &str, names: impl Iterator<Item = &'a str>, kind
         .collect();
     if similar.is_empty() {
         let examples: Vec<&str> = all.iter().map(|(_, name)| *name).take(5).collect();
-        let more = if all.len() > examples.len() {
-            ", …"
-        } else {
-            ""
-        };
+        let more = if all.len() > examples.len() { ", …" } else { "" };
         return format!("{kind} are {}{more}", examples.join(", "));
     }
     format!("did you mean {}?", similar.join(" or "))
@@ -85,13 +77,7 @@ mod tests {
             "entities are item, article, customer"
         );
         let longer = ["customer_id", "item"].into_iter();
-        assert_eq!(
-            suggest_names("customer", longer, "keys"),
-            "did you mean customer_id?"
-        );
-        assert_eq!(
-            suggest_names("x", [].into_iter(), "views"),
-            "there are no views"
-        );
+        assert_eq!(suggest_names("customer", longer, "keys"), "did you mean customer_id?");
+        assert_eq!(suggest_names("x", [].into_iter(), "views"), "there are no views");
     }
 }

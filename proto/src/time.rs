@@ -26,21 +26,13 @@ impl EventTime {
     /// The point `micros` after 1970, if it can be stored.
     #[must_use]
     pub const fn from_micros(micros: i64) -> Option<Self> {
-        if micros < 0 || micros as u64 > Self::MAX.0 {
-            None
-        } else {
-            Some(Self(micros as u64))
-        }
+        if micros < 0 || micros as u64 > Self::MAX.0 { None } else { Some(Self(micros as u64)) }
     }
 
     /// The point `micros` after 1970, no later than [`Self::MAX`].
     #[must_use]
     pub const fn saturating(micros: u64) -> Self {
-        if micros > Self::MAX.0 {
-            Self::MAX
-        } else {
-            Self(micros)
-        }
+        if micros > Self::MAX.0 { Self::MAX } else { Self(micros) }
     }
 
     /// Microseconds since 1970.
@@ -59,10 +51,7 @@ impl EventTime {
     /// The point `span` earlier, no earlier than 1970.
     #[must_use]
     pub fn minus(self, span: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_sub(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
-        )
+        Self(self.0.saturating_sub(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
     }
 }
 
@@ -81,12 +70,8 @@ pub enum TimeUnit {
 
 impl TimeUnit {
     /// All units, from the longest to the shortest.
-    pub const ALL: [Self; 4] = [
-        Self::Seconds,
-        Self::Milliseconds,
-        Self::Microseconds,
-        Self::Nanoseconds,
-    ];
+    pub const ALL: [Self; 4] =
+        [Self::Seconds, Self::Milliseconds, Self::Microseconds, Self::Nanoseconds];
 
     /// The name in messages.
     #[must_use]
@@ -132,9 +117,7 @@ impl TimeUnit {
     /// less than 1,000, so at most one unit gives such a time.
     #[must_use]
     pub fn guess(number: i64) -> Option<(Self, EventTime)> {
-        Self::ALL
-            .into_iter()
-            .find_map(|unit| Some((unit, unit.to_event_time(number)?)))
+        Self::ALL.into_iter().find_map(|unit| Some((unit, unit.to_event_time(number)?)))
     }
 }
 
@@ -156,9 +139,8 @@ mod tests {
             (micros * 1_000, TimeUnit::Nanoseconds),
         ] {
             assert_eq!(TimeUnit::guess(number), Some((unit, time)));
-            let matches = TimeUnit::ALL
-                .into_iter()
-                .filter(|unit| unit.to_event_time(number).is_some());
+            let matches =
+                TimeUnit::ALL.into_iter().filter(|unit| unit.to_event_time(number).is_some());
             assert_eq!(matches.count(), 1);
         }
         for number in [i64::MIN, -1, 0, 20_000] {
@@ -179,13 +161,7 @@ mod tests {
         assert_eq!(EventTime::from_micros(-1), None);
         assert_eq!(EventTime::from_micros(1 << 53), None);
         assert_eq!(EventTime::from_micros((1 << 53) - 1), Some(EventTime::MAX));
-        assert_eq!(
-            EventTime::from_micros(0)
-                .unwrap()
-                .minus(Duration::from_secs(1))
-                .micros(),
-            0
-        );
+        assert_eq!(EventTime::from_micros(0).unwrap().minus(Duration::from_secs(1)).micros(), 0);
         assert_eq!(EventTime::MAX.plus(Duration::MAX), EventTime::MAX);
     }
 }

@@ -83,10 +83,7 @@ impl ConsistencyToken {
     /// An empty token with space for this number of streams.
     #[must_use]
     pub fn with_capacity(stream_count: usize) -> Self {
-        Self {
-            streams: Vec::with_capacity(stream_count),
-            hlc: Hlc::ZERO,
-        }
+        Self { streams: Vec::with_capacity(stream_count), hlc: Hlc::ZERO }
     }
 
     /// Records that the client has seen `stream` up to `reached`, and timestamps up to `hlc`.
@@ -98,9 +95,7 @@ impl ConsistencyToken {
             self.streams.push((stream, reached));
             return;
         }
-        let found = self
-            .streams
-            .binary_search_by_key(&order, |(known, _)| encoding_order(*known));
+        let found = self.streams.binary_search_by_key(&order, |(known, _)| encoding_order(*known));
         match found {
             Ok(index) => {
                 let known_position = &mut self.streams[index].1;
@@ -190,10 +185,7 @@ impl ConsistencyToken {
         if reader.u32()? != short_cluster_id(cluster) {
             return Err(ConsistencyTokenError::OtherCluster);
         }
-        let mut token = Self {
-            streams: Vec::new(),
-            hlc: Hlc(reader.u64()?),
-        };
+        let mut token = Self { streams: Vec::new(), hlc: Hlc(reader.u64()?) };
         if version == 1 {
             token.read_streams(&mut reader)?;
         } else {
@@ -238,10 +230,8 @@ impl ConsistencyToken {
     }
 
     fn read_group(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-        let (origin, residency) = (
-            RegionId(read_bounded_number(reader)?),
-            ResidencyId(read_bounded_number(reader)?),
-        );
+        let (origin, residency) =
+            (RegionId(read_bounded_number(reader)?), ResidencyId(read_bounded_number(reader)?));
         let common_incarnation = Incarnation(read_bounded_number(reader)?);
         let mut previous_shard: u16 = 0;
         for _ in 0..read_number(reader)? {
@@ -255,15 +245,8 @@ impl ConsistencyToken {
             } else {
                 common_incarnation
             };
-            let stream = StreamId {
-                origin,
-                shard: ShardId(shard),
-                residency,
-            };
-            let position = StreamPosition {
-                incarnation,
-                sequence: Sequence(read_number(reader)?),
-            };
+            let stream = StreamId { origin, shard: ShardId(shard), residency };
+            let position = StreamPosition { incarnation, sequence: Sequence(read_number(reader)?) };
             self.streams.push((stream, position));
         }
         Ok(())
@@ -290,10 +273,7 @@ fn put_group(out: &mut Vec<u8>, group: &[SeenStream]) {
     let mut previous_shard = 0;
     for (StreamId { shard, .. }, position) in group {
         let differs = position.incarnation != common_incarnation;
-        put_number(
-            out,
-            u64::from(shard.0 - previous_shard) * 2 + u64::from(differs),
-        );
+        put_number(out, u64::from(shard.0 - previous_shard) * 2 + u64::from(differs));
         if differs {
             put_number(out, position.incarnation.0.into());
         }
@@ -304,14 +284,11 @@ fn put_group(out: &mut Vec<u8>, group: &[SeenStream]) {
 
 /// The incarnation that most streams of a group are in.
 fn most_common_incarnation(group: &[SeenStream]) -> Incarnation {
-    let mut incarnations: Vec<Incarnation> = group
-        .iter()
-        .map(|(_, position)| position.incarnation)
-        .collect();
+    let mut incarnations: Vec<Incarnation> =
+        group.iter().map(|(_, position)| position.incarnation).collect();
     incarnations.sort_unstable();
-    let most_common = incarnations
-        .chunk_by(|one, other| one == other)
-        .max_by_key(|equal| equal.len());
+    let most_common =
+        incarnations.chunk_by(|one, other| one == other).max_by_key(|equal| equal.len());
     most_common.map_or(Incarnation(0), |equal| equal[0])
 }
 
@@ -355,18 +332,11 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId(0xabcd_ef01_2345);
 
     fn stream(shard: u16) -> StreamId {
-        StreamId {
-            origin: RegionId(1),
-            shard: ShardId(shard),
-            residency: ResidencyId(0),
-        }
+        StreamId { origin: RegionId(1), shard: ShardId(shard), residency: ResidencyId(0) }
     }
 
     fn stream_position(incarnation: u32, sequence: u64) -> StreamPosition {
-        StreamPosition {
-            incarnation: Incarnation(incarnation),
-            sequence: Sequence(sequence),
-        }
+        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
     }
 
     #[test]
@@ -374,10 +344,7 @@ mod tests {
         let mut token = ConsistencyToken::default();
         token.advance(stream(1), stream_position(1, 900), Hlc(5));
         token.advance(stream(1), stream_position(2, 3), Hlc(4));
-        assert_eq!(
-            token.streams().collect::<Vec<_>>(),
-            [(stream(1), stream_position(2, 3))]
-        );
+        assert_eq!(token.streams().collect::<Vec<_>>(), [(stream(1), stream_position(2, 3))]);
         assert_eq!(token.hlc(), Hlc(5));
     }
 

@@ -61,8 +61,7 @@ impl Row {
         let cells = self.cells.iter().enumerate();
         let missing = cells.flat_map(|(index, cell)| {
             let other = replica_row.cells.get(index).and_then(Option::as_ref);
-            cell.iter()
-                .flat_map(move |cell| missing_versions(cell, other))
+            cell.iter().flat_map(move |cell| missing_versions(cell, other))
         });
         missing.filter(was_received).max()
     }
@@ -123,10 +122,7 @@ mod tests {
             "an event of 5 s may arrive with a write time of 6 s"
         );
         assert!(is_collectable(6_001, Some(SECOND)));
-        assert!(
-            !is_collectable(u64::MAX >> 20, None),
-            "events may arrive arbitrarily late"
-        );
+        assert!(!is_collectable(u64::MAX >> 20, None), "events may arrive arbitrarily late");
         let ahead = version(9_000, 5_000);
         assert!(!ahead.is_collectable(Hlc::from_millis(6_001), Some(SECOND)));
         assert!(ahead.is_collectable(Hlc::from_millis(10_001), Some(SECOND)));
@@ -141,11 +137,7 @@ mod tests {
         let deletion = |copy: &Row, complete| {
             own_row.infer_deletion(copy, |version| version.write_time.millis() <= complete)
         };
-        assert_eq!(
-            deletion(&empty_row, 9),
-            None,
-            "the cell may not have arrived there"
-        );
+        assert_eq!(deletion(&empty_row, 9), None, "the cell may not have arrived there");
         assert_eq!(deletion(&empty_row, 39), Some(version(10, 10)));
         assert_eq!(deletion(&empty_row, 40), Some(version(20, 40)));
         let mut copy = Row::default();
@@ -167,10 +159,7 @@ mod tests {
         };
         let own_row = row(smallvec![regional_value(1, 10), regional_value(2, 20)]);
         let copy = row(smallvec![regional_value(2, 30)]);
-        assert_eq!(
-            own_row.infer_deletion(&copy, |_| true),
-            Some(version(10, 10))
-        );
+        assert_eq!(own_row.infer_deletion(&copy, |_| true), Some(version(10, 10)));
         assert_eq!(own_row.infer_deletion(&own_row, |_| true), None);
     }
 }

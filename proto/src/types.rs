@@ -144,13 +144,8 @@ impl FeatureType {
     pub const fn widens_to(self, wider: Self) -> bool {
         matches!(
             (self, wider),
-            (
-                Self::Scalar(ScalarType::Int32),
-                Self::Scalar(ScalarType::Int64)
-            ) | (
-                Self::Scalar(ScalarType::Float32),
-                Self::Scalar(ScalarType::Float64)
-            )
+            (Self::Scalar(ScalarType::Int32), Self::Scalar(ScalarType::Int64))
+                | (Self::Scalar(ScalarType::Float32), Self::Scalar(ScalarType::Float64))
         )
     }
 }
@@ -182,9 +177,7 @@ fn create_hint(text: &str) -> String {
         // In `{ type: vector<float32, 8> }`, YAML ends the type at the comma.
         return "write a type with a comma in quotes, as in \"vector<float32, 8>\"; ".to_owned();
     }
-    let element = text
-        .strip_prefix("list<")
-        .and_then(|rest| rest.strip_suffix('>'));
+    let element = text.strip_prefix("list<").and_then(|rest| rest.strip_suffix('>'));
     let suggestion = match element {
         Some(element) => find_similar_type(element.trim()).map(|ty| format!("list<{ty}>")),
         None => find_similar_type(text).map(str::to_owned),
@@ -219,10 +212,8 @@ fn parse(text: &str) -> Option<FeatureType> {
         let (element, dimension) = parameters.split_once(',')?;
         let dimension: u32 = dimension.trim().parse().ok()?;
         let allowed = (1..=VECTOR_DIMENSION).contains(&(dimension as usize));
-        return allowed.then_some(FeatureType::Vector(
-            ElementType::parse(element.trim())?,
-            dimension,
-        ));
+        return allowed
+            .then_some(FeatureType::Vector(ElementType::parse(element.trim())?, dimension));
     }
     ScalarType::parse(text).map(FeatureType::Scalar)
 }
@@ -268,10 +259,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<FeatureType>().unwrap().to_string(), text);
         }
-        assert_eq!(
-            "vector<float32,64>".parse(),
-            Ok(FeatureType::Vector(ElementType::Float32, 64))
-        );
+        assert_eq!("vector<float32,64>".parse(), Ok(FeatureType::Vector(ElementType::Float32, 64)));
     }
 
     #[test]
@@ -285,10 +273,7 @@ mod tests {
             "vector<int8, 0>",
             "vector<int8>",
         ] {
-            assert!(
-                text.parse::<FeatureType>().is_err(),
-                "{text:?} was accepted"
-            );
+            assert!(text.parse::<FeatureType>().is_err(), "{text:?} was accepted");
         }
     }
 
@@ -301,17 +286,11 @@ mod tests {
             ("list<float>", "list<float64>"),
         ] {
             let message = text.parse::<FeatureType>().unwrap_err().to_string();
-            assert!(
-                message.contains(&format!("did you mean {meant}?")),
-                "{message}"
-            );
+            assert!(message.contains(&format!("did you mean {meant}?")), "{message}");
         }
         let message = "vector<float32".parse::<FeatureType>().unwrap_err();
         assert!(message.to_string().contains("in quotes"), "{message}");
         let message = "geometry".parse::<FeatureType>().unwrap_err().to_string();
-        assert!(
-            message.contains("does not exist; types are bool"),
-            "{message}"
-        );
+        assert!(message.contains("does not exist; types are bool"), "{message}");
     }
 }

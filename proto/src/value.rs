@@ -84,10 +84,7 @@ impl TypedValue {
     /// Appends the bytes of [`Self::encode`] to `out`. After an error, `out` may contain a part of
     /// them.
     pub fn encode_into(&self, ty: FeatureType, out: &mut Vec<u8>) -> Result<(), TypeMismatchError> {
-        let mismatch = || TypeMismatchError {
-            expected: ty,
-            given: self.kind(),
-        };
+        let mismatch = || TypeMismatchError { expected: ty, given: self.kind() };
         match (ty, self) {
             (FeatureType::Scalar(scalar), value) => {
                 value.encode_scalar(scalar, out).ok_or_else(mismatch)
@@ -131,10 +128,7 @@ impl TypedValue {
 
     /// Decodes the stored bytes of a cell of type `ty`.
     pub fn decode(ty: FeatureType, bytes: &[u8]) -> Result<Self, DecodeError> {
-        let malformed = |fault| DecodeError {
-            format: "cell",
-            fault,
-        };
+        let malformed = |fault| DecodeError { format: "cell", fault };
         if ty.width().is_some_and(|width| width != bytes.len()) {
             return Err(malformed("its length does not match its type"));
         }
@@ -182,14 +176,12 @@ impl PartialEq for TypedValue {
             (Self::String(a), Self::String(b)) => a == b,
             (Self::Bytes(a), Self::Bytes(b)) => a == b,
             (Self::List(a), Self::List(b)) => a == b,
-            (Self::Float32Vector(a), Self::Float32Vector(b)) => a
-                .iter()
-                .map(|x| x.to_bits())
-                .eq(b.iter().map(|x| x.to_bits())),
-            (Self::Float16Vector(a), Self::Float16Vector(b)) => a
-                .iter()
-                .map(|x| x.to_bits())
-                .eq(b.iter().map(|x| x.to_bits())),
+            (Self::Float32Vector(a), Self::Float32Vector(b)) => {
+                a.iter().map(|x| x.to_bits()).eq(b.iter().map(|x| x.to_bits()))
+            }
+            (Self::Float16Vector(a), Self::Float16Vector(b)) => {
+                a.iter().map(|x| x.to_bits()).eq(b.iter().map(|x| x.to_bits()))
+            }
             (Self::Int8Vector(a), Self::Int8Vector(b)) => a == b,
             (left, _) => matches!(left, Self::Null),
         }
@@ -211,9 +203,7 @@ fn encode_vector<T: Copy, const N: usize>(
 
 fn encode_list(scalar: ScalarType, items: &[TypedValue], out: &mut Vec<u8>) -> Option<()> {
     if scalar.width().is_some() {
-        return items
-            .iter()
-            .try_for_each(|item| item.encode_scalar(scalar, out));
+        return items.iter().try_for_each(|item| item.encode_scalar(scalar, out));
     }
     let mut joined = Vec::new();
     out.extend(u32::try_from(items.len()).ok()?.to_le_bytes());
@@ -228,10 +218,7 @@ fn encode_list(scalar: ScalarType, items: &[TypedValue], out: &mut Vec<u8>) -> O
 /// The stored bytes of a list's elements. Fixed-width elements are stored one after the other;
 /// strings and bytes follow a count and the end offset of each.
 pub fn list_items(scalar: ScalarType, bytes: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
-    let malformed = |fault| DecodeError {
-        format: "list cell",
-        fault,
-    };
+    let malformed = |fault| DecodeError { format: "list cell", fault };
     if let Some(width) = scalar.width() {
         let is_complete = bytes.len().is_multiple_of(width);
         return if is_complete {
@@ -243,11 +230,7 @@ pub fn list_items(scalar: ScalarType, bytes: &[u8]) -> Result<Vec<&[u8]>, Decode
     let mut reader = ByteReader::new(bytes, "list cell");
     let count = reader.u32()? as usize;
     let mut ends = ByteReader::new(
-        reader.take(
-            count
-                .checked_mul(4)
-                .ok_or(malformed("its element count is too large"))?,
-        )?,
+        reader.take(count.checked_mul(4).ok_or(malformed("its element count is too large"))?)?,
         "list cell",
     );
     let joined = reader.rest();
@@ -255,18 +238,10 @@ pub fn list_items(scalar: ScalarType, bytes: &[u8]) -> Result<Vec<&[u8]>, Decode
     let mut start = 0;
     for _ in 0..count {
         let end = ends.u32()? as usize;
-        items.push(
-            joined
-                .get(start..end)
-                .ok_or(malformed("an element ends outside it"))?,
-        );
+        items.push(joined.get(start..end).ok_or(malformed("an element ends outside it"))?);
         start = end;
     }
-    if start == joined.len() {
-        Ok(items)
-    } else {
-        Err(malformed("it has bytes past its end"))
-    }
+    if start == joined.len() { Ok(items) } else { Err(malformed("it has bytes past its end")) }
 }
 
 fn decode_scalar(scalar: ScalarType, bytes: &[u8]) -> Result<TypedValue, DecodeError> {
@@ -292,20 +267,10 @@ fn decode_scalar(scalar: ScalarType, bytes: &[u8]) -> Result<TypedValue, DecodeE
 fn decode_vector(element: ElementType, bytes: &[u8]) -> TypedValue {
     match element {
         ElementType::Float32 => TypedValue::Float32Vector(
-            bytes
-                .as_chunks()
-                .0
-                .iter()
-                .map(|item| f32::from_le_bytes(*item))
-                .collect(),
+            bytes.as_chunks().0.iter().map(|item| f32::from_le_bytes(*item)).collect(),
         ),
         ElementType::Float16 => TypedValue::Float16Vector(
-            bytes
-                .as_chunks()
-                .0
-                .iter()
-                .map(|item| f16::from_le_bytes(*item))
-                .collect(),
+            bytes.as_chunks().0.iter().map(|item| f16::from_le_bytes(*item)).collect(),
         ),
         ElementType::Int8 => {
             TypedValue::Int8Vector(bytes.iter().map(|byte| byte.cast_signed()).collect())
@@ -330,9 +295,7 @@ pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Vec<u8>
         FeatureType::Scalar(ScalarType::Int32) => {
             i64::from(i32::from_le_bytes(bits)).to_le_bytes().to_vec()
         }
-        _ => widen_float_bits(u32::from_le_bytes(bits))
-            .to_le_bytes()
-            .to_vec(),
+        _ => widen_float_bits(u32::from_le_bytes(bits)).to_le_bytes().to_vec(),
     })
 }
 
@@ -406,33 +369,17 @@ mod tests {
             ]),
         );
         check_round_trip("list<bytes>", TypedValue::List(vec![]));
-        check_round_trip(
-            "vector<float32, 2>",
-            TypedValue::Float32Vector(vec![1.0, f32::NAN]),
-        );
-        check_round_trip(
-            "vector<float16, 1>",
-            TypedValue::Float16Vector(vec![f16::from_f32(0.5)]),
-        );
-        check_round_trip(
-            "vector<int8, 3>",
-            TypedValue::Int8Vector(vec![-128, 0, 127]),
-        );
+        check_round_trip("vector<float32, 2>", TypedValue::Float32Vector(vec![1.0, f32::NAN]));
+        check_round_trip("vector<float16, 1>", TypedValue::Float16Vector(vec![f16::from_f32(0.5)]));
+        check_round_trip("vector<int8, 3>", TypedValue::Int8Vector(vec![-128, 0, 127]));
     }
 
     #[test]
     fn value_of_another_type_is_refused_with_both_types_named() {
-        let error = TypedValue::Int64(1)
-            .encode("int32".parse().unwrap())
-            .unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "expected a value of type int32, got an int64"
-        );
+        let error = TypedValue::Int64(1).encode("int32".parse().unwrap()).unwrap_err();
+        assert_eq!(error.to_string(), "expected a value of type int32, got an int64");
         assert!(
-            TypedValue::Int8Vector(vec![1])
-                .encode("vector<int8, 2>".parse().unwrap())
-                .is_err()
+            TypedValue::Int8Vector(vec![1]).encode("vector<int8, 2>".parse().unwrap()).is_err()
         );
         assert!(
             TypedValue::List(vec![TypedValue::Null])

@@ -11,11 +11,8 @@ use prost_types::{
 };
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 3] = [
-    "atoll/v1/feature.proto",
-    "atoll/v1/registry.proto",
-    "atoll/v1/admin.proto",
-];
+const FILES: [&str; 3] =
+    ["atoll/v1/feature.proto", "atoll/v1/registry.proto", "atoll/v1/admin.proto"];
 
 /// The file that has a packed variant.
 const PACKED_FILE: &str = "atoll/v1/feature.proto";
@@ -37,15 +34,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("methods.rs"), method_paths(&public))?;
     let mut packed = derive_packed(&public);
     fs::write(out.join("packed_descriptors.bin"), packed.encode_to_vec())?;
-    fs::write(
-        out.join("nested_messages.rs"),
-        nested_messages(&packed.file[0]),
-    )?;
+    fs::write(out.join("nested_messages.rs"), nested_messages(&packed.file[0]))?;
 
     for service in &mut packed.file[0].service {
-        service
-            .method
-            .retain(|method| method.name() != LOOKUP_METHOD);
+        service.method.retain(|method| method.name() != LOOKUP_METHOD);
     }
     generate(public, out.join("public"), "crate::codec::PublicCodec")?;
     generate(packed, out.join("packed"), "crate::codec::PackedCodec")?;
@@ -54,11 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn generate(files: FileDescriptorSet, out: PathBuf, codec: &str) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&out)?;
-    tonic_prost_build::configure()
-        .out_dir(out)
-        .codec_path(codec)
-        .bytes(".")
-        .compile_fds(files)?;
+    tonic_prost_build::configure().out_dir(out).codec_path(codec).bytes(".").compile_fds(files)?;
     Ok(())
 }
 
@@ -81,9 +69,7 @@ fn nested_messages(file: &FileDescriptorProto) -> String {
     let messages = &file.message_type;
     let index_of = |field: &FieldDescriptorProto| {
         let name = field.type_name().rsplit('.').next();
-        messages
-            .iter()
-            .position(|message| Some(message.name()) == name)
+        messages.iter().position(|message| Some(message.name()) == name)
     };
     let list = messages.iter().map(|message| {
         let fields = message.field.iter();
@@ -93,9 +79,8 @@ fn nested_messages(file: &FileDescriptorProto) -> String {
             .collect();
         (message.name(), nested)
     });
-    let entries: Vec<String> = list
-        .map(|(name, nested)| format!("({name:?}, &{nested:?})"))
-        .collect();
+    let entries: Vec<String> =
+        list.map(|(name, nested)| format!("({name:?}, &{nested:?})")).collect();
     format!("&[{}]", entries.join(", "))
 }
 

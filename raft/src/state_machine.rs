@@ -30,10 +30,7 @@ pub trait StateMachine: Clone + Default + PartialEq + Debug + Send + Sync + 'sta
     /// All state entries.
     fn entries(&self) -> StateEntryMap {
         let changes = Self::default().changes_to(self);
-        changes
-            .into_iter()
-            .filter_map(|(key, value)| Some((key, value?)))
-            .collect()
+        changes.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 
     /// The entry changes that turn the stored form of `self` into that of `next`.
@@ -106,10 +103,7 @@ pub struct InvalidStateEntryError {
 impl InvalidStateEntryError {
     /// Creates an error about one state entry.
     pub fn new(key: &str, reason: impl Into<String>) -> Self {
-        Self {
-            key: key.to_owned(),
-            error: reason.into(),
-        }
+        Self { key: key.to_owned(), error: reason.into() }
     }
 }
 
@@ -144,10 +138,7 @@ pub(crate) fn collect_changes<K: Ord, V: Serialize + PartialEq>(
 ) {
     for (id, object) in new {
         if old.get(id) != Some(object) {
-            changes.push((
-                entry_key(family, id_to_number(id)),
-                Some(encode_entry(object)),
-            ));
+            changes.push((entry_key(family, id_to_number(id)), Some(encode_entry(object))));
         }
     }
     for id in old.keys().filter(|id| !new.contains_key(id)) {
@@ -162,9 +153,8 @@ pub(crate) fn decode_family<K: Ord, V: DeserializeOwned>(
     number_to_id: impl Fn(u64) -> Option<K>,
 ) -> Result<BTreeMap<K, V>, InvalidStateEntryError> {
     let prefix = format!("{family}/");
-    let family_entries = entries
-        .range(prefix.clone()..)
-        .take_while(|(key, _)| key.starts_with(&prefix));
+    let family_entries =
+        entries.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
     family_entries
         .map(|(key, bytes)| {
             let number = key[prefix.len()..].parse().ok().and_then(&number_to_id);

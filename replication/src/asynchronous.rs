@@ -30,11 +30,7 @@ pub(crate) struct AsynchronousReplica {
 impl AsynchronousReplica {
     pub(crate) fn new(core: &ReplicaCore, receiver: LogReceiver, role: ReplicaRole) -> Self {
         let needs_snapshot = has_unusable_log(core);
-        Self {
-            receiver,
-            role,
-            needs_snapshot,
-        }
+        Self { receiver, role, needs_snapshot }
     }
 
     pub(crate) fn step(
@@ -54,11 +50,9 @@ impl AsynchronousReplica {
             ReplicaEvent::ClockBoundRaised if !self.needs_snapshot => {
                 self.receiver.promise(core, ctx, effects);
             }
-            ReplicaEvent::SnapshotBegun {
-                fence,
-                process_run,
-                session,
-            } => self.begin_snapshot(core, ctx, fence, process_run, session, effects),
+            ReplicaEvent::SnapshotBegun { fence, process_run, session } => {
+                self.begin_snapshot(core, ctx, fence, process_run, session, effects)
+            }
             ReplicaEvent::SnapshotInstalled { .. } => self.resume_after_snapshot(core, effects),
             ReplicaEvent::StoreDamaged => self.needs_snapshot = true,
             ReplicaEvent::Durable { .. }
@@ -97,14 +91,10 @@ impl AsynchronousReplica {
                 self.needs_snapshot = core.damaged;
                 Ok(())
             }
-            ReplicaMessageBody::RequestClosePromise {
-                session,
-                round,
-                echo,
-                ..
-            } if !self.needs_snapshot => {
-                self.receiver
-                    .on_promise_request(core, ctx, session, round, echo, effects);
+            ReplicaMessageBody::RequestClosePromise { session, round, echo, .. }
+                if !self.needs_snapshot =>
+            {
+                self.receiver.on_promise_request(core, ctx, session, round, echo, effects);
                 Ok(())
             }
             ReplicaMessageBody::RequestClosePromise { .. } => {
@@ -131,9 +121,7 @@ impl AsynchronousReplica {
         effects: &mut Vec<ReplicaEffect>,
     ) {
         if core.pending_snapshot.is_some() {
-            effects.push(ReplicaEffect::MessageIgnored(
-                IgnoreReason::InstallingSnapshot,
-            ));
+            effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::InstallingSnapshot));
         } else if append.session < self.receiver.session() {
             effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::OlderSession));
         } else {

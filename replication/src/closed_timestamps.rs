@@ -56,11 +56,9 @@ impl CloseRound {
     pub fn position_of(&self, residency: ResidencyId) -> StreamPosition {
         let mut heads = self.heads.iter();
         let head = heads.find(|(other, ..)| *other == residency);
-        head.map_or_else(StreamPosition::default, |(_, incarnation, sequence)| {
-            StreamPosition {
-                incarnation: *incarnation,
-                sequence: *sequence,
-            }
+        head.map_or_else(StreamPosition::default, |(_, incarnation, sequence)| StreamPosition {
+            incarnation: *incarnation,
+            sequence: *sequence,
         })
     }
 
@@ -73,14 +71,12 @@ impl CloseRound {
 
     /// The closed timestamps that hold once the round is complete.
     pub fn closed_timestamps(&self) -> impl Iterator<Item = ClosedTimestamp> + '_ {
-        self.heads
-            .iter()
-            .map(|(residency, incarnation, sequence)| ClosedTimestamp {
-                residency: *residency,
-                incarnation: *incarnation,
-                sequence: *sequence,
-                hlc: self.hlc,
-            })
+        self.heads.iter().map(|(residency, incarnation, sequence)| ClosedTimestamp {
+            residency: *residency,
+            incarnation: *incarnation,
+            sequence: *sequence,
+            hlc: self.hlc,
+        })
     }
 }
 
@@ -119,10 +115,7 @@ impl ReplicaFreshness {
         let known = origin_staleness.iter().filter_map(|(origin, staleness)| {
             let instant = combine_staleness(known_at, *staleness)?;
             let previous = self.origins.get(origin).copied();
-            Some((
-                *origin,
-                previous.map_or(instant, |previous| previous.max(instant)),
-            ))
+            Some((*origin, previous.map_or(instant, |previous| previous.max(instant))))
         });
         self.origins = known.collect();
     }

@@ -34,10 +34,7 @@ fn put_log_position(out: &mut Vec<u8>, position: LogPosition) {
 }
 
 fn read_log_position(reader: &mut ByteReader<'_>) -> Result<LogPosition, DecodeError> {
-    Ok(LogPosition {
-        epoch: Epoch(reader.u32()?),
-        position: Position(reader.u64()?),
-    })
+    Ok(LogPosition { epoch: Epoch(reader.u32()?), position: Position(reader.u64()?) })
 }
 
 fn put_fence(out: &mut Vec<u8>, fence: FencingToken) {
@@ -46,10 +43,7 @@ fn put_fence(out: &mut Vec<u8>, fence: FencingToken) {
 }
 
 fn read_fence(reader: &mut ByteReader<'_>) -> Result<FencingToken, DecodeError> {
-    Ok(FencingToken {
-        incarnation: Incarnation(reader.u32()?),
-        epoch: Epoch(reader.u32()?),
-    })
+    Ok(FencingToken { incarnation: Incarnation(reader.u32()?), epoch: Epoch(reader.u32()?) })
 }
 
 fn put_member(out: &mut Vec<u8>, member: ReplicaId) {
@@ -63,11 +57,7 @@ fn read_member(reader: &mut ByteReader<'_>) -> Result<ReplicaId, DecodeError> {
     let (node, store) = (NodeId(reader.u64()?), StoreId(reader.u64()?));
     let has_process_run = read_flag(reader)?;
     let process_run = ProcessRunId(reader.u64()?);
-    Ok(ReplicaId {
-        node,
-        store,
-        process_run: has_process_run.then_some(process_run),
-    })
+    Ok(ReplicaId { node, store, process_run: has_process_run.then_some(process_run) })
 }
 
 fn read_flag(reader: &mut ByteReader<'_>) -> Result<bool, DecodeError> {
@@ -86,11 +76,7 @@ fn put_configuration(out: &mut Vec<u8>, configuration: &ReplicaSetConfig) {
     out.extend((configuration.min_in_sync as u32).to_le_bytes());
     out.extend((configuration.replication_factor as u32).to_le_bytes());
     out.extend(configuration.committed.0.to_le_bytes());
-    let lists = [
-        &configuration.in_sync,
-        &configuration.joining,
-        &configuration.read_replicas,
-    ];
+    let lists = [&configuration.in_sync, &configuration.joining, &configuration.read_replicas];
     for list in lists {
         out.extend((list.len() as u32).to_le_bytes());
         list.iter().for_each(|member| put_member(out, *member));
@@ -100,10 +86,8 @@ fn put_configuration(out: &mut Vec<u8>, configuration: &ReplicaSetConfig) {
 fn read_configuration(reader: &mut ByteReader<'_>) -> Result<ReplicaSetConfig, DecodeError> {
     let fence = read_fence(reader)?;
     let revision = Revision(reader.u64()?);
-    let primary = PrimaryId {
-        node: NodeId(reader.u64()?),
-        process_run: ProcessRunId(reader.u64()?),
-    };
+    let primary =
+        PrimaryId { node: NodeId(reader.u64()?), process_run: ProcessRunId(reader.u64()?) };
     let (min_in_sync, replication_factor) = (reader.u32()? as usize, reader.u32()? as usize);
     Ok(ReplicaSetConfig {
         fence,

@@ -80,18 +80,10 @@ impl ReplicaSetConfig {
 
     /// All replicas with their roles.
     pub fn members(&self) -> impl Iterator<Item = (ReplicaId, MemberRole)> + '_ {
-        let in_sync = self
-            .in_sync
-            .iter()
-            .map(|member| (*member, MemberRole::InSync));
-        let joining = self
-            .joining
-            .iter()
-            .map(|member| (*member, MemberRole::Joining));
-        let read_replicas = self
-            .read_replicas
-            .iter()
-            .map(|member| (*member, MemberRole::ReadReplica));
+        let in_sync = self.in_sync.iter().map(|member| (*member, MemberRole::InSync));
+        let joining = self.joining.iter().map(|member| (*member, MemberRole::Joining));
+        let read_replicas =
+            self.read_replicas.iter().map(|member| (*member, MemberRole::ReadReplica));
         in_sync.chain(joining).chain(read_replicas)
     }
 
@@ -100,11 +92,7 @@ impl ReplicaSetConfig {
     /// the data. A single member counts by its disk.
     #[must_use]
     pub fn is_memory_durable(&self) -> bool {
-        self.in_sync.len() > 1
-            && self
-                .in_sync
-                .iter()
-                .all(|member| member.process_run.is_some())
+        self.in_sync.len() > 1 && self.in_sync.iter().all(|member| member.process_run.is_some())
     }
 
     /// How many members can leave the in-sync set.
@@ -122,11 +110,7 @@ impl ReplicaSetConfig {
     /// Proposes the same in-sync set with another primary.
     #[must_use]
     pub fn with_primary(&self, primary: PrimaryId) -> ConfigProposal {
-        ConfigProposal {
-            expected: self.fence,
-            primary,
-            in_sync: self.in_sync.clone(),
-        }
+        ConfigProposal { expected: self.fence, primary, in_sync: self.in_sync.clone() }
     }
 
     /// Proposes an in-sync set that includes `joiner`.
@@ -147,9 +131,7 @@ impl ReplicaSetConfig {
     #[must_use]
     pub fn without_members(&self, lost_member_ids: &[ReplicaId]) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);
-        proposal
-            .in_sync
-            .retain(|member| !lost_member_ids.contains(member));
+        proposal.in_sync.retain(|member| !lost_member_ids.contains(member));
         proposal
     }
 }

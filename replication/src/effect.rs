@@ -48,10 +48,7 @@ pub enum ReplicaEffect {
     /// Send a message to a node, over the only connection between the two nodes.
     Send { to: NodeId, message: ReplicaMessage },
     /// Send a caller the outcome of its write.
-    Reply {
-        to: ReplyId,
-        outcome: ShardWriteOutcome,
-    },
+    Reply { to: ReplyId, outcome: ShardWriteOutcome },
     /// Propose a configuration to the regional Raft group. If the group accepts it, it arrives as a
     /// configuration event.
     Propose(ConfigProposal),

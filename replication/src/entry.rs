@@ -49,10 +49,7 @@ impl LogEntry {
 
     #[must_use]
     pub const fn log_position(&self) -> LogPosition {
-        LogPosition {
-            epoch: self.header.epoch,
-            position: self.header.position,
-        }
+        LogPosition { epoch: self.header.epoch, position: self.header.position }
     }
 
     /// The log position of the entry before this one.

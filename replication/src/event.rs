@@ -34,10 +34,7 @@ pub enum ReplicaEvent {
     /// the shard has no stream that could record this, it starts one with this residency.
     DrainStateChanged(DrainState, ResidencyId),
     /// A peer sent a message. The driver has verified the checksums of its entries.
-    Message {
-        from: NodeId,
-        message: ReplicaMessage,
-    },
+    Message { from: NodeId, message: ReplicaMessage },
     /// The log is durable through this write.
     Durable { through: LogWriteId },
     /// The log is written through this write: it can be read, but a loss of power may still remove

@@ -69,8 +69,7 @@ impl IdleReplica {
     }
 
     pub(crate) fn can_be_dropped(&self, now: MonotonicMicros) -> bool {
-        self.unneeded_since
-            .is_some_and(|since| now.since(since) >= UNNEEDED_REPLICA_RETENTION)
+        self.unneeded_since.is_some_and(|since| now.since(since) >= UNNEEDED_REPLICA_RETENTION)
     }
 
     /// Only a member of the in-sync set proposes itself, because its log has all acknowledged
@@ -88,15 +87,10 @@ impl IdleReplica {
             && configuration.in_sync.contains(&core.member())
             && !core.damaged;
         let now = ctx.now.monotonic;
-        let proposed_recently = self
-            .proposed_at
-            .is_some_and(|at| now.since(at) < PROPOSAL_RETRY);
+        let proposed_recently = self.proposed_at.is_some_and(|at| now.since(at) < PROPOSAL_RETRY);
         if is_restarted_primary && !proposed_recently {
             self.proposed_at = Some(now);
-            let me = PrimaryId {
-                node: core.me.node,
-                process_run: core.me.process_run,
-            };
+            let me = PrimaryId { node: core.me.node, process_run: core.me.process_run };
             effects.push(ReplicaEffect::Propose(configuration.with_primary(me)));
         }
     }

@@ -98,9 +98,7 @@ impl BugInjection {
     #[cfg(feature = "injected-bugs")]
     #[must_use]
     pub const fn and(self, bug: InjectedBug) -> Self {
-        Self {
-            bugs: self.bugs | 1 << bug as u8,
-        }
+        Self { bugs: self.bugs | 1 << bug as u8 }
     }
 
     /// Whether this rule is disabled.

@@ -66,9 +66,7 @@ impl ReplicaLog {
 
     /// The last entry, committed or not.
     pub(crate) fn end(&self) -> LogPosition {
-        self.tail
-            .back()
-            .map_or(self.base.committed, |last| last.entry.log_position())
+        self.tail.back().map_or(self.base.committed, |last| last.entry.log_position())
     }
 
     /// The largest HLC timestamp of all entries that were ever in the log, truncated ones included.
@@ -94,9 +92,7 @@ impl ReplicaLog {
         self.tail
             .iter()
             .rfind(is_epoch_entry)
-            .map_or(self.base.incarnation, |last| {
-                last.entry.header().incarnation
-            })
+            .map_or(self.base.incarnation, |last| last.entry.header().incarnation)
     }
 
     /// The epoch of the entry at `position`. None before the commit point and after the end of the
@@ -157,9 +153,7 @@ impl ReplicaLog {
 
     /// The entry of a request that is not committed yet.
     pub(crate) fn find_uncommitted_request(&self, key: &RequestKey) -> Option<&LogEntry> {
-        self.uncommitted_requests
-            .get(key)
-            .and_then(|position| self.entry_at(*position))
+        self.uncommitted_requests.get(key).and_then(|position| self.entry_at(*position))
     }
 
     /// Whether the request may have been carried out and forgotten.
@@ -186,10 +180,7 @@ impl ReplicaLog {
         effects: &mut Vec<ReplicaEffect>,
     ) -> Result<(), InvariantViolation> {
         if entry.previous() != self.end() {
-            return Err(InvariantViolation::Gap {
-                end: self.end(),
-                entry: entry.log_position(),
-            });
+            return Err(InvariantViolation::Gap { end: self.end(), entry: entry.log_position() });
         }
         let write_id = self.next_write_id();
         let appended = entry.clone();
@@ -225,8 +216,7 @@ impl ReplicaLog {
         for truncated in self.tail.split_off(retained.min(self.tail.len())) {
             let header = truncated.entry.header();
             budget.remove_uncommitted(truncated.entry.bytes().len());
-            self.uncommitted_requests
-                .remove(&(header.request, header.part));
+            self.uncommitted_requests.remove(&(header.request, header.part));
         }
         self.heads = self.base.heads.clone();
         for appended in &self.tail {

@@ -138,11 +138,7 @@ impl LogReceiver {
             core.damaged = true;
         } else {
             let member = core.member();
-            core.send(
-                self.primary,
-                ReplicaMessageBody::Conflict { member },
-                effects,
-            );
+            core.send(self.primary, ReplicaMessageBody::Conflict { member }, effects);
         }
     }
 
@@ -166,9 +162,7 @@ impl LogReceiver {
         for entry in entries {
             let log_position = entry.log_position();
             if entry.previous() != last {
-                effects.push(ReplicaEffect::MessageIgnored(
-                    IgnoreReason::MalformedEntries,
-                ));
+                effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::MalformedEntries));
                 break;
             }
             last = log_position;
@@ -181,8 +175,7 @@ impl LogReceiver {
                     return Err(InvariantViolation::ConflictingEntry { position });
                 }
                 if log_position.position <= core.log.end().position {
-                    core.log
-                        .truncate(entry.previous().position, ctx.budget, effects)?;
+                    core.log.truncate(entry.previous().position, ctx.budget, effects)?;
                 }
                 core.append(ctx, entry, effects)?;
                 has_written = true;
@@ -222,8 +215,7 @@ impl LogReceiver {
             }
             if let Some(echo) = echo.filter(|echo| echo.process_run == core.me.process_run) {
                 core.freshness.update_complete_as_of(echo.instant);
-                core.freshness
-                    .update_origins(echo.instant, &round.origin_staleness);
+                core.freshness.update_origins(echo.instant, &round.origin_staleness);
             }
         }
     }
@@ -331,11 +323,7 @@ impl LogReceiver {
             session: self.session,
             resume_from,
         };
-        core.send(
-            self.primary,
-            ReplicaMessageBody::Mismatch(mismatch),
-            effects,
-        );
+        core.send(self.primary, ReplicaMessageBody::Mismatch(mismatch), effects);
     }
 
     /// Continues under a new session, from an empty log or from an installed snapshot.

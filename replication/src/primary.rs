@@ -121,17 +121,9 @@ impl Primary {
                 continue;
             }
             let mut peer = old.remove(&member).unwrap_or_else(|| {
-                let previous_peer = previous
-                    .as_mut()
-                    .and_then(|primary| primary.peers.get(&member));
-                Peer::new(
-                    member,
-                    role,
-                    self.next_session,
-                    next,
-                    ctx.now.monotonic,
-                    previous_peer,
-                )
+                let previous_peer =
+                    previous.as_mut().and_then(|primary| primary.peers.get(&member));
+                Peer::new(member, role, self.next_session, next, ctx.now.monotonic, previous_peer)
             });
             peer.role = role;
             self.peers.insert(member, peer);
@@ -156,10 +148,7 @@ impl Primary {
 
     /// Tells waiting callers that the outcome of their writes is unknown.
     pub(crate) fn report_unknown_outcomes(&mut self, effects: &mut Vec<ReplicaEffect>) {
-        for to in std::mem::take(&mut self.pending_replies)
-            .into_values()
-            .flatten()
-        {
+        for to in std::mem::take(&mut self.pending_replies).into_values().flatten() {
             let outcome = ShardWriteOutcome::Unknown;
             effects.push(ReplicaEffect::Reply { to, outcome });
         }
@@ -196,11 +185,7 @@ impl Primary {
             ReplicaEvent::Durable { .. } | ReplicaEvent::Written { .. } => {
                 self.advance(core, ctx, effects);
             }
-            ReplicaEvent::LogRead {
-                peer,
-                from,
-                response,
-            } => {
+            ReplicaEvent::LogRead { peer, from, response } => {
                 self.on_log_read(core, ctx, peer, from, response, effects);
             }
             ReplicaEvent::SnapshotEnded { peer } => {
@@ -227,8 +212,7 @@ impl Primary {
     }
 
     fn has_proposed_recently(&self, now: MonotonicMicros) -> bool {
-        self.proposed_at
-            .is_some_and(|at| now.since(at) < PROPOSAL_RETRY)
+        self.proposed_at.is_some_and(|at| now.since(at) < PROPOSAL_RETRY)
     }
 
     fn on_message(

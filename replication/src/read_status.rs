@@ -173,10 +173,7 @@ impl ReplicaProtocol {
     /// visible. None if it is unknown.
     #[must_use]
     pub fn staleness(&self, now: MonotonicMicros) -> Option<MonotonicMicros> {
-        self.core
-            .freshness
-            .staleness(now)
-            .filter(|_| self.has_readable_rows())
+        self.core.freshness.staleness(now).filter(|_| self.has_readable_rows())
     }
 
     /// The instant on this node's clock before which every write that another region acknowledged

@@ -162,11 +162,7 @@ impl ReplicaProtocol {
                 (self.core.damaged, self.core.is_outdated) = (true, false);
             }
             ReplicaEvent::SnapshotAborted => self.core.pending_snapshot = None,
-            ReplicaEvent::SnapshotInstalled {
-                fence,
-                session,
-                base,
-            } => {
+            ReplicaEvent::SnapshotInstalled { fence, session, base } => {
                 let (fence, session) = (*fence, *session);
                 if self.core.pending_snapshot == Some(PendingSnapshot { fence, session }) {
                     ctx.observe(base.hlc);
@@ -234,9 +230,7 @@ impl ReplicaProtocol {
         if let ReplicaMessageBody::Configuration(configuration) = message.body {
             let known = core.configuration.as_ref();
             if known.is_some_and(|known| known.version() >= configuration.version()) {
-                effects.push(ReplicaEffect::MessageIgnored(
-                    IgnoreReason::OlderConfiguration,
-                ));
+                effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::OlderConfiguration));
             }
             self.configure(ctx, configuration, effects);
             return self.act_on_configuration(ctx, effects);
@@ -304,10 +298,8 @@ impl ReplicaProtocol {
         if is_loss_accepted && core.is_outdated {
             (core.damaged, core.is_outdated) = (false, false);
         }
-        let member_in_this_run = ReplicaId {
-            process_run: Some(core.me.process_run),
-            ..core.me.member()
-        };
+        let member_in_this_run =
+            ReplicaId { process_run: Some(core.me.process_run), ..core.me.member() };
         // No earlier process run has acknowledged anything for such a member.
         core.is_validated |= new.in_sync.contains(&member_in_this_run);
     }

@@ -33,11 +33,7 @@ impl ShardReplicaId {
     /// has no process run; see [`ReplicaId::process_run`].
     #[must_use]
     pub const fn member(&self) -> ReplicaId {
-        ReplicaId {
-            node: self.node,
-            store: self.store,
-            process_run: None,
-        }
+        ReplicaId { node: self.node, store: self.store, process_run: None }
     }
 }
 
@@ -161,17 +157,13 @@ impl ReplicaCore {
         let header = *entry.header();
         ctx.observe(header.hlc);
         self.log.append(entry, ctx.budget, effects)?;
-        if self
-            .injected_bug
-            .has(InjectedBug::EntryAdvancesClosedTimestamp)
-        {
-            self.freshness
-                .record_closed_timestamp(crate::closed_timestamps::ClosedTimestamp {
-                    residency: header.residency,
-                    incarnation: header.incarnation,
-                    sequence: header.sequence,
-                    hlc: header.hlc,
-                });
+        if self.injected_bug.has(InjectedBug::EntryAdvancesClosedTimestamp) {
+            self.freshness.record_closed_timestamp(crate::closed_timestamps::ClosedTimestamp {
+                residency: header.residency,
+                incarnation: header.incarnation,
+                sequence: header.sequence,
+                hlc: header.hlc,
+            });
         }
         Ok(())
     }
@@ -183,8 +175,7 @@ impl ReplicaCore {
         through: Position,
         effects: &mut Vec<ReplicaEffect>,
     ) -> Vec<LogEntry> {
-        self.log
-            .commit(through, ctx.now.monotonic, ctx.budget, effects)
+        self.log.commit(through, ctx.now.monotonic, ctx.budget, effects)
     }
 
     /// Promises that all later timestamps of this node exceed the returned one. That is `hlc`, or

@@ -61,14 +61,8 @@ impl Secondary {
             ReplicaMessageBody::Append(append) => {
                 self.receiver.on_append(core, ctx, append, effects)
             }
-            ReplicaMessageBody::RequestClosePromise {
-                session,
-                round,
-                echo,
-                ..
-            } => {
-                self.receiver
-                    .on_promise_request(core, ctx, session, round, echo, effects);
+            ReplicaMessageBody::RequestClosePromise { session, round, echo, .. } => {
+                self.receiver.on_promise_request(core, ctx, session, round, echo, effects);
                 Ok(())
             }
             ReplicaMessageBody::Ack(_)

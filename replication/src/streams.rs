@@ -53,15 +53,9 @@ impl StreamHead {
     /// The incarnations that the next incarnation lists as ended.
     #[must_use]
     pub fn all_incarnations(&self) -> Vec<EndedIncarnation> {
-        let incarnation = EndedIncarnation {
-            incarnation: self.incarnation,
-            last_sequence: self.sequence,
-        };
-        self.ended_incarnations
-            .iter()
-            .copied()
-            .chain([incarnation])
-            .collect()
+        let incarnation =
+            EndedIncarnation { incarnation: self.incarnation, last_sequence: self.sequence };
+        self.ended_incarnations.iter().copied().chain([incarnation]).collect()
     }
 
     /// Whether other regions may have entries that this region acknowledged and lost.
@@ -92,11 +86,7 @@ impl StreamHead {
         sequence: Sequence,
         extras: &[u8],
     ) -> Result<Self, DecodeError> {
-        Ok(Self {
-            incarnation,
-            sequence,
-            ..decode_extras(extras)?
-        })
+        Ok(Self { incarnation, sequence, ..decode_extras(extras)? })
     }
 }
 
@@ -129,11 +119,7 @@ fn decode_extras(extras: &[u8]) -> Result<StreamHead, DecodeError> {
             last_sequence: Sequence(reader.u64()?),
         });
     }
-    let flags = if reader.rest().is_empty() {
-        0
-    } else {
-        reader.u8()?
-    };
+    let flags = if reader.rest().is_empty() { 0 } else { reader.u8()? };
     if flags > RECOVERED_FLAG + DRAIN_STATE_FLAG {
         return Err(reader.malformed("it has unknown flags"));
     }
@@ -212,9 +198,7 @@ impl StreamHeadMap {
     #[must_use]
     pub fn drain_state(&self) -> DrainState {
         let drain_states = self.0.values().map(|head| head.drain_state);
-        drain_states
-            .max_by_key(|drain_state| drain_state.revision)
-            .unwrap_or_default()
+        drain_states.max_by_key(|drain_state| drain_state.revision).unwrap_or_default()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ResidencyId, &StreamHead)> {

@@ -34,10 +34,8 @@ pub fn check_coverage(applied: Option<&StreamHead>, position: StreamPosition) ->
     }
     // Sequences restart in each incarnation, so the last sequence that later incarnations retained
     // from the token's incarnation decides. No later incarnation builds on one that is not listed.
-    let ended = head
-        .ended_incarnations
-        .iter()
-        .find(|ended| ended.incarnation == position.incarnation);
+    let ended =
+        head.ended_incarnations.iter().find(|ended| ended.incarnation == position.incarnation);
     match ended {
         Some(ended) if ended.last_sequence >= position.sequence => TokenCoverage::Covered,
         Some(_) | None => TokenCoverage::Lost,
@@ -81,11 +79,7 @@ mod tests {
                 incarnation: Incarnation(incarnation),
                 sequence: Sequence(sequence),
             };
-            assert_eq!(
-                check_coverage(Some(&head()), position),
-                expected,
-                "{position:?}"
-            );
+            assert_eq!(check_coverage(Some(&head()), position), expected, "{position:?}");
             assert_eq!(check_coverage(None, position), TokenCoverage::NotYet);
         }
     }
@@ -97,16 +91,9 @@ mod tests {
         for end in 0..bytes.len() {
             assert!(decode_incarnations(&bytes[..end]).is_err());
         }
-        let drain_state = DrainState {
-            revision: Revision(9),
-            is_ended: true,
-        };
+        let drain_state = DrainState { revision: Revision(9), is_ended: true };
         for is_recovered in [false, true] {
-            let head = StreamHead {
-                is_recovered,
-                drain_state,
-                ..head()
-            };
+            let head = StreamHead { is_recovered, drain_state, ..head() };
             let bytes = head.encode_extras();
             let restored = |bytes| StreamHead::from_extras(head.incarnation, head.sequence, bytes);
             assert_eq!(restored(&bytes), Ok(head.clone()));

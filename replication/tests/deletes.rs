@@ -7,10 +7,7 @@
 //! the consistency check. The comparison must report no difference unless rows are lost.
 //! `DELETE_SEED=77 cargo test -p replication --test deletes` runs one seed.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the test reads the seed from the environment once"
-)]
+#![expect(clippy::disallowed_methods, reason = "the test reads the seed from the environment once")]
 
 #[path = "model/rng.rs"]
 mod rng;
@@ -78,16 +75,10 @@ fn collected_tombstones_do_not_change_reads() {
             lost_rows: _,
             repaired_rows: _,
         } = counts;
-        let minimum = [
-            collected_tombstones,
-            copies,
-            sweeping_copies,
-            swept_rows,
-            refused_copies,
-            fallbacks,
-        ]
-        .into_iter()
-        .min();
+        let minimum =
+            [collected_tombstones, copies, sweeping_copies, swept_rows, refused_copies, fallbacks]
+                .into_iter()
+                .min();
         assert!(minimum > Some(0), "an event never happened: {counts:?}");
     }
 }
@@ -108,10 +99,7 @@ fn rows_lost_in_one_region_are_detected_and_repaired() {
             Err(error) => panic!("seed {seed}: {error}"),
         }
     }
-    assert!(
-        counts.lost_rows > 0 && counts.repaired_rows > 0,
-        "{counts:?}"
-    );
+    assert!(counts.lost_rows > 0 && counts.repaired_rows > 0, "{counts:?}");
 }
 
 #[test]

@@ -67,10 +67,8 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    setting("LINK_SEED").map_or_else(
-        || 0..setting("LINK_SEEDS").unwrap_or(SEEDS),
-        |seed| seed..seed + 1,
-    )
+    setting("LINK_SEED")
+        .map_or_else(|| 0..setting("LINK_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1)
 }
 
 fn focus_of(seed: u64) -> RunFocus {
@@ -105,17 +103,11 @@ fn no_entry_is_skipped_staleness_is_sound_and_regions_converge() {
         acknowledged += outcome.acknowledged;
         staleness_claims += outcome.staleness_claims;
     }
-    println!(
-        "{:?} seeds, {acknowledged} writes, {staleness_claims} staleness claims",
-        seeds()
-    );
+    println!("{:?} seeds, {acknowledged} writes, {staleness_claims} staleness claims", seeds());
     println!("{states:#?}");
     if setting("LINK_SEED").is_none() {
         for name in REQUIRED_STATES {
-            assert!(
-                states.contains_key(name),
-                "no run reached this state: {name}"
-            );
+            assert!(states.contains_key(name), "no run reached this state: {name}");
         }
     }
 }
@@ -125,11 +117,7 @@ fn same_seed_gives_same_trace() {
     let simulate = |seed| run(seed, LinkSimulationBug::Nothing, focus_of(seed));
     for seed in 0..10 {
         let (first, second) = (simulate(seed), simulate(seed));
-        assert_eq!(
-            (first.trace, first.states),
-            (second.trace, second.states),
-            "seed {seed}"
-        );
+        assert_eq!((first.trace, first.states), (second.trace, second.states), "seed {seed}");
     }
 }
 

@@ -59,10 +59,8 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    setting("REPLICATION_SEED").map_or_else(
-        || 0..setting("REPLICATION_SEEDS").unwrap_or(SEEDS),
-        |seed| seed..seed + 1,
-    )
+    setting("REPLICATION_SEED")
+        .map_or_else(|| 0..setting("REPLICATION_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1)
 }
 
 /// The short form of the next test. So few seeds do not reach all rare states.
@@ -89,17 +87,11 @@ fn no_claim_is_wrong_and_all_replicas_recover() {
         acknowledged += outcome.acknowledged;
         trace = trace.rotate_left(7) ^ outcome.trace;
     }
-    println!(
-        "{:?} seeds, {acknowledged} writes acknowledged, trace {trace:016x}",
-        seeds()
-    );
+    println!("{:?} seeds, {acknowledged} writes acknowledged, trace {trace:016x}", seeds());
     println!("{states:#?}");
     if setting("REPLICATION_SEED").is_none() {
         for name in REQUIRED_STATES {
-            assert!(
-                states.contains_key(name),
-                "no run reached this state: {name}"
-            );
+            assert!(states.contains_key(name), "no run reached this state: {name}");
         }
     }
 }
@@ -107,10 +99,8 @@ fn no_claim_is_wrong_and_all_replicas_recover() {
 #[test]
 fn same_seed_gives_same_trace() {
     for seed in 0..20 {
-        let (first, second) = (
-            run(seed, ReplicaSimulationBug::Nothing),
-            run(seed, ReplicaSimulationBug::Nothing),
-        );
+        let (first, second) =
+            (run(seed, ReplicaSimulationBug::Nothing), run(seed, ReplicaSimulationBug::Nothing));
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert_eq!(first.states, second.states, "seed {seed}");
     }

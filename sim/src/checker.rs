@@ -90,10 +90,7 @@ pub enum InvalidHistoryError {
     RequestDiffers(RequestId),
     /// A token cannot be decoded for the cluster of the history.
     #[error("the token of call {} cannot be read: {source}", .call.0)]
-    Token {
-        call: CallId,
-        source: ConsistencyTokenError,
-    },
+    Token { call: CallId, source: ConsistencyTokenError },
 }
 
 /// Checks a complete history.

@@ -149,12 +149,7 @@ impl ConflictWorkload {
             clients.push(Box::pin(counting::run(Arc::clone(self), region)));
             for other in (0..REGIONS.len()).filter(|other| *other != region) {
                 for number in 0..probes {
-                    clients.push(Box::pin(probing::run(
-                        Arc::clone(self),
-                        region,
-                        other,
-                        number,
-                    )));
+                    clients.push(Box::pin(probing::run(Arc::clone(self), region, other, number)));
                 }
             }
         }
@@ -187,14 +182,11 @@ impl ConflictWorkload {
     fn next_request_id(&self, random: &mut Random) -> Vec<u8> {
         let offset = REQUEST_ID_OFFSET.as_micros() as u64;
         let millis = (self.wall_micros() - offset) / 1_000;
-        RequestId::from_parts(millis, random.next_u128())
-            .as_bytes()
-            .to_vec()
+        RequestId::from_parts(millis, random.next_u128()).as_bytes().to_vec()
     }
 
     fn count_acknowledged_rows(&self, row_count: usize) {
-        self.acknowledged_row_count
-            .fetch_add(row_count as u64, Ordering::Relaxed);
+        self.acknowledged_row_count.fetch_add(row_count as u64, Ordering::Relaxed);
     }
 
     /// Records that the gateway of a region acknowledged all rows of a write request that was sent
@@ -203,11 +195,7 @@ impl ConflictWorkload {
         let mut requests = self.acknowledged_requests.lock();
         // The time is read while the lock is held, so the entries are in chronological order.
         let answered_at = self.now();
-        requests.push(AcknowledgedRequest {
-            region,
-            sent_at,
-            answered_at,
-        });
+        requests.push(AcknowledgedRequest { region, sent_at, answered_at });
     }
 
     /// Reports a violation that a client saw.
@@ -233,9 +221,8 @@ impl ConflictWorkload {
     #[must_use]
     pub fn probe_outcomes(&self, from: HistoryTime, to: HistoryTime) -> Vec<ProbeOutcome> {
         let outcomes = self.probe_outcomes.lock();
-        let in_range = outcomes
-            .iter()
-            .filter(|outcome| outcome.read_at >= from && outcome.read_at < to);
+        let in_range =
+            outcomes.iter().filter(|outcome| outcome.read_at >= from && outcome.read_at < to);
         in_range.cloned().collect()
     }
 
@@ -274,9 +261,8 @@ impl ConflictWorkload {
             errors.extend(mismatches);
         }
         let (items, expected_counts) = (JobCounts::items(), self.total_counts());
-        let returned_rows = gateways
-            .read_with_retries(region, &["counts:n".into()], &items)
-            .await?;
+        let returned_rows =
+            gateways.read_with_retries(region, &["counts:n".into()], &items).await?;
         for ((item, values), expected) in items.iter().zip(returned_rows).zip(expected_counts) {
             if values[0] != Some(expected) {
                 errors.push(format!(

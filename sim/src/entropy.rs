@@ -155,10 +155,7 @@ mod libc_overrides {
             },
             (None, Ok(clock)) => {
                 let real = kernel_clock_gettime(clock);
-                Timespec {
-                    seconds: real.tv_sec,
-                    nanos: real.tv_nsec,
-                }
+                Timespec { seconds: real.tv_sec, nanos: real.tv_nsec }
             }
             (None, Err(_)) => return set_errno(Errno::INVAL),
         };
@@ -178,10 +175,8 @@ mod tests {
         time::{Instant, SystemTime, UNIX_EPOCH},
     };
 
-    const CLOCKS: ClockValues = ClockValues {
-        monotonic: Duration::from_secs(5),
-        wall: Duration::from_secs(1_790_000_000),
-    };
+    const CLOCKS: ClockValues =
+        ClockValues { monotonic: Duration::from_secs(5), wall: Duration::from_secs(1_790_000_000) };
 
     fn hash_set_order() -> Vec<u32> {
         (0..100).collect::<HashSet<u32>>().into_iter().collect()
@@ -202,10 +197,7 @@ mod tests {
     fn clocks_do_not_advance_until_they_are_set() {
         on_fresh_thread(1, CLOCKS, || {
             let started = Instant::now();
-            assert_eq!(
-                SystemTime::now().duration_since(UNIX_EPOCH).unwrap(),
-                CLOCKS.wall
-            );
+            assert_eq!(SystemTime::now().duration_since(UNIX_EPOCH).unwrap(), CLOCKS.wall);
             assert_eq!(started.elapsed(), Duration::ZERO);
             let step = Duration::from_millis(1_500);
             set_clocks(ClockValues {
@@ -225,19 +217,12 @@ mod tests {
         let (before, keys) = (SystemTime::now(), RandomState::new().hash_one("a key"));
         let unseeded = on_fresh_thread(1, CLOCKS, || {
             let unseeded_thread = std::thread::spawn(|| {
-                (
-                    is_thread_seeded(),
-                    SystemTime::now(),
-                    RandomState::new().hash_one("a key"),
-                )
+                (is_thread_seeded(), SystemTime::now(), RandomState::new().hash_one("a key"))
             });
             unseeded_thread.join().unwrap()
         });
         assert!(!unseeded.0 && !is_thread_seeded());
-        assert!(
-            unseeded.1 >= before,
-            "an unseeded thread reads the machine's clock"
-        );
+        assert!(unseeded.1 >= before, "an unseeded thread reads the machine's clock");
         let simulated = on_fresh_thread(1, CLOCKS, || RandomState::new().hash_one("a key"));
         assert_ne!(unseeded.2, simulated);
         assert_ne!(keys, simulated);
@@ -250,17 +235,10 @@ mod tests {
             fill_with_getrandom(&mut bytes);
             bytes
         };
-        let (first, second) = (
-            on_fresh_thread(3, CLOCKS, fill),
-            on_fresh_thread(3, CLOCKS, fill),
-        );
+        let (first, second) = (on_fresh_thread(3, CLOCKS, fill), on_fresh_thread(3, CLOCKS, fill));
         assert_eq!(first, second);
         assert!(first[32..].iter().any(|byte| *byte != 0));
-        assert_ne!(
-            fill(),
-            fill(),
-            "the kernel fills the buffer of an unseeded thread"
-        );
+        assert_ne!(fill(), fill(), "the kernel fills the buffer of an unseeded thread");
     }
 
     #[expect(unsafe_code, reason = "calls the replaced function as C code would")]

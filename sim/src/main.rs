@@ -196,11 +196,9 @@ impl LinkBugArgument {
 
 fn main() -> Result<()> {
     match Arguments::parse().command {
-        SimulationCommand::OneNode {
-            seed,
-            seconds,
-            output,
-        } => run_one_node(seed, seconds, output.as_deref()),
+        SimulationCommand::OneNode { seed, seconds, output } => {
+            run_one_node(seed, seconds, output.as_deref())
+        }
         SimulationCommand::Region(arguments) => run_region_seeds(&arguments),
         SimulationCommand::Regions(arguments) => run_multi_region_seeds(&arguments),
     }
@@ -217,17 +215,10 @@ fn run_one_node(seed: u64, seconds: u64, history_dir: Option<&Path>) -> Result<(
     writeln!(out, "{:?}", outcome.coverage)?;
     write!(out, "{}", outcome.report)?;
     if let Some(folder) = history_dir {
-        writeln!(
-            out,
-            "history {}",
-            outcome.write_history(folder, "one-node")?.display()
-        )?;
+        writeln!(out, "history {}", outcome.write_history(folder, "one-node")?.display())?;
     }
     if !outcome.report.is_clean() {
-        bail!(
-            "seed {seed} violates guarantees; its faults were\n{}",
-            outcome.schedule
-        );
+        bail!("seed {seed} violates guarantees; its faults were\n{}", outcome.schedule);
     }
     Ok(())
 }
@@ -278,22 +269,15 @@ fn find_injected_bug(bug: ReplicationBugArgument, arguments: &RegionArguments) -
             }
         }
     }
-    bail!(
-        "{bug:?} was not detected in {} seeds; run more of them with --seeds",
-        arguments.seeds
-    );
+    bail!("{bug:?} was not detected in {} seeds; run more of them with --seeds", arguments.seeds);
 }
 
 fn build_region_scenario(seed: u64, arguments: &RegionArguments) -> region::RegionScenario {
     let default_scenario = || region::RegionScenario::from_seed(seed);
-    let mut scenario = arguments
-        .scenario
-        .map_or_else(default_scenario, |scenario_name| {
-            region::RegionScenario::with_scenario(seed, scenario_name)
-        });
-    scenario.injected_bug = arguments
-        .inject_bug
-        .map(ReplicationBugArgument::injected_bug);
+    let mut scenario = arguments.scenario.map_or_else(default_scenario, |scenario_name| {
+        region::RegionScenario::with_scenario(seed, scenario_name)
+    });
+    scenario.injected_bug = arguments.inject_bug.map(ReplicationBugArgument::injected_bug);
     if let Some(durability) = arguments.durability {
         scenario.durability = durability.into();
     }
@@ -309,9 +293,7 @@ fn run_and_write_files(
 ) -> Result<Result<RegionOutcome, RunError>> {
     let scenario = build_region_scenario(seed, arguments);
     let (outcome, log_lines) = region::run_with_node_log(&scenario);
-    let is_clean = outcome
-        .as_ref()
-        .is_ok_and(|outcome| outcome.report.is_clean());
+    let is_clean = outcome.as_ref().is_ok_and(|outcome| outcome.report.is_clean());
     let failure_dir = arguments.output_failed.as_ref().filter(|_| !is_clean);
     if let Some(folder) = arguments.output.as_ref().or(failure_dir) {
         write_run_files(folder, seed, &log_lines, outcome.as_ref().ok())?;
@@ -331,18 +313,10 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
         counts.lookups,
         counts.bounded_values,
         counts.node_records,
-        if outcome.report.is_clean() {
-            "clean"
-        } else {
-            "failed"
-        },
+        if outcome.report.is_clean() { "clean" } else { "failed" },
     );
     if !outcome.report.is_clean() {
-        bail!(
-            "seed {seed} violates guarantees\n{}{}",
-            outcome.schedule,
-            outcome.report
-        );
+        bail!("seed {seed} violates guarantees\n{}{}", outcome.schedule, outcome.report);
     }
     Ok(outcome.coverage)
 }
@@ -352,20 +326,14 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
 fn run_multi_region_seeds(arguments: &RegionsArguments) -> Result<()> {
     if arguments.show {
         for seed in arguments.seed..arguments.seed + arguments.seeds {
-            println!(
-                "seed {seed}\n{}",
-                build_multi_region_scenario(seed, arguments).schedule()
-            );
+            println!("seed {seed}\n{}", build_multi_region_scenario(seed, arguments).schedule());
         }
         return Ok(());
     }
     for seed in arguments.seed..arguments.seed + arguments.seeds {
         let scenario = build_multi_region_scenario(seed, arguments);
         let (outcome, log_lines) = regions::run_with_node_log(&scenario);
-        let failure_dir = arguments
-            .output_failed
-            .as_ref()
-            .filter(|_| outcome.is_err());
+        let failure_dir = arguments.output_failed.as_ref().filter(|_| outcome.is_err());
         if let Some(folder) = arguments.output.as_ref().or(failure_dir) {
             write_node_log(folder, &format!("regions-{seed}"), &log_lines)?;
         }

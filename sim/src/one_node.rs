@@ -53,11 +53,7 @@ impl OneNodeScenario {
     /// The default scenario of a seed.
     #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
-        Self {
-            seed,
-            load_duration: Duration::from_secs(12),
-            disk_wrapper: None,
-        }
+        Self { seed, load_duration: Duration::from_secs(12), disk_wrapper: None }
     }
 }
 
@@ -75,27 +71,18 @@ fn simulate(scenario: &OneNodeScenario, trace: &RunTrace) -> Result<OneNodeOutco
     }
     let planned_faults = faults::generate(seed, scenario.load_duration, FINAL_CRASH_DELAY);
     let limit = scenario.load_duration + FINAL_CRASH_DELAY + READ_BACK_TIMEOUT;
-    let mut simulation = Simulation::new(
-        &simulation::SimulationConfig::from_seed(seed, limit),
-        trace.clone(),
-    );
+    let mut simulation =
+        Simulation::new(&simulation::SimulationConfig::from_seed(seed, limit), trace.clone());
     add_node(&mut simulation, seed, &machine);
     let shared_history = SharedHistory::default();
     for client in 0..CLIENTS {
         let load_client = run_load(seed, client, scenario.load_duration, shared_history.clone());
         simulation.add_client(&format!("client-{client}"), load_client);
     }
-    let last_restart_at = planned_faults
-        .schedule
-        .events()
-        .last()
-        .map_or(scenario.load_duration, |end| end.at);
-    let read_client = set_up_and_read_back(
-        seed,
-        machine.clone(),
-        last_restart_at,
-        shared_history.clone(),
-    );
+    let last_restart_at =
+        planned_faults.schedule.events().last().map_or(scenario.load_duration, |end| end.at);
+    let read_client =
+        set_up_and_read_back(seed, machine.clone(), last_restart_at, shared_history.clone());
     simulation.add_client("reader", read_client);
     simulation.add_client(
         "power",
@@ -118,9 +105,7 @@ fn simulate(scenario: &OneNodeScenario, trace: &RunTrace) -> Result<OneNodeOutco
             history.as_ref(),
         ));
     }
-    let history = shared_history
-        .history()
-        .expect("a run that finished has defined its views");
+    let history = shared_history.history().expect("a run that finished has defined its views");
     let coverage = OneNodeCoverage::from_history(
         &history,
         &planned_faults.schedule,
@@ -133,9 +118,7 @@ fn add_node(simulation: &mut Simulation, seed: u64, machine: &SimulatedMachine) 
     let clock = HostClock::default();
     let node_components = build_components(seed, NODE, &clock, Arc::new(machine.clone()));
     let machine = machine.clone();
-    simulation.add_host(NODE, move || {
-        run_single(machine.clone(), node_components.clone())
-    });
+    simulation.add_host(NODE, move || run_single(machine.clone(), node_components.clone()));
 }
 
 fn node_address() -> String {

@@ -46,14 +46,7 @@ impl<S> RunOutcome<S> {
             let at = Duration::from_micros(entry.at.0);
             trace.add_event_at(at, format_args!("{:?}", entry.event));
         }
-        Ok(Self {
-            seed,
-            hash: trace.hash(),
-            history,
-            report,
-            schedule,
-            coverage,
-        })
+        Ok(Self { seed, hash: trace.hash(), history, report, schedule, coverage })
     }
 
     /// Writes the history into `folder`, so that it can be checked again later. Returns the path.
@@ -86,17 +79,10 @@ pub enum RunError {
     #[error("seed {seed}: the nodes did not form a region in time")]
     NotFormed { seed: u64 },
     #[error("seed {seed}: the disk of {host} cannot be read: {reason}")]
-    Disk {
-        seed: u64,
-        host: String,
-        reason: String,
-    },
+    Disk { seed: u64, host: String, reason: String },
     /// The checker rejected the history as invalid.
     #[error("seed {seed}: {source}")]
-    History {
-        seed: u64,
-        source: checker::InvalidHistoryError,
-    },
+    History { seed: u64, source: checker::InvalidHistoryError },
 }
 
 /// Why a simulation stopped.
@@ -121,11 +107,7 @@ impl RunError {
         Self::SimulationFailed {
             seed,
             message: error.to_string(),
-            cause: if error.is_violation() {
-                StopCause::Node
-            } else {
-                StopCause::Other
-            },
+            cause: if error.is_violation() { StopCause::Node } else { StopCause::Other },
             schedule,
             report: Box::new(report.unwrap_or_default()),
         }
@@ -136,12 +118,7 @@ impl RunError {
     #[must_use]
     pub fn violation(&self) -> Option<String> {
         match self {
-            Self::SimulationFailed {
-                message,
-                cause,
-                report,
-                ..
-            } => report
+            Self::SimulationFailed { message, cause, report, .. } => report
                 .first_violation()
                 .or_else(|| (*cause == StopCause::Node).then(|| message.clone())),
             Self::NotFormed { .. } | Self::Disk { .. } | Self::History { .. } => None,

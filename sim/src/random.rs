@@ -21,10 +21,7 @@ impl Random {
     /// one purpose draws more numbers, the others still get the same ones.
     #[must_use]
     pub fn for_purpose(seed: u64, purpose: &str) -> Self {
-        Self::from_seed(xxhash_rust::xxh3::xxh3_64_with_seed(
-            purpose.as_bytes(),
-            seed,
-        ))
+        Self::from_seed(xxhash_rust::xxh3::xxh3_64_with_seed(purpose.as_bytes(), seed))
     }
 
     /// The seed with which [`Self::from_seed`] continues after the last number.

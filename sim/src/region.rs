@@ -215,9 +215,7 @@ const MAX_CLIENT_PAUSE_MICROS: u64 = 60_000;
 
 /// The names of all scripted scenarios. [`ScenarioName`] parses them.
 pub fn scripted_scenario_names() -> impl Iterator<Item = &'static str> {
-    scripted_scenarios::SCRIPTED_SCENARIOS
-        .iter()
-        .map(|scenario| scenario.name)
+    scripted_scenarios::SCRIPTED_SCENARIOS.iter().map(|scenario| scenario.name)
 }
 
 /// Runs a scenario.
@@ -230,9 +228,8 @@ pub fn run_with_node_log(
     scenario: &RegionScenario,
 ) -> (Result<RegionOutcome, RunError>, Vec<NodeLogLine>) {
     let node_log = NodeLog::default();
-    let outcome = run::run_seeded(scenario.seed, || {
-        node_log.record(|| simulate(scenario, &node_log))
-    });
+    let outcome =
+        run::run_seeded(scenario.seed, || node_log.record(|| simulate(scenario, &node_log)));
     (outcome, node_log.lines())
 }
 
@@ -262,13 +259,9 @@ fn simulate(scenario: &RegionScenario, node_log: &NodeLog) -> Result<RegionOutco
         Rc::clone(&isolated_primary_count),
     );
     let select_faults = |now, due: Vec<HostFault>| {
-        let due = due
-            .into_iter()
-            .filter(|fault| region.is_fault_allowed(*fault, now));
+        let due = due.into_iter().filter(|fault| region.is_fault_allowed(*fault, now));
         let triggered_faults = triggers.take_due_faults(now);
-        due.chain(triggered_faults)
-            .chain(scenario_driver.take_faults())
-            .collect()
+        due.chain(triggered_faults).chain(scenario_driver.take_faults()).collect()
     };
     let result =
         simulation.run_with_filter(&schedule, select_faults, |fault| region.apply_fault(fault));
@@ -281,19 +274,11 @@ fn simulate(scenario: &RegionScenario, node_log: &NodeLog) -> Result<RegionOutco
         // After a failed run a disk may be unreadable. The calls of clients are checked
         // nevertheless.
         let history = history.ok().or_else(|| region.shared_history.history());
-        return Err(RunError::from_simulation_error(
-            seed,
-            &error,
-            schedule,
-            history.as_ref(),
-        ));
+        return Err(RunError::from_simulation_error(seed, &error, schedule, history.as_ref()));
     }
     let mut counts = RareStateCounts::from_log(&lines);
     counts += &RareStateCounts::from_faults(&region.planned_faults);
-    counts.add(
-        coverage::PRIMARY_ISOLATED_WHILE_IN_SYNC_SET_GREW,
-        *isolated_primary_count.borrow(),
-    );
+    counts.add(coverage::PRIMARY_ISOLATED_WHILE_IN_SYNC_SET_GREW, *isolated_primary_count.borrow());
     counts += &region.rare_states.borrow();
     counts.add_derived_states();
     RegionOutcome::from_history(&trace, history?, schedule, counts)
@@ -394,13 +379,8 @@ impl SimulatedRegion {
     /// entries that a primary writes for their collection could hide the effect of the bug. Only
     /// the view `Notes` has a `max_late`, without which tombstones are never collected.
     fn schema(&self) -> WorkloadSchema {
-        let max_late = SCHEMA
-            .notes_max_late
-            .filter(|_| self.scenario.injected_bug.is_none());
-        WorkloadSchema {
-            notes_max_late: max_late,
-            ..SCHEMA
-        }
+        let max_late = SCHEMA.notes_max_late.filter(|_| self.scenario.injected_bug.is_none());
+        WorkloadSchema { notes_max_late: max_late, ..SCHEMA }
     }
 
     fn add_clients(
@@ -443,16 +423,12 @@ impl SimulatedRegion {
         };
         let operator = operator::operate(seed, self.machines[0].clone(), times, shared());
         simulation.add_client("operator", operator);
-        let power = inject_power_losses(
-            self.planned_faults.power_losses.clone(),
-            self.machines.clone(),
-        );
+        let power =
+            inject_power_losses(self.planned_faults.power_losses.clone(), self.machines.clone());
         simulation.add_client("power", power);
         if self.scenario.durability == Durability::Replicated {
-            let watch_status = self
-                .crash_guard
-                .clone()
-                .poll_status(self.fault_times.final_crashes_at);
+            let watch_status =
+                self.crash_guard.clone().poll_status(self.fault_times.final_crashes_at);
             simulation.add_client("crash-guard", watch_status);
         }
         if let Some(disk_loss) = self.planned_faults.lost_disk {
@@ -509,10 +485,9 @@ impl SimulatedRegion {
             | HostFault::LoseDisk(Host(host))
             | HostFault::LoseStore(Host(host)) => {
                 let files_with_lost_writes = self.machines[host].crash();
-                self.rare_states.borrow_mut().add(
-                    coverage::UNSYNCED_WRITES_LOST,
-                    usize::from(files_with_lost_writes > 0),
-                );
+                self.rare_states
+                    .borrow_mut()
+                    .add(coverage::UNSYNCED_WRITES_LOST, usize::from(files_with_lost_writes > 0));
             }
             HostFault::SetClock(Host(host), millis) => {
                 self.clocks[host].set_offset_micros(millis * 1_000);
@@ -537,19 +512,12 @@ impl SimulatedRegion {
         log_lines: &[NodeLogLine],
     ) -> Result<History, RunError> {
         let Some(mut history) = self.shared_history.history() else {
-            return Err(RunError::NotFormed {
-                seed: self.scenario.seed,
-            });
+            return Err(RunError::NotFormed { seed: self.scenario.seed });
         };
         let events = disks::read_disks(&self.machines);
-        let events =
-            events.map_err(
-                |disks::UnreadableDiskError { host, reason }| RunError::Disk {
-                    seed: self.scenario.seed,
-                    host,
-                    reason,
-                },
-            )?;
+        let events = events.map_err(|disks::UnreadableDiskError { host, reason }| {
+            RunError::Disk { seed: self.scenario.seed, host, reason }
+        })?;
         let closed_timestamps =
             closed_timestamp_log::parse_closed_timestamps(log_lines).map(HistoryEvent::Closed);
         for event in events.into_iter().chain(closed_timestamps) {

@@ -63,9 +63,7 @@ fn hosts_in_region(region: usize) -> impl Iterator<Item = Host> {
 
 fn region_of_host(host: Host) -> usize {
     let contains_host = |region: &usize| hosts_in_region(*region).any(|other| other == host);
-    (0..REGIONS.len())
-        .find(contains_host)
-        .expect("each host is in a region")
+    (0..REGIONS.len()).find(contains_host).expect("each host is in a region")
 }
 
 /// A simulation of several regions.
@@ -83,11 +81,7 @@ impl MultiRegionScenario {
     /// The default scenario of a seed.
     #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
-        Self {
-            seed,
-            fault_duration: Duration::from_secs(25),
-            injected_bug: None,
-        }
+        Self { seed, fault_duration: Duration::from_secs(25), injected_bug: None }
     }
 
     /// Generates the faults of this scenario without running it.
@@ -130,14 +124,10 @@ pub fn run(scenario: &MultiRegionScenario) -> Result<MultiRegionOutcome, MultiRe
 /// Runs a scenario and also returns the log lines of the nodes.
 pub fn run_with_node_log(
     scenario: &MultiRegionScenario,
-) -> (
-    Result<MultiRegionOutcome, MultiRegionError>,
-    Vec<NodeLogLine>,
-) {
+) -> (Result<MultiRegionOutcome, MultiRegionError>, Vec<NodeLogLine>) {
     let node_log = NodeLog::default();
-    let outcome = run::run_seeded(scenario.seed, || {
-        node_log.record(|| simulate(scenario, &node_log))
-    });
+    let outcome =
+        run::run_seeded(scenario.seed, || node_log.record(|| simulate(scenario, &node_log)));
     (outcome, node_log.lines())
 }
 
@@ -157,14 +147,7 @@ fn simulate(
     let clocks: Vec<HostClock> = (0..HOST_COUNT).map(|_| HostClock::default()).collect();
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
-    add_nodes(
-        scenario,
-        &mut simulation,
-        &machines,
-        &clocks,
-        &inspector,
-        &changelog,
-    );
+    add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
     let workload = add_clients(scenario, &mut simulation, &changelog);
     let schedule = scenario.schedule();
     let result = simulation.run(&schedule, |fault| match fault {
@@ -175,13 +158,8 @@ fn simulate(
     // Dropping the simulation makes the nodes release their disks.
     drop(simulation);
     let lines = node_log.lines();
-    let violations = workload
-        .take_violations()
-        .into_iter()
-        .chain(find_link_gap(&lines));
-    let violations = violations
-        .chain(residency::find_leaks(&inspector))
-        .collect();
+    let violations = workload.take_violations().into_iter().chain(find_link_gap(&lines));
+    let violations = violations.chain(residency::find_leaks(&inspector)).collect();
     if let Some(failure) =
         MultiRegionError::from_run(scenario.seed, result.err(), violations, schedule)
     {
@@ -189,10 +167,7 @@ fn simulate(
     }
     let coverage = MultiRegionCoverage::from_run(&workload, changelog.coverage(), &lines);
     coverage.add_to_trace(&workload, &trace);
-    Ok(MultiRegionOutcome {
-        hash: trace.hash(),
-        coverage,
-    })
+    Ok(MultiRegionOutcome { hash: trace.hash(), coverage })
 }
 
 /// Finds a link that reported a gap or needed a snapshot. The streams come from the logs of other
@@ -202,9 +177,7 @@ fn find_link_gap(lines: &[NodeLogLine]) -> Option<String> {
         let mut fields = line.fields.iter();
         fields.any(|(name, value)| *name == "after" && ["Gap", "Snapshot"].contains(&&value[..]))
     };
-    let mut state_changes = lines
-        .iter()
-        .filter(|line| line.message == LINK_STATE_MESSAGE);
+    let mut state_changes = lines.iter().filter(|line| line.message == LINK_STATE_MESSAGE);
     state_changes.find(needs_data).map(ToString::to_string)
 }
 
@@ -216,11 +189,8 @@ fn add_nodes(
     inspector: &TrafficInspector,
     changelog: &Changelog,
 ) {
-    let regions: Vec<(&str, u8)> = REGIONS
-        .iter()
-        .zip(REGION_SIZES)
-        .map(|(name, (_, copies))| (*name, copies))
-        .collect();
+    let regions: Vec<(&str, u8)> =
+        REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
     for (index, machine) in machines.iter().enumerate() {
         let host = node::node_name(index);
         let storage = Arc::new(machine.clone());
@@ -228,9 +198,8 @@ fn add_nodes(
         node_components.network = inspector.network(&host);
         node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
         node_components.topics = Arc::new(changelog.topics.clone());
-        node_components.injected_bug = scenario
-            .injected_bug
-            .map_or(BugInjection::NONE, BugInjection::with);
+        node_components.injected_bug =
+            scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);
         let (machine, regions) = (machine.clone(), regions.clone());
         let region = REGIONS[region_of_host(Host(index))];
         simulation.add_host(&host, move || {
@@ -273,10 +242,8 @@ fn add_clients(
     for (number, client) in clients.enumerate() {
         running_clients.set(running_clients.get() + 1);
         let (started, working) = (started.clone(), Rc::clone(&running_clients));
-        simulation.add_client(
-            &format!("client-{}", number + 1),
-            run_client(client, started, working),
-        );
+        simulation
+            .add_client(&format!("client-{}", number + 1), run_client(client, started, working));
     }
     let operator = MultiRegionOperator {
         load_end: scenario.fault_period().end + LOAD_AFTER_FAULTS,
@@ -328,9 +295,7 @@ impl MultiRegionError {
         schedule: FaultSchedule,
     ) -> Option<Self> {
         let is_violation = !violations.is_empty()
-            || simulation_error
-                .as_ref()
-                .is_some_and(SimulationError::is_violation);
+            || simulation_error.as_ref().is_some_and(SimulationError::is_violation);
         let simulation_message = simulation_error.map(|stopped| stopped.to_string());
         let messages: Vec<String> = violations.into_iter().chain(simulation_message).collect();
         (!messages.is_empty()).then(|| Self {

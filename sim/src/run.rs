@@ -41,10 +41,7 @@ pub fn run_seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
 /// The values of a run's clocks when `elapsed` has passed since its start.
 #[must_use]
 pub fn clocks_at(elapsed: Duration) -> ClockValues {
-    ClockValues {
-        monotonic: elapsed,
-        wall: EPOCH + elapsed,
-    }
+    ClockValues { monotonic: elapsed, wall: EPOCH + elapsed }
 }
 
 /// Runs `work` on a new thread that is seeded before it does anything else. A panic propagates to
@@ -83,11 +80,7 @@ fn align_task_ids() {
 
 async fn spawn_empty_task() -> u64 {
     let task = tokio::spawn(async {});
-    let id = task
-        .id()
-        .to_string()
-        .parse()
-        .expect("tokio prints a task's id as a number");
+    let id = task.id().to_string().parse().expect("tokio prints a task's id as a number");
     task.await.expect("an empty task ends");
     id
 }
@@ -99,19 +92,11 @@ mod tests {
     #[test]
     fn every_run_starts_at_the_same_task_list_and_time() {
         let first_task = || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .build()
-                .unwrap();
-            (
-                runtime.block_on(spawn_empty_task()) % TASK_LISTS,
-                std::time::Instant::now(),
-            )
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            (runtime.block_on(spawn_empty_task()) % TASK_LISTS, std::time::Instant::now())
         };
         let runs: Vec<_> = (0..5).map(|seed| run_seeded(seed, first_task)).collect();
-        assert!(
-            runs.iter().all(|run| run.0 == 0 && run.1 == runs[0].1),
-            "{runs:?}"
-        );
+        assert!(runs.iter().all(|run| run.0 == 0 && run.1 == runs[0].1), "{runs:?}");
     }
 
     #[test]

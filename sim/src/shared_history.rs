@@ -97,14 +97,8 @@ pub async fn define_views(address: &str, schema: &WorkloadSchema) -> Result<(), 
 /// Applies a definition file through the gateway at `address`. Retries until it succeeds.
 pub async fn apply_definitions(address: &str, definitions: String) -> Result<(), Error> {
     let mut registry = RegistryServiceClient::new(gateway_channel(address)?);
-    let file = v1::DefinitionFile {
-        name: "definitions.yaml".into(),
-        text: definitions,
-    };
-    let request = v1::ApplyRequest {
-        files: vec![file],
-        ..v1::ApplyRequest::default()
-    };
+    let file = v1::DefinitionFile { name: "definitions.yaml".into(), text: definitions };
+    let request = v1::ApplyRequest { files: vec![file], ..v1::ApplyRequest::default() };
     // The node may still be starting. The request is idempotent.
     while registry.apply(request.clone()).await.is_err() {
         sleep(Duration::from_millis(50)).await;
@@ -118,19 +112,11 @@ pub async fn execute_operation(
     operation: WorkloadOperation,
 ) -> Result<(), RecordEventError> {
     match operation {
-        WorkloadOperation::Write {
-            request_id_seed: id,
-            rows,
-        } => {
+        WorkloadOperation::Write { request_id_seed: id, rows } => {
             let _ = client.write(id, rows, wall_micros() / 1_000).await?;
         }
-        WorkloadOperation::Lookup {
-            requested_cells,
-            token,
-        } => {
-            let _ = client
-                .look_up(&requested_cells, token == TokenUse::Client)
-                .await?;
+        WorkloadOperation::Lookup { requested_cells, token } => {
+            let _ = client.look_up(&requested_cells, token == TokenUse::Client).await?;
         }
     }
     Ok(())

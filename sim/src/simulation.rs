@@ -61,16 +61,10 @@ pub fn check_determinism(
         return Ok(first.hash());
     }
     let (first, second) = (first.lines(), second.lines());
-    let first_difference = first
-        .iter()
-        .zip(&second)
-        .take_while(|(first, second)| first == second)
-        .count();
+    let first_difference =
+        first.iter().zip(&second).take_while(|(first, second)| first == second).count();
     let event_at = |lines: &[String]| {
-        lines
-            .get(first_difference)
-            .cloned()
-            .unwrap_or_else(|| "the end".to_owned())
+        lines.get(first_difference).cloned().unwrap_or_else(|| "the end".to_owned())
     };
     Err(TraceMismatchError {
         seed,

@@ -40,17 +40,11 @@ async fn serve(
     trace: RunTrace,
 ) {
     let any = SocketAddr::from(([0, 0, 0, 0], PORT));
-    let mut listener = network
-        .listen(any)
-        .await
-        .expect("the port of a new host is free");
+    let mut listener = network.listen(any).await.expect("the port of a new host is free");
     let bound_address = listener.address().expect("a listener knows its address");
     assert_eq!(bound_address, any);
     loop {
-        let (mut connection, _) = listener
-            .accept()
-            .await
-            .expect("a simulated listener accepts");
+        let (mut connection, _) = listener.accept().await.expect("a simulated listener accepts");
         let (counts, trace) = (counts.clone(), trace.clone());
         tokio::task::spawn_local(async move {
             let mut peer = [0; 1];
@@ -62,9 +56,7 @@ async fn serve(
                     *count += 1;
                     *count
                 };
-                trace.add_event(format_args!(
-                    "{name} received request {count} from {peer_name}"
-                ));
+                trace.add_event(format_args!("{name} received request {count} from {peer_name}"));
                 if connection.write_all(&count.to_le_bytes()).await.is_err() {
                     return;
                 }
@@ -124,12 +116,7 @@ async fn run_host(
         "{name} starts with id {:x} at {wall_micros}",
         node_components.entropy.id()
     ));
-    tokio::task::spawn_local(serve(
-        name,
-        node_components.network.clone(),
-        counts,
-        trace.clone(),
-    ));
+    tokio::task::spawn_local(serve(name, node_components.network.clone(), counts, trace.clone()));
     // The seed must determine the iteration order of hash maps too.
     let peers: HashMap<&str, u64> = HOSTS
         .into_iter()
@@ -171,9 +158,8 @@ fn simulate_cluster(seed: u64, trace: RunTrace) {
             let mut connection = SimNetwork.connect(&format!("{name}:{PORT}")).await?;
             connection.write_all(b"j").await?;
             let count = connection.read_u64_le().await?;
-            final_trace.add_event(format_args!(
-                "{name} returned {count} after all faults were healed"
-            ));
+            final_trace
+                .add_event(format_args!("{name} returned {count} after all faults were healed"));
         }
         Ok(())
     });
@@ -199,10 +185,7 @@ fn check_traces(seed_count: usize) {
     for seed in (0..).take(seed_count) {
         let hash = check_determinism(seed, simulate_cluster)
             .unwrap_or_else(|mismatch| panic!("{mismatch}"));
-        assert!(
-            hash.event_count > 300,
-            "the trace of seed {seed} is too short: {hash}"
-        );
+        assert!(hash.event_count > 300, "the trace of seed {seed} is too short: {hash}");
         hashes.insert(hash);
     }
     assert_eq!(hashes.len(), seed_count, "every seed has a different trace");
@@ -227,19 +210,8 @@ fn faults_affect_hosts_and_are_healed() {
         sim::run::run_seeded(seed, || simulate_cluster(seed, trace.clone()));
         events += &trace.lines().join("\n");
     }
-    for event in [
-        "crash",
-        "restart",
-        "partition",
-        "repair",
-        "pause",
-        "resume",
-        "lose-disk",
-    ] {
-        assert!(
-            events.contains(&format!(" {event} ")),
-            "no {event} in ten seeds"
-        );
+    for event in ["crash", "restart", "partition", "repair", "pause", "resume", "lose-disk"] {
+        assert!(events.contains(&format!(" {event} ")), "no {event} in ten seeds");
     }
     for effect in [
         " got no response ",
@@ -247,10 +219,7 @@ fn faults_affect_hosts_and_are_healed() {
         " lost the connection ",
         "after all faults were healed",
     ] {
-        assert!(
-            events.contains(effect),
-            "no event with \"{effect}\" in ten seeds"
-        );
+        assert!(events.contains(effect), "no event with \"{effect}\" in ten seeds");
     }
 }
 
@@ -264,8 +233,5 @@ fn first_difference_between_two_traces_is_reported() {
     };
     let mismatch = check_determinism(3, different_runs).unwrap_err();
     assert_eq!((mismatch.seed, mismatch.event), (3, 1));
-    assert_eq!(
-        (&mismatch.first[..], &mismatch.second[..]),
-        ("5 call 0", "5 call 1")
-    );
+    assert_eq!((&mismatch.first[..], &mismatch.second[..]), ("5 call 0", "5 call 1"));
 }

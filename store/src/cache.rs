@@ -104,18 +104,12 @@ impl RowCache {
         let stripe = |_| {
             let ring = Ring::new(stripe_bytes);
             Stripe {
-                read_once: (0..ring.bucket_count())
-                    .map(|_| AtomicU16::new(0))
-                    .collect(),
+                read_once: (0..ring.bucket_count()).map(|_| AtomicU16::new(0)).collect(),
                 ring: RwLock::new(ring),
                 has_free_space: AtomicBool::new(true),
             }
         };
-        Self {
-            stripes: (0..if bytes == 0 { 0 } else { STRIPES })
-                .map(stripe)
-                .collect(),
-        }
+        Self { stripes: (0..if bytes == 0 { 0 } else { STRIPES }).map(stripe).collect() }
     }
 
     fn stripe(&self, id: RecordId) -> Option<&Stripe> {

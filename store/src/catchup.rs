@@ -40,12 +40,7 @@ impl Store {
         if from > state.commit.position {
             return Ok(LogReadOutcome::End);
         }
-        for tracked in self
-            .segments
-            .all()
-            .iter()
-            .filter(|tracked| !tracked.is_base)
-        {
+        for tracked in self.segments.all().iter().filter(|tracked| !tracked.is_base) {
             let precedes_reset = tracked.lifecycle.lock().last_group < state.reset_group;
             if precedes_reset {
                 continue;
@@ -73,15 +68,8 @@ fn committed_entries(
 ) -> io::Result<Vec<HintEntry>> {
     let (hint, mut entries) = {
         let lifecycle = tracked.lifecycle.lock();
-        let of_shard = lifecycle
-            .unwritten_hint
-            .entries
-            .iter()
-            .filter(|entry| entry.shard == shard);
-        (
-            lifecycle.hint.clone(),
-            of_shard.copied().collect::<Vec<_>>(),
-        )
+        let of_shard = lifecycle.unwritten_hint.entries.iter().filter(|entry| entry.shard == shard);
+        (lifecycle.hint.clone(), of_shard.copied().collect::<Vec<_>>())
     };
     if let Some(hint) = hint
         && let Some(section) = hint.section(shard)
@@ -109,10 +97,7 @@ fn read_consecutive(
             break;
         }
         let mut bytes = vec![0; length];
-        tracked
-            .segment
-            .file()?
-            .read_at(entry.offset.into(), &mut bytes)?;
+        tracked.segment.file()?.read_at(entry.offset.into(), &mut bytes)?;
         let is_valid = EntryView::parse(&bytes).is_ok_and(|view| {
             view.verify().is_ok()
                 && view.header().position == entry.position

@@ -48,9 +48,7 @@ impl LogGroupPrefix {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(bytes, "log group prefix");
         let (commits, hashes) = (reader.u32()?, reader.u32()?);
-        let commits = (0..commits)
-            .map(|_| decode_commit(&mut reader))
-            .collect::<Result<_, _>>()?;
+        let commits = (0..commits).map(|_| decode_commit(&mut reader)).collect::<Result<_, _>>()?;
         let hashes = decode_hashes(hashes, &mut reader)?;
         reader.finish()?;
         Ok(Self { commits, hashes })
@@ -107,10 +105,7 @@ mod tests {
         };
         let bytes = log.encode();
         assert_eq!(LogGroupPrefix::decode(&bytes).unwrap(), log);
-        let base = BaseGroupPrefix {
-            shard: ShardId(9),
-            hashes: vec![1, 2],
-        };
+        let base = BaseGroupPrefix { shard: ShardId(9), hashes: vec![1, 2] };
         assert_eq!(BaseGroupPrefix::decode(&base.encode()).unwrap(), base);
         for length in 0..bytes.len() {
             assert!(LogGroupPrefix::decode(&bytes[..length]).is_err());

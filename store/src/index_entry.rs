@@ -122,10 +122,7 @@ mod tests {
         assert_eq!(location.offset(), MAX_FILE_BYTES - 16);
         assert_eq!(location.length(), 61 * 16);
         assert!(location.is_full() && !location.is_tombstone());
-        assert_eq!(
-            location.with_slot(SegmentSlot(7)).offset(),
-            MAX_FILE_BYTES - 16
-        );
+        assert_eq!(location.with_slot(SegmentSlot(7)).offset(), MAX_FILE_BYTES - 16);
     }
 
     #[test]

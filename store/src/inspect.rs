@@ -208,9 +208,7 @@ fn inspect_segment(
             )),
         }
     }
-    let end_of_groups = fragments
-        .last()
-        .map_or(FILE_HEADER_BYTES, SegmentFragment::end);
+    let end_of_groups = fragments.last().map_or(FILE_HEADER_BYTES, SegmentFragment::end);
     // The files of a store are new when they become segments, so the store writes nothing after the
     // last group. If the next segment records that the log ends before these bytes, they may come
     // from a write that a crash interrupted.
@@ -218,11 +216,7 @@ fn inspect_segment(
         && let Some(last) = last_nonzero_byte(file.as_ref(), end_of_groups)?
     {
         let reason = "there are bytes after the last complete group: they are damaged, or a crash interrupted the write";
-        visit(FileElement::invalid(
-            end_of_groups,
-            last + 1 - end_of_groups,
-            reason,
-        ));
+        visit(FileElement::invalid(end_of_groups, last + 1 - end_of_groups, reason));
     }
     Ok(())
 }
@@ -250,11 +244,9 @@ fn open_segment(
         None if last_nonzero_byte(file.as_ref(), 0)?.is_none() => {
             FileElement::valid(0, size, FileElementKind::Spare)
         }
-        None => FileElement::invalid(
-            0,
-            size,
-            "this is not a file of a store, or all of it is damaged",
-        ),
+        None => {
+            FileElement::invalid(0, size, "this is not a file of a store, or all of it is damaged")
+        }
     });
     Ok(reader)
 }
@@ -293,12 +285,7 @@ fn inspect_log_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
             }
             Err(_) => FileElementKind::Unknown,
         };
-        visit(FileElement {
-            offset,
-            bytes,
-            element_kind,
-            error,
-        });
+        visit(FileElement { offset, bytes, element_kind, error });
     }
 }
 
@@ -317,15 +304,9 @@ fn inspect_base_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
         let offset = group.payload_offset() + range.start as u64;
         let bytes = range.len() as u64;
         let record = RecordView::parse(&payload[range]);
-        let element_kind = record.map_or(FileElementKind::Unknown, |record| {
-            FileElementKind::Row(shard, record)
-        });
-        visit(FileElement {
-            offset,
-            bytes,
-            element_kind,
-            error,
-        });
+        let element_kind =
+            record.map_or(FileElementKind::Unknown, |record| FileElementKind::Row(shard, record));
+        visit(FileElement { offset, bytes, element_kind, error });
     }
 }
 
@@ -385,12 +366,7 @@ fn last_nonzero_byte(file: &dyn DiskFile, from: u64) -> io::Result<Option<u64>> 
 
 impl<'a> FileElement<'a> {
     fn valid(offset: u64, bytes: u64, element_kind: FileElementKind<'a>) -> Self {
-        Self {
-            offset,
-            bytes,
-            element_kind,
-            error: None,
-        }
+        Self { offset, bytes, element_kind, error: None }
     }
 
     fn invalid(offset: u64, bytes: u64, reason: impl fmt::Display) -> Self {
@@ -417,11 +393,9 @@ fn inspect_attachment(file: &Arc<dyn DiskFile>, visit: ElementVisitor<'_>) -> io
             size,
             FileElementKind::SnapshotAttachment(content, crc32c::crc32c(&bytes)),
         ),
-        None => FileElement::invalid(
-            0,
-            size,
-            "the file has no valid header of a snapshot attachment",
-        ),
+        None => {
+            FileElement::invalid(0, size, "the file has no valid header of a snapshot attachment")
+        }
     });
     Ok(())
 }

@@ -60,10 +60,7 @@ impl Store {
         let incomplete = || SnapshotScanError::Incomplete(shard);
         let numbers: BTreeSet<ViewNumber> = {
             let table = self.views.read();
-            views
-                .iter()
-                .filter_map(|view| table.find_number(*view))
-                .collect()
+            views.iter().filter_map(|view| table.find_number(*view)).collect()
         };
         let indexed_shard = self.shard(shard).ok_or_else(incomplete)?;
         let rows = indexed_shard.rows.read();
@@ -157,14 +154,10 @@ impl ViewScan {
             let tracked = &self.pinned[&slot];
             let start = records.len();
             records.resize(start + location.length(), 0);
-            tracked
-                .segment
-                .file()?
-                .read_at(location.offset(), &mut records[start..])?;
+            tracked.segment.file()?.read_at(location.offset(), &mut records[start..])?;
             let record_bytes = &records[start..];
             let verified =
-                self.store
-                    .verify_record(self.shard, hash, tracked, location, record_bytes);
+                self.store.verify_record(self.shard, hash, tracked, location, record_bytes);
             let Some(record) = verified else {
                 return Err(SnapshotScanError::Damaged(self.shard));
             };

@@ -83,14 +83,12 @@ impl TrackedSegment {
     }
 
     pub(crate) fn add_row(&self, location: RecordLocation) {
-        self.live_bytes
-            .fetch_add(location.length() as u64, Ordering::Relaxed);
+        self.live_bytes.fetch_add(location.length() as u64, Ordering::Relaxed);
         self.live_rows.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn remove_row(&self, location: RecordLocation) {
-        self.live_bytes
-            .fetch_sub(location.length() as u64, Ordering::Relaxed);
+        self.live_bytes.fetch_sub(location.length() as u64, Ordering::Relaxed);
         self.live_rows.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -134,10 +132,7 @@ impl SegmentTable {
         create: impl FnOnce(SegmentSlot) -> TrackedSegment,
     ) -> Arc<TrackedSegment> {
         let mut slots = self.slots.write();
-        let free_index = slots
-            .iter()
-            .position(Option::is_none)
-            .unwrap_or(slots.len());
+        let free_index = slots.iter().position(Option::is_none).unwrap_or(slots.len());
         let slot =
             SegmentSlot(u32::try_from(free_index).expect("there are fewer segments than slots"));
         assert!(
@@ -149,8 +144,7 @@ impl SegmentTable {
             slots.push(None);
         }
         slots[free_index] = Some(Arc::clone(&tracked));
-        self.size_bytes
-            .fetch_add(tracked.segment.size_bytes(), Ordering::Relaxed);
+        self.size_bytes.fetch_add(tracked.segment.size_bytes(), Ordering::Relaxed);
         tracked
     }
 
@@ -168,8 +162,7 @@ impl SegmentTable {
     pub(crate) fn remove(&self, slot: SegmentSlot) -> Option<Arc<TrackedSegment>> {
         let _removal = self.removal.write();
         let removed = self.slots.write()[slot.0 as usize].take()?;
-        self.size_bytes
-            .fetch_sub(removed.segment.size_bytes(), Ordering::Relaxed);
+        self.size_bytes.fetch_sub(removed.segment.size_bytes(), Ordering::Relaxed);
         Some(removed)
     }
 

@@ -40,10 +40,7 @@ pub(crate) struct CommittedRow<'a> {
 
 impl Shard {
     pub(crate) fn new(id: ShardId, rows: ShardRows) -> Self {
-        Self {
-            id,
-            rows: RwLock::new(rows),
-        }
+        Self { id, rows: RwLock::new(rows) }
     }
 }
 
@@ -75,16 +72,12 @@ impl ShardRows {
                     old_location = Some(other.location);
                 }
             }
-            let old = self
-                .index
-                .upsert(entry, |other| Some(other.location) == old_location);
+            let old = self.index.upsert(entry, |other| Some(other.location) == old_location);
             segments.move_row(old.map(|old| old.location), Some(entry.location));
             return;
         }
         let view = entry.view_and_event_time.view();
-        let old = self
-            .index
-            .upsert(entry, |other| other.view_and_event_time.view() == view);
+        let old = self.index.upsert(entry, |other| other.view_and_event_time.view() == view);
         segments.move_row(old.map(|old| old.location), Some(entry.location));
     }
 }

@@ -107,11 +107,7 @@ impl ShardState {
     /// The state of a shard that is reset: it has no rows. The group that contains this state
     /// becomes its first group.
     pub(crate) fn reset(health: ShardHealth) -> Self {
-        Self {
-            health,
-            reset_group: CONTAINING_GROUP,
-            ..Self::default()
-        }
+        Self { health, reset_group: CONTAINING_GROUP, ..Self::default() }
     }
 
     /// Updates the state for a committed entry. `start_extras` contains the entry's extras if it is a
@@ -121,10 +117,7 @@ impl ShardState {
         if let Some(extras) = start_extras {
             self.stream_starts.insert(stream, extras);
         }
-        self.commit = LogPosition {
-            epoch: header.epoch,
-            position: header.position,
-        };
+        self.commit = LogPosition { epoch: header.epoch, position: header.position };
         self.largest_hlc = self.largest_hlc.max(header.hlc);
         if header.kind == EntryKind::Watermarks {
             self.apply_watermarks(header);
@@ -219,11 +212,8 @@ impl StateRecord {
 
 /// The entry that voids all earlier entries of `shard` after position `after`.
 pub(crate) fn truncate_entry(shard: ShardId, after: Position) -> Bytes {
-    EntryBuilder::with_extras(
-        internal_header(shard, EntryKind::Truncate),
-        &after.0.to_le_bytes(),
-    )
-    .finish()
+    EntryBuilder::with_extras(internal_header(shard, EntryKind::Truncate), &after.0.to_le_bytes())
+        .finish()
 }
 
 /// Reads the extras of a *Truncate* entry.
@@ -267,14 +257,8 @@ mod tests {
             transport_position: 88,
         };
         let state = ShardState {
-            last: LogPosition {
-                epoch: Epoch(3),
-                position: Position(12),
-            },
-            commit: LogPosition {
-                epoch: Epoch(2),
-                position: Position(10),
-            },
+            last: LogPosition { epoch: Epoch(3), position: Position(12) },
+            commit: LogPosition { epoch: Epoch(2), position: Position(10) },
             streams: BTreeMap::from([(StreamKey::new(RegionId(1), ResidencyId(2)), watermark)]),
             tombstone_watermark: Hlc(1),
             largest_hlc: Hlc(6),
@@ -293,10 +277,7 @@ mod tests {
             let entry = record.to_entry();
             let view = EntryView::parse(&entry).unwrap();
             view.verify().unwrap();
-            assert_eq!(
-                StateRecord::decode(view.header().shard, view.extras(), 1).unwrap(),
-                record
-            );
+            assert_eq!(StateRecord::decode(view.header().shard, view.extras(), 1).unwrap(), record);
         }
     }
 
@@ -316,10 +297,7 @@ mod tests {
         };
         state.apply_commit(&write(1), None);
         state.apply_commit(&header(EntryKind::Watermarks, 1, 5, 9), None);
-        assert_eq!(
-            (state.tombstone_watermark, state.complete_through()),
-            (Hlc(5), Hlc(9))
-        );
+        assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(5), Hlc(9)));
         state.apply_commit(&write(2), None);
         assert_eq!(
             state.complete_through(),
@@ -328,10 +306,7 @@ mod tests {
         );
         // A hint file does not store the transport position.
         state.apply_commit(&header(EntryKind::Watermarks, 1, 8, 0), None);
-        assert_eq!(
-            (state.tombstone_watermark, state.complete_through()),
-            (Hlc(8), Hlc(8))
-        );
+        assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(8), Hlc(8)));
         assert_eq!(state.largest_hlc, Hlc(20));
     }
 
@@ -344,9 +319,6 @@ mod tests {
         else {
             panic!("a shard's state");
         };
-        assert_eq!(
-            (state.reset_group, state.health),
-            (31, ShardHealth::Installing)
-        );
+        assert_eq!((state.reset_group, state.health), (31, ShardHealth::Installing));
     }
 }

@@ -101,10 +101,7 @@ impl Store {
     }
 
     pub(crate) fn shard(&self, id: ShardId) -> Option<Arc<Shard>> {
-        self.shards
-            .read()
-            .get(usize::from(id.0))
-            .and_then(Clone::clone)
+        self.shards.read().get(usize::from(id.0)).and_then(Clone::clone)
     }
 
     pub(crate) fn shard_or_new(&self, id: ShardId) -> Arc<Shard> {
@@ -122,12 +119,7 @@ impl Store {
     }
 
     pub(crate) fn all_shards(&self) -> Vec<Arc<Shard>> {
-        self.shards
-            .read()
-            .iter()
-            .flatten()
-            .map(Arc::clone)
-            .collect()
+        self.shards.read().iter().flatten().map(Arc::clone).collect()
     }
 
     /// The shard's committed state; `None` for a shard that was never written.
@@ -139,14 +131,13 @@ impl Store {
     /// The tombstone watermarks of the shard, as far as its log is applied.
     #[must_use]
     pub fn tombstone_watermarks(&self, shard: ShardId) -> TombstoneWatermarks {
-        self.shard(shard)
-            .map_or_else(TombstoneWatermarks::default, |shard| {
-                let rows = shard.rows.read();
-                TombstoneWatermarks {
-                    complete: rows.state.complete_through(),
-                    collected: rows.state.tombstone_watermark,
-                }
-            })
+        self.shard(shard).map_or_else(TombstoneWatermarks::default, |shard| {
+            let rows = shard.rows.read();
+            TombstoneWatermarks {
+                complete: rows.state.complete_through(),
+                collected: rows.state.tombstone_watermark,
+            }
+        })
     }
 
     /// The applied watermark of one replication stream in the shard.
@@ -176,37 +167,30 @@ impl Store {
             return SmallVec::new();
         };
         let rows = shard.rows.read();
-        rows.state
-            .streams
-            .iter()
-            .map(|(stream, watermark)| (*stream, *watermark))
-            .collect()
+        rows.state.streams.iter().map(|(stream, watermark)| (*stream, *watermark)).collect()
     }
 
     /// The position up to which the shard's rows are visible; 0 before the first entry.
     #[must_use]
     pub fn applied_position(&self, shard: ShardId) -> Position {
-        self.shard(shard)
-            .map_or(Position(0), |shard| shard.rows.read().applied_position())
+        self.shard(shard).map_or(Position(0), |shard| shard.rows.read().applied_position())
     }
 
     /// The last writes to the hash ranges of a shard.
     #[must_use]
     pub fn hash_range_writes(&self, shard: ShardId) -> HashRangeWrites {
-        self.shard(shard)
-            .map_or_else(HashRangeWrites::default, |shard| {
-                let rows = shard.rows.read();
-                let mut writes = rows.range_writes.clone();
-                writes.reset_group = rows.state.reset_group;
-                writes
-            })
+        self.shard(shard).map_or_else(HashRangeWrites::default, |shard| {
+            let rows = shard.rows.read();
+            let mut writes = rows.range_writes.clone();
+            writes.reset_group = rows.state.reset_group;
+            writes
+        })
     }
 
     /// The number of rows in the shard's index, tombstones included.
     #[must_use]
     pub fn row_count(&self, shard: ShardId) -> usize {
-        self.shard(shard)
-            .map_or(0, |shard| shard.rows.read().index.len())
+        self.shard(shard).map_or(0, |shard| shard.rows.read().index.len())
     }
 
     /// The rows and bytes of each view in these shards. Views that share a number in the index are
@@ -232,9 +216,7 @@ impl Store {
     /// replica.
     #[must_use]
     pub fn health(&self, shard: ShardId) -> ShardHealth {
-        self.shard(shard).map_or(ShardHealth::Complete, |shard| {
-            shard.rows.read().state.health
-        })
+        self.shard(shard).map_or(ShardHealth::Complete, |shard| shard.rows.read().state.health)
     }
 
     /// Sets the longest time after its event time at which a row of `view` may still arrive. It

@@ -17,20 +17,12 @@ pub(crate) struct TailCache {
 
 impl TailCache {
     pub(crate) fn new(limit_bytes: u64) -> Self {
-        Self {
-            limit_bytes,
-            bytes: 0,
-            shards: BTreeMap::new(),
-            order: VecDeque::new(),
-        }
+        Self { limit_bytes, bytes: 0, shards: BTreeMap::new(), order: VecDeque::new() }
     }
 
     pub(crate) fn push(&mut self, shard: ShardId, position: Position, entry: Bytes) {
         self.bytes += entry.len() as u64;
-        self.shards
-            .entry(shard)
-            .or_default()
-            .push_back((position, entry));
+        self.shards.entry(shard).or_default().push_back((position, entry));
         self.order.push_back((shard, position));
         while self.bytes > self.limit_bytes {
             let Some((shard, position)) = self.order.pop_front() else {
@@ -44,13 +36,8 @@ impl TailCache {
         let Some(entries) = self.shards.get_mut(&shard) else {
             return;
         };
-        if entries
-            .front()
-            .is_some_and(|(oldest, _)| *oldest == position)
-        {
-            self.bytes -= entries
-                .pop_front()
-                .map_or(0, |(_, entry)| entry.len() as u64);
+        if entries.front().is_some_and(|(oldest, _)| *oldest == position) {
+            self.bytes -= entries.pop_front().map_or(0, |(_, entry)| entry.len() as u64);
         }
     }
 
@@ -59,16 +46,10 @@ impl TailCache {
         let Some(entries) = self.shards.get_mut(&shard) else {
             return;
         };
-        while entries
-            .back()
-            .is_some_and(|(position, _)| *position > after)
-        {
-            self.bytes -= entries
-                .pop_back()
-                .map_or(0, |(_, entry)| entry.len() as u64);
+        while entries.back().is_some_and(|(position, _)| *position > after) {
+            self.bytes -= entries.pop_back().map_or(0, |(_, entry)| entry.len() as u64);
         }
-        self.order
-            .retain(|(entry_shard, position)| *entry_shard != shard || *position <= after);
+        self.order.retain(|(entry_shard, position)| *entry_shard != shard || *position <= after);
     }
 
     /// The entries from position `from` on: at most `max_bytes`, but at least one entry. `None` if
@@ -115,10 +96,7 @@ mod tests {
         }
         assert_eq!(tail.bytes(), 30);
         assert_eq!(tail.read(ShardId(1), Position(1), 100), None);
-        assert_eq!(
-            tail.read(ShardId(1), Position(3), 100),
-            Some(vec![entry(3), entry(4)])
-        );
+        assert_eq!(tail.read(ShardId(1), Position(3), 100), Some(vec![entry(3), entry(4)]));
         assert_eq!(tail.read(ShardId(1), Position(2), 5), Some(vec![entry(2)]));
         assert_eq!(tail.read(ShardId(1), Position(5), 5), None);
     }
@@ -131,15 +109,9 @@ mod tests {
         }
         tail.truncate(ShardId(1), Position(1));
         tail.push(ShardId(1), Position(2), entry(9));
-        assert_eq!(
-            tail.read(ShardId(1), Position(1), 100),
-            Some(vec![entry(1), entry(9)])
-        );
+        assert_eq!(tail.read(ShardId(1), Position(1), 100), Some(vec![entry(1), entry(9)]));
         tail.push(ShardId(2), Position(7), entry(7));
         tail.push(ShardId(2), Position(8), entry(8));
-        assert_eq!(
-            tail.read(ShardId(1), Position(2), 100),
-            Some(vec![entry(9)])
-        );
+        assert_eq!(tail.read(ShardId(1), Position(2), 100), Some(vec![entry(9)]));
     }
 }

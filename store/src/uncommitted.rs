@@ -54,14 +54,9 @@ impl UncommittedEntry {
         hashes: &[u64],
     ) -> Option<SmallVec<[UncommittedRow; 1]>> {
         let mut hashes = hashes.iter();
-        let indexed = entry
-            .records()
-            .filter(|(_, record)| record.kind().is_indexed());
+        let indexed = entry.records().filter(|(_, record)| record.kind().is_indexed());
         let rows = indexed.map(|(offset, _)| {
-            hashes.next().map(|hash| UncommittedRow {
-                hash: *hash,
-                offset: offset as u32,
-            })
+            hashes.next().map(|hash| UncommittedRow { hash: *hash, offset: offset as u32 })
         });
         let rows = rows.collect::<Option<SmallVec<_>>>()?;
         hashes.next().is_none().then_some(rows)
@@ -70,9 +65,7 @@ impl UncommittedEntry {
     /// The extras, if the entry starts or resumes a replication stream.
     pub(crate) fn start_extras(&self) -> Option<Bytes> {
         // Most entries contain rows, and parsing looks at each of them.
-        (self.header.kind != EntryKind::Rows)
-            .then(|| start_extras_of(&self.bytes))
-            .flatten()
+        (self.header.kind != EntryKind::Rows).then(|| start_extras_of(&self.bytes)).flatten()
     }
 
     pub(crate) fn to_hint_entry(&self) -> HintEntry {
@@ -118,16 +111,9 @@ impl UncommittedQueue {
         for row in &entry.rows {
             let hash = row.hash;
             let images =
-                self.images
-                    .entry(hash, |images| images.hash == hash, |images| images.hash);
-            let images = images.or_insert(RowImages {
-                hash,
-                locations: SmallVec::new(),
-            });
-            images
-                .into_mut()
-                .locations
-                .push((entry.header.position, row.offset));
+                self.images.entry(hash, |images| images.hash == hash, |images| images.hash);
+            let images = images.or_insert(RowImages { hash, locations: SmallVec::new() });
+            images.into_mut().locations.push((entry.header.position, row.offset));
         }
         self.entries.push_back(entry);
     }
@@ -173,9 +159,8 @@ impl UncommittedQueue {
             return;
         }
         for row in &entry.rows {
-            if let Ok(mut images) = self
-                .images
-                .find_entry(row.hash, |images| images.hash == row.hash)
+            if let Ok(mut images) =
+                self.images.find_entry(row.hash, |images| images.hash == row.hash)
             {
                 let locations = &mut images.get_mut().locations;
                 locations.retain(|(position, _)| *position != entry.header.position);
@@ -188,8 +173,7 @@ impl UncommittedQueue {
 
     pub(crate) fn get(&self, position: Position) -> Option<&UncommittedEntry> {
         let first = self.entries.front()?.header.position;
-        self.entries
-            .get(usize::try_from(position.0.checked_sub(first.0)?).ok()?)
+        self.entries.get(usize::try_from(position.0.checked_sub(first.0)?).ok()?)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &UncommittedEntry> {

@@ -58,11 +58,9 @@ impl ViewTable {
     /// The purge policy of `view`.
     pub(crate) fn purge_policy(&self, view: ViewId) -> PurgePolicy {
         match self.numbers.get(&view) {
-            Some(&ViewNumber::SHARED) => self
-                .shared_number_policies
-                .get(&view)
-                .copied()
-                .unwrap_or_default(),
+            Some(&ViewNumber::SHARED) => {
+                self.shared_number_policies.get(&view).copied().unwrap_or_default()
+            }
             Some(number) => self.policies[usize::from(number.0)],
             None => PurgePolicy::default(),
         }
@@ -100,22 +98,16 @@ impl ViewTable {
 
     /// The expiry watermarks that are set, by view.
     pub(crate) fn expiry_watermarks(&self) -> Vec<(ViewId, EventTime)> {
-        let watermarks = self
-            .numbers
-            .keys()
-            .map(|view| (*view, self.purge_policy(*view).expiry_watermark));
-        watermarks
-            .filter(|(_, watermark)| *watermark > EventTime::default())
-            .collect()
+        let watermarks =
+            self.numbers.keys().map(|view| (*view, self.purge_policy(*view).expiry_watermark));
+        watermarks.filter(|(_, watermark)| *watermark > EventTime::default()).collect()
     }
 
     /// The view of each number.
     pub(crate) fn views_by_number(&self) -> Vec<ViewId> {
         let mut views = vec![ViewId(0); self.policies.len()];
-        for (view, number) in self
-            .numbers
-            .iter()
-            .filter(|(_, number)| **number != ViewNumber::SHARED)
+        for (view, number) in
+            self.numbers.iter().filter(|(_, number)| **number != ViewNumber::SHARED)
         {
             views[usize::from(number.0)] = *view;
         }
@@ -140,18 +132,9 @@ mod tests {
             !views.raise_expiry_watermark(ViewId(2_048), EventTime::saturating(8)),
             "expiry watermarks never fall"
         );
-        assert_eq!(
-            views.purge_policy(ViewId(2_048)).expiry_watermark.micros(),
-            9
-        );
-        assert_eq!(
-            views.purge_policy(ViewId(2_049)).expiry_watermark.micros(),
-            0
-        );
+        assert_eq!(views.purge_policy(ViewId(2_048)).expiry_watermark.micros(), 9);
+        assert_eq!(views.purge_policy(ViewId(2_049)).expiry_watermark.micros(), 0);
         assert_eq!(views.purge_policy_of_number(ViewNumber::SHARED), None);
-        assert_eq!(
-            views.expiry_watermarks(),
-            [(ViewId(2_048), EventTime::saturating(9))]
-        );
+        assert_eq!(views.expiry_watermarks(), [(ViewId(2_048), EventTime::saturating(9))]);
     }
 }

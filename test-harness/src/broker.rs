@@ -82,10 +82,8 @@ impl KafkaBroker {
     /// Like [`Self::start`], for a broker that requires TLS and the password of user `atoll`.
     #[must_use]
     pub fn start_secured(region: &str, keys: PathBuf, password: &'static str) -> Option<Self> {
-        let options = BrokerOptions {
-            tls_and_password: Some((keys, password)),
-            ..BrokerOptions::default()
-        };
+        let options =
+            BrokerOptions { tls_and_password: Some((keys, password)), ..BrokerOptions::default() };
         Self::start_for_test(region, options)
     }
 
@@ -137,14 +135,10 @@ impl KafkaBroker {
     /// Creates a topic in the same way as a client that only asks for it: the broker creates it with
     /// its default settings and one partition.
     pub fn create_topic_by_lookup(&self, name: &str) {
-        let producer: BaseProducer = ClientConfig::new()
-            .set("bootstrap.servers", self.address())
-            .create()
-            .unwrap();
+        let producer: BaseProducer =
+            ClientConfig::new().set("bootstrap.servers", self.address()).create().unwrap();
         let partition_count = || {
-            let metadata = producer
-                .client()
-                .fetch_metadata(Some(name), Duration::from_secs(30));
+            let metadata = producer.client().fetch_metadata(Some(name), Duration::from_secs(30));
             metadata.unwrap().topics()[0].partitions().len()
         };
         while partition_count() == 0 {
@@ -156,8 +150,7 @@ impl KafkaBroker {
     /// Starts the broker at the same address and with the same data as before.
     pub fn restart(&self) -> Result<()> {
         let [port, client_port] = [self.port, self.client_port()].map(|port| port.to_string());
-        self.run(&["start", &self.region, &port, &client_port])
-            .map(drop)
+        self.run(&["start", &self.region, &port, &client_port]).map(drop)
     }
 
     /// Deletes the broker's data and starts it again.
@@ -192,11 +185,7 @@ impl KafkaBroker {
     fn signal(&self, signal: &str) -> Result<()> {
         let pid = self.process_id()?.to_string();
         let status = Command::new("kill").args([signal, &pid]).status()?;
-        ensure!(
-            status.success(),
-            "the broker of {} is not running",
-            self.region
-        );
+        ensure!(status.success(), "the broker of {} is not running", self.region);
         Ok(())
     }
 
@@ -204,12 +193,7 @@ impl KafkaBroker {
     fn run(&self, arguments: &[&str]) -> Result<String> {
         let output = self.output(arguments)?;
         let reason = String::from_utf8_lossy(&output.stderr);
-        ensure!(
-            output.status.success(),
-            "kafka.sh {}: {}",
-            arguments.join(" "),
-            reason.trim()
-        );
+        ensure!(output.status.success(), "kafka.sh {}: {}", arguments.join(" "), reason.trim());
         Ok(String::from_utf8(output.stdout)?)
     }
 
@@ -217,9 +201,7 @@ impl KafkaBroker {
         let mut command = Command::new(SCRIPT);
         if let Some(namespace) = &self.options.namespace {
             command = Command::new("nsenter");
-            command
-                .arg(format!("--net={}", namespace.display()))
-                .args(["--", SCRIPT]);
+            command.arg(format!("--net={}", namespace.display())).args(["--", SCRIPT]);
         }
         command
             .args(arguments)

@@ -88,9 +88,7 @@ fn exchange(address: SocketAddr, request: &str, timeout: Duration) -> Result<Htt
     stream.set_write_timeout(Some(timeout))?;
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
-    stream
-        .take(MAX_RESPONSE_BYTES)
-        .read_to_string(&mut response)?;
+    stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response)?;
     parse_response(&response)
 }
 
@@ -103,18 +101,14 @@ fn parse_response(response: &str) -> Result<HttpResponse> {
     let status = status.and_then(|status| status.parse().ok());
     let length = lines.find_map(|line| {
         let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("content-length")
-            .then(|| value.trim().parse::<usize>().ok())?
+        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
     });
     match (status, length) {
         // If a process is killed while it responds, the body is incomplete.
         (Some(_), Some(length)) if length != body.len() => {
             bail!("the response ended after {} of {length} bytes", body.len())
         }
-        (Some(status), Some(_)) => Ok(HttpResponse {
-            status,
-            body: body.to_owned(),
-        }),
+        (Some(status), Some(_)) => Ok(HttpResponse { status, body: body.to_owned() }),
         _ => bail!("no status or no content-length in the headers {head:?}"),
     }
 }

@@ -87,27 +87,19 @@ impl MultiRegionCluster {
     pub fn start_with_options(settings: &str, nodes: TestNodeOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let files = TestFiles { dir, nodes };
-        let ports: Vec<Vec<u16>> = REGIONS
-            .iter()
-            .map(|_| (0..NODES).map(|_| free_ports()).collect())
-            .collect();
-        let regions = REGIONS
-            .iter()
-            .zip(&ports)
-            .map(|(region, region_ports)| RegionProcesses {
-                name: (*region).to_owned(),
-                nodes: (0..NODES)
-                    .map(|node| {
-                        let seeds = seed_ports(region, &ports[0], region_ports);
-                        start_node(&files, region, node, region_ports[node], &seeds)
-                    })
-                    .collect(),
-                ports: region_ports.clone(),
-            });
-        let cluster = Self {
-            regions: regions.collect(),
-            files,
-        };
+        let ports: Vec<Vec<u16>> =
+            REGIONS.iter().map(|_| (0..NODES).map(|_| free_ports()).collect()).collect();
+        let regions = REGIONS.iter().zip(&ports).map(|(region, region_ports)| RegionProcesses {
+            name: (*region).to_owned(),
+            nodes: (0..NODES)
+                .map(|node| {
+                    let seeds = seed_ports(region, &ports[0], region_ports);
+                    start_node(&files, region, node, region_ports[node], &seeds)
+                })
+                .collect(),
+            ports: region_ports.clone(),
+        });
+        let cluster = Self { regions: regions.collect(), files };
         cluster.init_cluster(settings);
         for region in 0..REGIONS.len() {
             cluster.wait_until_fully_replicated(region);
@@ -121,9 +113,7 @@ impl MultiRegionCluster {
         let peer_address = format!("127.0.0.1:{}", self.regions[0].ports[0] + 2);
         wait_for("the cluster to be created", || {
             let mut command = atoll();
-            let init = command
-                .args(["init", "--at", &peer_address, "--config"])
-                .arg(&file);
+            let init = command.args(["init", "--at", &peer_address, "--config"]).arg(&file);
             init.output().unwrap().status.success().then_some(())
         });
     }
@@ -225,15 +215,10 @@ impl MultiRegionCluster {
     pub fn store_files(&self, region: usize, node: usize, extension: &str) -> Vec<PathBuf> {
         let name = format!("{}-{node}", REGIONS[region]);
         let files = fs::read_dir(self.files.dir.path().join(name).join("store"));
-        let files = files
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|file| file.path());
+        let files = files.into_iter().flatten().flatten().map(|file| file.path());
         files
             .filter(|file| {
-                file.extension()
-                    .is_some_and(|file_extension| file_extension == extension)
+                file.extension().is_some_and(|file_extension| file_extension == extension)
             })
             .collect()
     }
@@ -266,10 +251,7 @@ impl MultiRegionCluster {
             let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line?.parse().ok()
         };
-        self.regions[region].ports[..GATEWAY]
-            .iter()
-            .map(read_metric)
-            .collect()
+        self.regions[region].ports[..GATEWAY].iter().map(read_metric).collect()
     }
 
     /// Returns the text of `/metrics` of each node of a region that stores rows.
@@ -293,9 +275,7 @@ impl MultiRegionCluster {
             .output();
         // A failed command prints no records.
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
-        text.lines()
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Runs `atoll verify` through a region's gateway. Returns whether all replicas of all regions
@@ -316,12 +296,8 @@ impl MultiRegionCluster {
 
     /// Whether a file of a region's nodes contains a word.
     pub fn files_contain(&self, region: usize, word: &str) -> bool {
-        let mut folders = (0..NODES).map(|node| {
-            self.files
-                .dir
-                .path()
-                .join(format!("{}-{node}", REGIONS[region]))
-        });
+        let mut folders = (0..NODES)
+            .map(|node| self.files.dir.path().join(format!("{}-{node}", REGIONS[region])));
         folders.any(|folder| files_contain(folder, word))
     }
 
@@ -406,15 +382,12 @@ fn serve_command(
 ) -> Command {
     let (dir, store) = (files.dir.path(), files.nodes.store);
     let name = format!("{region}-{node}");
-    let seeds: Vec<String> = seeds
-        .iter()
-        .map(|port| format!("\"127.0.0.1:{}\"", port + 2))
-        .collect();
+    let seeds: Vec<String> =
+        seeds.iter().map(|port| format!("\"127.0.0.1:{}\"", port + 2)).collect();
     let listen = ["grpc", "http", "peer", "link", "gossip"];
     let listen = listen.iter().zip(port..);
-    let listen: Vec<String> = listen
-        .map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\""))
-        .collect();
+    let listen: Vec<String> =
+        listen.map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"")).collect();
     let roles = match node {
         GATEWAY => r#"["gateway", "voter"]"#,
         _ => r#"["node", "voter"]"#,

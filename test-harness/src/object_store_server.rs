@@ -92,9 +92,7 @@ impl ObjectStoreServer {
             let server = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
             fs::write(file("certificate.pem"), server.cert.pem()).unwrap();
             fs::write(file("key.pem"), server.signing_key.serialize_pem()).unwrap();
-            command
-                .env("VGW_CERT", file("certificate.pem"))
-                .env("VGW_KEY", file("key.pem"));
+            command.env("VGW_CERT", file("certificate.pem")).env("VGW_KEY", file("key.pem"));
         }
         let mut process = ChildProcess::spawn(&mut command);
         wait_for("the object store to listen", || {
@@ -104,12 +102,7 @@ impl ObjectStoreServer {
         if kind == ObjectStoreKind::Azure {
             create_container(port);
         }
-        Some(Self {
-            _process: process,
-            kind,
-            folder,
-            port,
-        })
+        Some(Self { _process: process, kind, folder, port })
     }
 
     /// Returns the URL of a folder or an object in the bucket.
@@ -176,10 +169,8 @@ fn create_container(port: u16) {
     let date = Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT");
     let headers = format!("x-ms-date:{date}\nx-ms-version:2023-11-03\n");
     // The empty lines are the values of twelve optional headers.
-    let signed_text = format!(
-        "PUT{}{headers}/{ACCOUNT}/{ACCOUNT}/{BUCKET}\nrestype:container",
-        "\n".repeat(12)
-    );
+    let signed_text =
+        format!("PUT{}{headers}/{ACCOUNT}/{ACCOUNT}/{BUCKET}\nrestype:container", "\n".repeat(12));
     let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
     let signature = BASE64.encode(hmac::sign(&key, signed_text.as_bytes()));
     let request = format!(

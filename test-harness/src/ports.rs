@@ -40,13 +40,9 @@ pub fn find_free_ports(count: u16) -> Result<u16> {
         let offset = (start + tried) % ports.len() as u32;
         (offset <= span).then(|| ports.start + offset as u16)
     });
-    candidates
-        .find(|first| (*first..first + count).all(is_free))
-        .with_context(|| {
-            format!(
-                "no {count} consecutive free ports in {ports:?}; stop the processes that use them"
-            )
-        })
+    candidates.find(|first| (*first..first + count).all(is_free)).with_context(|| {
+        format!("no {count} consecutive free ports in {ports:?}; stop the processes that use them")
+    })
 }
 
 /// Returns the first of the ports of a node.

@@ -10,17 +10,13 @@ use std::{
 
 /// Compiles the library `name` from C source code in `folder`, and returns its path.
 pub fn build_library(name: &str, source: &str, folder: &Path) -> Result<PathBuf> {
-    let (source_file, library) = (
-        folder.join(format!("{name}.c")),
-        folder.join(format!("{name}.so")),
-    );
+    let (source_file, library) =
+        (folder.join(format!("{name}.c")), folder.join(format!("{name}.so")));
     fs::write(&source_file, source)?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"]);
     compiler.arg(&library).arg(&source_file).arg("-ldl");
-    let output = compiler
-        .output()
-        .context("start cc; install a C compiler")?;
+    let output = compiler.output().context("start cc; install a C compiler")?;
     ensure!(
         output.status.success(),
         "{name}.c could not be compiled: {}",

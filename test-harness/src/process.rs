@@ -24,10 +24,7 @@ pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) 
         if let Some(value) = condition() {
             return value;
         }
-        assert!(
-            Instant::now() < end,
-            "waited {DEADLINE:?} for {description}"
-        );
+        assert!(Instant::now() < end, "waited {DEADLINE:?} for {description}");
         // A condition that runs a command would otherwise take a core from the servers.
         thread::sleep((2 * start.elapsed()).clamp(POLL, 10 * POLL));
     }
@@ -62,10 +59,7 @@ pub fn build_atoll(packages: &[&str]) -> Result<PathBuf> {
         }
     }
     let status = build.status().context("start cargo")?;
-    ensure!(
-        status.success(),
-        "the atoll binary could not be built; see the errors of cargo above"
-    );
+    ensure!(status.success(), "the atoll binary could not be built; see the errors of cargo above");
     Ok(profile.join("atoll"))
 }
 
@@ -169,15 +163,8 @@ impl CommandOutput {
     #[track_caller]
     pub fn expect_failure(&self, status: i32, words: &[&str]) {
         assert_eq!(self.status, Some(status), "{self:?}");
-        let line = self
-            .stderr
-            .lines()
-            .find(|line| words.iter().all(|word| line.contains(word)));
-        assert!(
-            line.is_some(),
-            "no line contains all of {words:?}:\n{}",
-            self.stderr
-        );
+        let line = self.stderr.lines().find(|line| words.iter().all(|word| line.contains(word)));
+        assert!(line.is_some(), "no line contains all of {words:?}:\n{}", self.stderr);
     }
 }
 
@@ -200,10 +187,7 @@ pub struct ChildProcess {
 
 impl ChildProcess {
     pub fn spawn(command: &mut Command) -> Self {
-        Self {
-            child: command.spawn().unwrap(),
-            is_reaped: false,
-        }
+        Self { child: command.spawn().unwrap(), is_reaped: false }
     }
 
     /// Starts `command` and appends its output to `log`.
@@ -223,10 +207,7 @@ impl ChildProcess {
             .stderr(open(err)?)
             .spawn()
             .with_context(|| format!("start {}", command.get_program().display()))?;
-        Ok(Self {
-            child,
-            is_reaped: false,
-        })
+        Ok(Self { child, is_reaped: false })
     }
 
     /// The process id.
@@ -237,10 +218,7 @@ impl ChildProcess {
 
     /// The exit status, if the process has ended.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        let status = self
-            .child
-            .try_wait()
-            .expect("only this value waits for its process");
+        let status = self.child.try_wait().expect("only this value waits for its process");
         self.is_reaped = status.is_some();
         status
     }
@@ -323,10 +301,7 @@ mod tests {
 
     #[test]
     fn resources_of_a_child_are_reported() {
-        assert_eq!(
-            parse_memory("Name:\tx\nVmRSS:\t    12 kB\n", "VmRSS:"),
-            Some(12 << 10)
-        );
+        assert_eq!(parse_memory("Name:\tx\nVmRSS:\t    12 kB\n", "VmRSS:"), Some(12 << 10));
         let folder = tempfile::tempdir().unwrap();
         let usage = start_sleep(folder.path()).usage().unwrap();
         assert!(usage.resident_bytes > 0 && usage.open_files >= 3);

@@ -34,9 +34,7 @@ impl Scrape {
     /// Parses the text of `/metrics` of each node.
     pub fn new(pages: impl IntoIterator<Item = Option<String>>) -> Self {
         let nodes = pages.into_iter().map(|page| Some(parse(&page?)));
-        Self {
-            nodes: nodes.collect(),
-        }
+        Self { nodes: nodes.collect() }
     }
 
     /// Whether a node exports a series.
@@ -124,10 +122,7 @@ pub fn has_promtool() -> bool {
 }
 
 fn promtool_path() -> Option<String> {
-    let output = Command::new(format!("{FOLDER}/check.sh"))
-        .arg("path")
-        .output()
-        .unwrap();
+    let output = Command::new(format!("{FOLDER}/check.sh")).arg("path").output().unwrap();
     let path = String::from_utf8(output.stdout).unwrap().trim().to_owned();
     Path::new(&path).exists().then_some(path)
 }
@@ -135,9 +130,7 @@ fn promtool_path() -> Option<String> {
 /// The names of all alerts.
 pub fn alert_names() -> BTreeSet<String> {
     let rules = fs::read_to_string(format!("{FOLDER}/rules.yml")).unwrap();
-    let names = rules
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     names.map(str::to_owned).collect()
 }
 
@@ -154,12 +147,8 @@ pub fn firing_alerts(situations: &[Situation<'_>]) -> BTreeSet<String> {
         let name = series.split('{').next().unwrap();
         let base = name.strip_suffix("_bucket").unwrap_or(name);
         if rules.contains(base) {
-            writeln!(
-                test,
-                "      - {{ series: '{series}', values: '{}' }}",
-                values.join(" ")
-            )
-            .unwrap();
+            writeln!(test, "      - {{ series: '{series}', values: '{}' }}", values.join(" "))
+                .unwrap();
         }
     }
     let dir = tempfile::tempdir().unwrap();
@@ -175,9 +164,7 @@ pub fn firing_alerts(situations: &[Situation<'_>]) -> BTreeSet<String> {
         String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap();
     let (_, actual) = text.split_once("got:").unwrap_or_else(|| panic!("{text}"));
     let names = actual.split("alertname=\"").skip(1);
-    names
-        .map(|rest| rest.split('"').next().unwrap().to_owned())
-        .collect()
+    names.map(|rest| rest.split('"').next().unwrap().to_owned()).collect()
 }
 
 /// The values of each series at intervals of a minute.
@@ -185,12 +172,7 @@ fn values_by_series(situations: &[Situation<'_>]) -> BTreeMap<String, Vec<String
     let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut totals: BTreeMap<String, f64> = BTreeMap::new();
     let mut step = 0;
-    for Situation {
-        before,
-        after,
-        minutes,
-    } in situations
-    {
+    for Situation { before, after, minutes } in situations {
         for _ in 0..=*minutes {
             for (node, samples) in after.nodes.iter().enumerate() {
                 let mut push = |series: String, value: f64| {
@@ -199,10 +181,7 @@ fn values_by_series(situations: &[Situation<'_>]) -> BTreeMap<String, Vec<String
                     list.resize(step, "_".to_owned());
                     list.push(value.to_string());
                 };
-                push(
-                    add_labels("up", node),
-                    f64::from(u8::from(samples.is_some())),
-                );
+                push(add_labels("up", node), f64::from(u8::from(samples.is_some())));
                 let earlier = before.nodes[node].as_ref();
                 for (series, sample) in samples.iter().flatten() {
                     let name = add_labels(series, node);

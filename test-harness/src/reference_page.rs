@@ -37,9 +37,7 @@ pub fn format_table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
     }
     let mut text = format!("| {} |\n|{}\n", header.join(" | "), "---|".repeat(N));
     for row in rows {
-        let cells = row
-            .iter()
-            .map(|cell| cell.replace('|', "\\|").replace('\n', " "));
+        let cells = row.iter().map(|cell| cell.replace('|', "\\|").replace('\n', " "));
         text += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
     }
     text + "\n"

@@ -105,19 +105,13 @@ impl SingleNode {
     /// Runs a command against this node.
     pub fn atoll(&self, arguments: &[&str]) -> CommandOutput {
         let gateway = format!("127.0.0.1:{}", self.grpc_port());
-        atoll()
-            .args(arguments)
-            .args(["--gateway", &gateway])
-            .output()
-            .unwrap()
-            .into()
+        atoll().args(arguments).args(["--gateway", &gateway]).output().unwrap().into()
     }
 
     /// Applies definitions.
     pub fn apply(&self, definitions: &str) {
         let file = self.write_file("definitions.yaml", definitions);
-        self.atoll(&["apply", "--yes", file.to_str().unwrap()])
-            .expect_success();
+        self.atoll(&["apply", "--yes", file.to_str().unwrap()]).expect_success();
     }
 
     /// Sends a `POST` with JSON, and returns the status and body.
@@ -151,10 +145,8 @@ impl SingleNode {
     /// Writes rows and checks that none is rejected.
     #[track_caller]
     pub fn write(&self, view: &str, rows: Json) -> Json {
-        let response = self.post_ok(
-            "/v1/write",
-            &json!({ "project": "lab", "view": view, "rows": rows }),
-        );
+        let response =
+            self.post_ok("/v1/write", &json!({ "project": "lab", "view": view, "rows": rows }));
         assert_eq!(
             (&response["rejected"], &response["unknown"]),
             (&json!([]), &json!([])),
@@ -217,16 +209,9 @@ pub fn check_refusal(
     words: &[&str],
 ) {
     let error = &response["error"];
-    assert_eq!(
-        (status, error["reason"].as_str()),
-        (expected_status, Some(reason)),
-        "{response}"
-    );
+    assert_eq!((status, error["reason"].as_str()), (expected_status, Some(reason)), "{response}");
     let message = error["message"].as_str().unwrap();
-    assert!(
-        words.iter().all(|word| message.contains(word)),
-        "not all of {words:?} in {message:?}"
-    );
+    assert!(words.iter().all(|word| message.contains(word)), "not all of {words:?} in {message:?}");
 }
 
 /// Checks that a write rejected only this row, with this reason.
@@ -237,15 +222,8 @@ pub fn check_rejection(response: &Json, row: usize, reason: &str, field: &str) {
         .iter()
         .map(|row| (&row["row"], row["reason"].as_str(), row["field"].as_str()))
         .collect();
-    assert_eq!(
-        rejections,
-        [(&json!(row), Some(reason), Some(field))],
-        "{response}"
-    );
-    assert!(
-        !rejected[0]["message"].as_str().unwrap().is_empty(),
-        "{response}"
-    );
+    assert_eq!(rejections, [(&json!(row), Some(reason), Some(field))], "{response}");
+    assert!(!rejected[0]["message"].as_str().unwrap().is_empty(), "{response}");
 }
 
 fn data_dir(dir: &Path) -> PathBuf {
@@ -255,15 +233,7 @@ fn data_dir(dir: &Path) -> PathBuf {
 /// Returns a command that runs a single node with this data directory and first port.
 pub fn serve_command(data_dir: &Path, port: u16) -> Command {
     let mut command = atoll();
-    command
-        .args([
-            "serve",
-            "--single",
-            "--port",
-            &port.to_string(),
-            "--data-dir",
-        ])
-        .arg(data_dir);
+    command.args(["serve", "--single", "--port", &port.to_string(), "--data-dir"]).arg(data_dir);
     command
 }
 
@@ -272,9 +242,7 @@ fn start_node(dir: &Path, change: impl Fn(Command) -> Command) -> (ChildProcess,
     for _ in 0..START_ATTEMPTS {
         let port = free_ports();
         let mut command = change(serve_command(&data_dir(dir), port));
-        command
-            .stdout(Stdio::null())
-            .stderr(File::create(&log).unwrap());
+        command.stdout(Stdio::null()).stderr(File::create(&log).unwrap());
         let mut process = ChildProcess::spawn(&mut command);
         let became_ready = wait_for("the node to be ready", || {
             if http::get(port + 1, "/readyz").is_some_and(|(status, _)| status == 200) {

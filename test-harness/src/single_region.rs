@@ -86,12 +86,8 @@ impl SingleRegionCluster {
     /// Sets the wall clock of a node this number of seconds ahead.
     pub fn set_clock(&self, node: usize, ahead_seconds: i64) {
         // The node has mapped the file into memory, so it must be overwritten in place.
-        let file = File::options()
-            .write(true)
-            .open(clock_file(self.dir.path(), node));
-        file.unwrap()
-            .write_all_at(&ahead_seconds.to_ne_bytes(), 0)
-            .unwrap();
+        let file = File::options().write(true).open(clock_file(self.dir.path(), node));
+        file.unwrap().write_all_at(&ahead_seconds.to_ne_bytes(), 0).unwrap();
     }
 
     /// Starts only nodes 0 and 1. Node 0 is the only voter.
@@ -110,13 +106,7 @@ impl SingleRegionCluster {
     pub fn add_node(&mut self) {
         self.ports.push(free_ports());
         let (dir, node) = (self.dir.path(), self.nodes.len());
-        self.nodes.push(start_node(
-            dir,
-            node,
-            &self.ports,
-            self.durability,
-            NO_LIMIT,
-        ));
+        self.nodes.push(start_node(dir, node, &self.ports, self.durability, NO_LIMIT));
     }
 
     /// Starts a node that is only a gateway, after the three others. Returns its index.
@@ -141,12 +131,7 @@ impl SingleRegionCluster {
         let ports: Vec<u16> = (0..count).map(|_| free_ports()).collect();
         let nodes =
             (0..count).map(|node| start_node(dir.path(), node, &ports, durability, NO_LIMIT));
-        let cluster = Self {
-            nodes: nodes.collect(),
-            ports,
-            durability,
-            dir,
-        };
+        let cluster = Self { nodes: nodes.collect(), ports, durability, dir };
         cluster.init_cluster();
         cluster
     }
@@ -154,32 +139,27 @@ impl SingleRegionCluster {
     /// Waits until the cluster is fully replicated and every node is a voter with its share of the
     /// shards. A node that starts late receives them only after some seconds.
     pub fn wait_until_balanced(&self) {
-        wait_for(
-            "every node to vote and have its share of the shards",
-            || {
-                let status = self.run_command(0, &["status"]);
-                let nodes = status["nodes"].as_array()?;
-                let count = |node: &Json, name: &str| node[name].as_u64().unwrap();
-                let replicas = |node| count(node, "primaries") + count(node, "secondaries");
-                let most_replicas = nodes.iter().map(replicas).max()?;
-                let has_share = |node| {
-                    replicas(node) + 1 >= most_replicas
-                        && count(node, "primaries") > REFERENCE_SHARDS
-                        && count(node, "joining_replicas") == 0
-                        && node["is_voter"] == true
-                };
-                (nodes.len() == NODES && nodes.iter().all(has_share)).then_some(())
-            },
-        );
+        wait_for("every node to vote and have its share of the shards", || {
+            let status = self.run_command(0, &["status"]);
+            let nodes = status["nodes"].as_array()?;
+            let count = |node: &Json, name: &str| node[name].as_u64().unwrap();
+            let replicas = |node| count(node, "primaries") + count(node, "secondaries");
+            let most_replicas = nodes.iter().map(replicas).max()?;
+            let has_share = |node| {
+                replicas(node) + 1 >= most_replicas
+                    && count(node, "primaries") > REFERENCE_SHARDS
+                    && count(node, "joining_replicas") == 0
+                    && node["is_voter"] == true
+            };
+            (nodes.len() == NODES && nodes.iter().all(has_share)).then_some(())
+        });
         self.wait_until_fully_replicated();
     }
 
     /// Waits until every gateway is ready and reports two in-sync replicas of each shard.
     pub fn wait_until_fully_replicated(&self) {
         wait_for("two in-sync replicas of each shard", || {
-            (0..self.nodes.len())
-                .all(|node| self.is_fully_replicated(node))
-                .then_some(())
+            (0..self.nodes.len()).all(|node| self.is_fully_replicated(node)).then_some(())
         });
     }
 
@@ -214,11 +194,7 @@ impl SingleRegionCluster {
             let target = copy.path().join(format!("eu-{node}"));
             let _ = fs::remove_dir_all(&target);
             let mut command = std::process::Command::new("cp");
-            let status = command
-                .arg("-a")
-                .arg(self.data_dir(node))
-                .arg(target)
-                .status();
+            let status = command.arg("-a").arg(self.data_dir(node)).arg(target).status();
             status.unwrap().success().then_some(())
         });
         self.signal(node, Signal::CONT);
@@ -228,11 +204,7 @@ impl SingleRegionCluster {
     /// Replaces the data directory of a killed node by a snapshot.
     pub fn restore_volume(&self, node: usize, snapshot: &TempDir) {
         fs::remove_dir_all(self.data_dir(node)).unwrap();
-        fs::rename(
-            snapshot.path().join(format!("eu-{node}")),
-            self.data_dir(node),
-        )
-        .unwrap();
+        fs::rename(snapshot.path().join(format!("eu-{node}")), self.data_dir(node)).unwrap();
     }
 
     /// Starts a second process of a node from a snapshot, at other ports. Its log is `eu-N.log` in
@@ -249,10 +221,8 @@ impl SingleRegionCluster {
         fs::write(&cluster, CLUSTER).unwrap();
         let peer_address = format!("127.0.0.1:{}", self.ports[0] + 2);
         wait_for("the cluster to be created", || {
-            let command = atoll()
-                .args(["init", "--at", &peer_address, "--config"])
-                .arg(&cluster)
-                .output();
+            let command =
+                atoll().args(["init", "--at", &peer_address, "--config"]).arg(&cluster).output();
             command.unwrap().status.success().then_some(())
         });
         self.apply(DEFINITIONS);
@@ -264,10 +234,8 @@ impl SingleRegionCluster {
         fs::write(&file, definitions).unwrap();
         let gateway = self.grpc_address(0);
         wait_for("the definitions to be applied", || {
-            let command = atoll()
-                .args(["apply", "--yes", "--gateway", &gateway])
-                .arg(&file)
-                .output();
+            let command =
+                atoll().args(["apply", "--yes", "--gateway", &gateway]).arg(&file).output();
             command.unwrap().status.success().then_some(())
         });
     }
@@ -290,13 +258,7 @@ impl SingleRegionCluster {
     /// Returns the output of `atoll shards` through a gateway, one record for each shard.
     pub fn shards(&self, node: usize) -> Vec<Json> {
         let output = atoll()
-            .args([
-                "shards",
-                "--output",
-                "json",
-                "--gateway",
-                &self.grpc_address(node),
-            ])
+            .args(["shards", "--output", "json", "--gateway", &self.grpc_address(node)])
             .output()
             .unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -307,10 +269,8 @@ impl SingleRegionCluster {
     /// Returns the output of `atoll lag` through a gateway.
     pub fn lag(&self, node: usize) -> Json {
         let gateway = self.grpc_address(node);
-        let output = atoll()
-            .args(["lag", "--output", "json", "--gateway", &gateway])
-            .output()
-            .unwrap();
+        let output =
+            atoll().args(["lag", "--output", "json", "--gateway", &gateway]).output().unwrap();
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
@@ -353,9 +313,7 @@ impl SingleRegionCluster {
     }
 
     pub fn post(&self, node: usize, path: &str, body: &Json) -> Json {
-        let (status, response) = self
-            .try_post(node, path, body)
-            .expect("the gateway responds");
+        let (status, response) = self.try_post(node, path, body).expect("the gateway responds");
         assert_eq!(status, 200, "{response}");
         response
     }
@@ -387,11 +345,7 @@ impl SingleRegionCluster {
         let body = json!({ "project": "lab", "view": view, "rows": rows, "deadline": "30s" });
         let response = self.post(node, "/v1/write", &body);
         let nothing = (&json!([]), &json!([]));
-        assert_eq!(
-            (&response["rejected"], &response["unknown"]),
-            nothing,
-            "{response}"
-        );
+        assert_eq!((&response["rejected"], &response["unknown"]), nothing, "{response}");
         response["token"].clone()
     }
 
@@ -436,11 +390,7 @@ fn start_node(
         .map(|(listener, offset)| format!("{listener} = {}", address(node, offset)))
         .collect();
     let name = format!("eu-{node}");
-    let roles: &[&str] = if node < NODES {
-        &["node", "gateway", "voter"]
-    } else {
-        &["gateway"]
-    };
+    let roles: &[&str] = if node < NODES { &["node", "gateway", "voter"] } else { &["gateway"] };
     let settings = format!(
         "[cluster]\nname = \"lab\"\nseeds = [{}]\n[node]\nname = \"{name}\"\nregion = \"eu\"\nzone = \"{name}\"\n\
          roles = {roles:?}\ndata_dir = {:?}\n[store]\nsegment_bytes = \"8MiB\"\n\
@@ -464,9 +414,7 @@ fn start_node(
         .stderr(File::create(dir.join(format!("{name}.log"))).unwrap());
     let clock_library = dir.join(CLOCK_LIBRARY_NAME).with_extension("so");
     if clock_library.exists() {
-        command
-            .env("LD_PRELOAD", clock_library)
-            .env("CHAOS_CLOCK_OFFSET", clock_file(dir, node));
+        command.env("LD_PRELOAD", clock_library).env("CHAOS_CLOCK_OFFSET", clock_file(dir, node));
     }
     ChildProcess::spawn(&mut command)
 }
@@ -479,10 +427,7 @@ impl Drop for SingleRegionCluster {
                 .unwrap_or_default();
             // These nodes log every request as slow.
             let lines: Vec<&str> = log.lines().filter(|line| !line.contains("slow")).collect();
-            eprintln!(
-                "log of eu-{node}:\n{}",
-                lines[lines.len().saturating_sub(80)..].join("\n")
-            );
+            eprintln!("log of eu-{node}:\n{}", lines[lines.len().saturating_sub(80)..].join("\n"));
         }
     }
 }

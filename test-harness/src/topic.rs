@@ -50,11 +50,7 @@ impl UserTopic {
             .set("group.id", "tests")
             .set("enable.idempotence", "true")
             .set("auto.offset.reset", "earliest");
-        let topic = Self {
-            producer: config.create().unwrap(),
-            config,
-            name: name.to_owned(),
-        };
+        let topic = Self { producer: config.create().unwrap(), config, name: name.to_owned() };
         topic.create_in_broker(partitions);
         topic
     }
@@ -112,10 +108,8 @@ impl UserTopic {
         records: impl Iterator<Item = (i32, Option<String>, Vec<u8>)>,
     ) {
         let send = |(partition, key, value): (i32, Option<String>, Vec<u8>)| {
-            let record = FutureRecord::<str, [u8]> {
-                key: key.as_deref(),
-                ..FutureRecord::to(&self.name)
-            };
+            let record =
+                FutureRecord::<str, [u8]> { key: key.as_deref(), ..FutureRecord::to(&self.name) };
             let sent = producer.send_result(record.partition(partition).payload(&value));
             sent.map_err(|(error, _)| error).unwrap()
         };
@@ -133,15 +127,11 @@ impl UserTopic {
         lines: impl IntoIterator<Item = &'a Json>,
     ) -> OpenTransaction {
         let mut config = self.config.clone();
-        config
-            .set("transactional.id", &self.name)
-            .set("transaction.timeout.ms", "600000");
+        config.set("transactional.id", &self.name).set("transaction.timeout.ms", "600000");
         let producer: FutureProducer = config.create().unwrap();
         producer.init_transactions(TIMEOUT).unwrap();
         producer.begin_transaction().unwrap();
-        lines
-            .into_iter()
-            .for_each(|line| self.send_recorded_with(&producer, line));
+        lines.into_iter().for_each(|line| self.send_recorded_with(&producer, line));
         OpenTransaction(producer)
     }
 
@@ -150,10 +140,7 @@ impl UserTopic {
         let mut headers = OwnedHeaders::new();
         for (key, value) in line["headers"].as_object().unwrap() {
             let value = decode(value);
-            headers = headers.insert(Header {
-                key,
-                value: value.as_deref(),
-            });
+            headers = headers.insert(Header { key, value: value.as_deref() });
         }
         let (key, value) = (decode(&line["key"]), decode(&line["value"]));
         let record = FutureRecord {
@@ -171,13 +158,8 @@ impl UserTopic {
     /// Sends one record to the first partition, compressed with `codec`.
     pub fn send_bytes(&self, codec: &str, value: &[u8]) {
         let mut config = self.config.clone();
-        config
-            .set("compression.type", codec)
-            .set("message.max.bytes", "10000000");
-        self.deliver(
-            &config.create().unwrap(),
-            [(0, None, value.to_vec())].into_iter(),
-        );
+        config.set("compression.type", codec).set("message.max.bytes", "10000000");
+        self.deliver(&config.create().unwrap(), [(0, None, value.to_vec())].into_iter());
     }
 
     /// Reads the first `count` records that Atoll has rejected from source `source`.
@@ -190,9 +172,7 @@ impl UserTopic {
         let consumer: BaseConsumer = self.config.create().unwrap();
         let mut partitions = TopicPartitionList::new();
         let topic = format!("atoll.dead.{source}");
-        partitions
-            .add_partition_offset(&topic, 0, Offset::Beginning)
-            .unwrap();
+        partitions.add_partition_offset(&topic, 0, Offset::Beginning).unwrap();
         consumer.assign(&partitions).unwrap();
         std::iter::repeat_with(move || {
             wait_for("a dead letter", || {
@@ -225,16 +205,12 @@ impl UserTopic {
             consumer.committed_offsets(list.clone(), TIMEOUT).ok()
         });
         let offsets = committed.elements().into_iter();
-        offsets
-            .map(|partition| partition.offset().to_raw())
-            .collect()
+        offsets.map(|partition| partition.offset().to_raw()).collect()
     }
 }
 
 fn wait_for_deliveries(deliveries: Vec<DeliveryFuture>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     for delivery in deliveries {
         let result = runtime.block_on(delivery).unwrap();
         result.map_err(|(error, _)| error).unwrap();

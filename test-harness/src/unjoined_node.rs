@@ -22,12 +22,9 @@ impl UnjoinedNode {
     /// Starts a node of `region` and waits until it listens.
     pub fn start(region: &str) -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports());
-        let listen = ["grpc", "http", "peer", "link", "gossip"]
-            .iter()
-            .zip(port..);
-        let listen: String = listen
-            .map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"\n"))
-            .collect();
+        let listen = ["grpc", "http", "peer", "link", "gossip"].iter().zip(port..);
+        let listen: String =
+            listen.map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"\n")).collect();
         let settings = format!(
             "[node]\nname = \"one\"\nregion = \"{region}\"\nzone = \"a\"\nroles = [\"node\", \"gateway\", \"voter\"]\n\
              data_dir = {:?}\n[listen]\n{listen}",
@@ -40,11 +37,7 @@ impl UnjoinedNode {
         let command = command.args(["serve", "--config"]).arg(file);
         let process = ChildProcess::spawn(command.stdout(Stdio::null()).stderr(log));
         wait_for("the node to listen", || http::get(port + 1, "/healthz"));
-        Self {
-            _process: process,
-            _dir: dir,
-            port,
-        }
+        Self { _process: process, _dir: dir, port }
     }
 
     pub fn grpc_port(&self) -> u16 {

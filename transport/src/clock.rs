@@ -13,28 +13,19 @@ impl Clock for SystemClock {
     fn now(&self) -> ClockReading {
         let monotonic = to_duration(clock_gettime(ClockId::Boottime));
         let wall = to_duration(clock_gettime(ClockId::Realtime));
-        ClockReading::new(
-            monotonic,
-            u64::try_from(wall.as_micros()).unwrap_or(u64::MAX),
-        )
+        ClockReading::new(monotonic, u64::try_from(wall.as_micros()).unwrap_or(u64::MAX))
     }
 
     fn worker_busy_micros(&self) -> Option<u64> {
         let runtime = tokio::runtime::Handle::try_current().ok()?.metrics();
         let threads = runtime.num_workers();
-        let busy: Duration = (0..threads)
-            .map(|thread| runtime.worker_total_busy_duration(thread))
-            .sum();
-        u64::try_from(busy.as_micros())
-            .ok()?
-            .checked_div(threads as u64)
+        let busy: Duration =
+            (0..threads).map(|thread| runtime.worker_total_busy_duration(thread)).sum();
+        u64::try_from(busy.as_micros()).ok()?.checked_div(threads as u64)
     }
 }
 
 /// Converts a clock value to a duration. A negative value becomes zero.
 fn to_duration(time: Timespec) -> Duration {
-    Duration::new(
-        u64::try_from(time.tv_sec).unwrap_or(0),
-        u32::try_from(time.tv_nsec).unwrap_or(0),
-    )
+    Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

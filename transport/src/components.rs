@@ -98,10 +98,7 @@ pub fn raise_open_file_limit() -> u64 {
     if current >= target {
         return current;
     }
-    let raised = Rlimit {
-        current: Some(target),
-        maximum: limit.maximum,
-    };
+    let raised = Rlimit { current: Some(target), maximum: limit.maximum };
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => target,
         Err(error) => {

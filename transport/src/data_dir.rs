@@ -91,11 +91,7 @@ impl DataDir {
     pub fn open(path: &Path, new_id: NodeId) -> Result<Self, DataDirError> {
         let io = |operation, at: &Path| {
             let path = at.to_owned();
-            move |source| DataDirError::Io {
-                operation,
-                path,
-                source,
-            }
+            move |source| DataDirError::Io { operation, path, source }
         };
         fs::create_dir_all(path).map_err(io("create data directory", path))?;
         let lock_path = path.join("LOCK");
@@ -109,11 +105,7 @@ impl DataDir {
             .map_err(|_| DataDirError::InUse(path.to_owned()))?;
         check_format(path)?;
         let node = read_or_write(&path.join("node-id"), new_id)?;
-        Ok(Self {
-            path: path.to_owned(),
-            node,
-            _lock: lock,
-        })
+        Ok(Self { path: path.to_owned(), node, _lock: lock })
     }
 
     /// The id of the node that the directory belongs to.
@@ -142,11 +134,9 @@ impl DataDir {
     pub fn clear_legacy_store_id(&self) -> Result<(), DataDirError> {
         let path = self.join(LEGACY_STORE_ID_FILE);
         match fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io {
-                operation: "delete",
-                path,
-                source,
-            }),
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(DataDirError::Io { operation: "delete", path, source })
+            }
             // If the file reappears after a power loss, the next start deletes it again.
             Ok(()) | Err(_) => Ok(()),
         }
@@ -163,11 +153,7 @@ impl DataDir {
         match fs::read_to_string(&path) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(DataDirError::Io {
-                operation: "read",
-                path,
-                source,
-            }),
+            Err(source) => Err(DataDirError::Io { operation: "read", path, source }),
         }
     }
 
@@ -180,11 +166,7 @@ impl DataDir {
             .mode(0o700)
             .create(&folder)
             .and_then(|()| write_durably(&path, text, FileVisibility::Owner));
-        result.map_err(|source| DataDirError::Io {
-            operation: "write",
-            path,
-            source,
-        })
+        result.map_err(|source| DataDirError::Io { operation: "write", path, source })
     }
 
     /// Records that the node was removed, and then deletes its secrets. A repeated call completes
@@ -194,11 +176,9 @@ impl DataDir {
         let path = self.join(SECRETS);
         let deleted = fs::remove_dir_all(&path).and_then(|()| File::open(&self.path)?.sync_all());
         match deleted {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io {
-                operation: "delete",
-                path,
-                source,
-            }),
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(DataDirError::Io { operation: "delete", path, source })
+            }
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -224,52 +204,26 @@ impl DataDir {
 fn check_format(path: &Path) -> Result<(), DataDirError> {
     let file = path.join("format");
     let found = match fs::read_to_string(&file) {
-        Ok(text) => text
-            .trim()
-            .parse()
-            .map_err(|_| DataDirError::Damaged { path: file, text })?,
+        Ok(text) => text.trim().parse().map_err(|_| DataDirError::Damaged { path: file, text })?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return write_durably(&file, &FORMAT.to_string(), FileVisibility::All).map_err(
-                |source| DataDirError::Io {
-                    operation: "write",
-                    path: file,
-                    source,
-                },
-            );
+            return write_durably(&file, &FORMAT.to_string(), FileVisibility::All)
+                .map_err(|source| DataDirError::Io { operation: "write", path: file, source });
         }
         Err(source) => {
-            return Err(DataDirError::Io {
-                operation: "read",
-                path: file,
-                source,
-            });
+            return Err(DataDirError::Io { operation: "read", path: file, source });
         }
     };
-    if found > FORMAT {
-        Err(DataDirError::Newer {
-            path: path.to_owned(),
-            found,
-        })
-    } else {
-        Ok(())
-    }
+    if found > FORMAT { Err(DataDirError::Newer { path: path.to_owned(), found }) } else { Ok(()) }
 }
 
 fn read_id<T: FromStr>(file: &Path) -> Result<Option<T>, DataDirError> {
     match fs::read_to_string(file) {
         Ok(text) => match text.trim().parse() {
             Ok(id) => Ok(Some(id)),
-            Err(_) => Err(DataDirError::Damaged {
-                path: file.to_owned(),
-                text,
-            }),
+            Err(_) => Err(DataDirError::Damaged { path: file.to_owned(), text }),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(DataDirError::Io {
-            operation: "read",
-            path: file.to_owned(),
-            source,
-        }),
+        Err(source) => Err(DataDirError::Io { operation: "read", path: file.to_owned(), source }),
     }
 }
 
@@ -277,13 +231,8 @@ fn read_or_write<T: FromStr + ToString>(file: &Path, new_id: T) -> Result<T, Dat
     if let Some(id) = read_id(file)? {
         return Ok(id);
     }
-    write_durably(file, &new_id.to_string(), FileVisibility::All).map_err(|source| {
-        DataDirError::Io {
-            operation: "write",
-            path: file.to_owned(),
-            source,
-        }
-    })?;
+    write_durably(file, &new_id.to_string(), FileVisibility::All)
+        .map_err(|source| DataDirError::Io { operation: "write", path: file.to_owned(), source })?;
     Ok(new_id)
 }
 
@@ -305,17 +254,11 @@ pub(crate) fn write_durably(file: &Path, text: &str, readers: FileVisibility) ->
     };
     // A temporary file that a crash left behind may have wider permissions.
     let _ = fs::remove_file(&temporary);
-    let mut out = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&temporary)?;
+    let mut out = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
     out.write_all(text.as_bytes())?;
     out.sync_all()?;
     fs::rename(&temporary, file)?;
-    let folder = file
-        .parent()
-        .expect("files of a data directory have a folder");
+    let folder = file.parent().expect("files of a data directory have a folder");
     File::open(folder)?.sync_all()
 }
 
@@ -328,15 +271,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let first = DataDir::open(folder.path(), NodeId(7)).unwrap();
         let second = DataDir::open(folder.path(), NodeId(8)).unwrap_err();
-        assert!(
-            second.to_string().contains("in use by another process"),
-            "{second}"
-        );
+        assert!(second.to_string().contains("in use by another process"), "{second}");
         drop(first);
-        assert_eq!(
-            DataDir::open(folder.path(), NodeId(9)).unwrap().node(),
-            NodeId(7)
-        );
+        assert_eq!(DataDir::open(folder.path(), NodeId(9)).unwrap().node(), NodeId(7));
     }
 
     #[test]
@@ -347,10 +284,7 @@ mod tests {
         dir.set_cluster(ClusterId(1)).unwrap();
         dir.set_cluster(ClusterId(1)).unwrap();
         assert!(
-            dir.set_cluster(ClusterId(2))
-                .unwrap_err()
-                .to_string()
-                .contains("belongs to cluster")
+            dir.set_cluster(ClusterId(2)).unwrap_err().to_string().contains("belongs to cluster")
         );
         drop(dir);
         fs::write(folder.path().join("format"), "2").unwrap();
@@ -376,9 +310,6 @@ mod tests {
         fs::write(folder.path().join("node-id"), "zzz").unwrap();
         let error = DataDir::open(folder.path(), NodeId(7)).unwrap_err();
         assert!(error.to_string().contains("\"zzz\""), "{error}");
-        assert_eq!(
-            fs::read_to_string(folder.path().join("node-id")).unwrap(),
-            "zzz"
-        );
+        assert_eq!(fs::read_to_string(folder.path().join("node-id")).unwrap(), "zzz");
     }
 }

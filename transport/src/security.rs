@@ -53,9 +53,7 @@ pub const FIRST_TOKEN: &str = "first-admin-token";
 #[must_use]
 pub fn random_bits() -> [u8; 32] {
     let mut bits = [0; 32];
-    SystemRandom::new()
-        .fill(&mut bits)
-        .expect("a machine without randomness cannot run a node");
+    SystemRandom::new().fill(&mut bits).expect("a machine without randomness cannot run a node");
     bits
 }
 
@@ -76,18 +74,14 @@ fn node_name(cluster: ClusterId, node: NodeId) -> String {
 /// The node that a certificate from the authority identifies.
 pub(crate) fn certified_node(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let mut names = certificate
-        .valid_dns_names()
-        .filter(|name| is_atoll_name(name));
+    let mut names = certificate.valid_dns_names().filter(|name| is_atoll_name(name));
     names.find_map(|name| name.split_once('.')?.0.parse().ok())
 }
 
 /// Whether a name is reserved for the nodes of a cluster.
 fn is_atoll_name(name: &str) -> bool {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
-    let label = name
-        .strip_suffix(SUFFIX)
-        .and_then(|rest| rest.rsplit('.').next());
+    let label = name.strip_suffix(SUFFIX).and_then(|rest| rest.rsplit('.').next());
     // Other names may have the suffix too, such as that of a pod in a Kubernetes Service `atoll`.
     label.is_some_and(|label| {
         let cluster = label.parse::<ClusterId>();

@@ -148,10 +148,7 @@ impl DeadLetter {
             headers: vec![("atoll-truncated".to_owned(), Some("true".into()))],
             ..TopicRecord::default()
         };
-        Self {
-            record,
-            ..self.clone()
-        }
+        Self { record, ..self.clone() }
     }
 
     /// The headers that are added to those of the record.

@@ -17,9 +17,7 @@ pub fn cargo(root: &Path, arguments: &[&str]) -> Command {
 /// The arguments that select the whole workspace. They include TLS to Kafka brokers if the machine
 /// has OpenSSL; otherwise its test says that it is skipped.
 pub fn workspace_arguments() -> Vec<&'static str> {
-    let openssl = Command::new("pkg-config")
-        .args(["--exists", "openssl"])
-        .status();
+    let openssl = Command::new("pkg-config").args(["--exists", "openssl"]).status();
     let mut arguments = vec!["--locked", "--workspace"];
     if openssl.is_ok_and(|status| status.success()) {
         arguments.push("--features=kafka-tls");
@@ -47,9 +45,7 @@ pub enum CargoOutcome {
 
 /// Runs the command, and returns its output if it fails.
 pub fn run_capturing_output(command: &mut Command) -> Result<CargoOutcome> {
-    let output = command
-        .output()
-        .with_context(|| format!("start {}", describe(command)))?;
+    let output = command.output().with_context(|| format!("start {}", describe(command)))?;
     if output.status.success() {
         return Ok(CargoOutcome::Passed);
     }
@@ -70,22 +66,13 @@ pub fn run_inheriting_output(command: &mut Command) -> Result<()> {
 /// Formats again at the end, since clippy does not format the code that it rewrites.
 pub fn fix(root: &Path) -> Result<()> {
     run_inheriting_output(&mut cargo(root, &["fmt", "--all"]))?;
-    let clippy = [
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ];
+    let clippy =
+        ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
     run_inheriting_output(&mut cargo(root, &clippy))?;
     run_inheriting_output(&mut cargo(root, &["fmt", "--all"]))
 }
 
 fn describe(command: &Command) -> String {
-    let arguments: Vec<_> = command
-        .get_args()
-        .map(|argument| argument.to_string_lossy())
-        .collect();
+    let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy()).collect();
     format!("cargo {}", arguments.join(" "))
 }

@@ -47,31 +47,11 @@ const DEPS: &str = "deps";
 
 /// The steps before the tests.
 const STEPS: &[Step] = &[
-    Step {
-        name: "tidy",
-        run: run_tidy,
-        needs: StepInput::Files,
-    },
-    Step {
-        name: DEPS,
-        run: run_deps,
-        needs: StepInput::Files,
-    },
-    Step {
-        name: "fmt",
-        run: run_fmt,
-        needs: StepInput::Workspace,
-    },
-    Step {
-        name: "clippy",
-        run: run_clippy,
-        needs: StepInput::Workspace,
-    },
-    Step {
-        name: "docs",
-        run: run_docs,
-        needs: StepInput::Workspace,
-    },
+    Step { name: "tidy", run: run_tidy, needs: StepInput::Files },
+    Step { name: DEPS, run: run_deps, needs: StepInput::Files },
+    Step { name: "fmt", run: run_fmt, needs: StepInput::Workspace },
+    Step { name: "clippy", run: run_clippy, needs: StepInput::Workspace },
+    Step { name: "docs", run: run_docs, needs: StepInput::Workspace },
 ];
 
 /// Runs every step; returns true if all passed.
@@ -96,9 +76,7 @@ fn run_steps(steps: &[Step], root: &Path) -> Vec<StepReport> {
     for step in steps {
         let start = Instant::now();
         let result = if step.needs == StepInput::Workspace && !is_readable {
-            StepResult::NotRun {
-                because: "cargo cannot read the workspace, see deps",
-            }
+            StepResult::NotRun { because: "cargo cannot read the workspace, see deps" }
         } else {
             (step.run)(root).unwrap_or_else(|error| {
                 println!("{}: {error:#}", step.name);
@@ -108,11 +86,7 @@ fn run_steps(steps: &[Step], root: &Path) -> Vec<StepReport> {
                 StepResult::Failed
             })
         };
-        let step = StepReport {
-            name: step.name,
-            result,
-            elapsed: start.elapsed(),
-        };
+        let step = StepReport { name: step.name, result, elapsed: start.elapsed() };
         println!("{}", format_line(&step));
         reports.push(step);
     }
@@ -120,11 +94,7 @@ fn run_steps(steps: &[Step], root: &Path) -> Vec<StepReport> {
 }
 
 fn format_line(report: &StepReport) -> String {
-    let StepReport {
-        name,
-        result,
-        elapsed,
-    } = report;
+    let StepReport { name, result, elapsed } = report;
     let seconds = elapsed.as_secs_f64();
     match result {
         StepResult::Passed => format!("[check] {name:<6} ok      {seconds:>7.1} s"),
@@ -150,10 +120,7 @@ fn summary(reports: &[StepReport]) -> String {
     if failed.is_empty() {
         text.push_str(&format!("[check] passed in {seconds:.1} s\n"));
     } else {
-        text.push_str(&format!(
-            "[check] failed after {seconds:.1} s: {}\n",
-            failed.join(", ")
-        ));
+        text.push_str(&format!("[check] failed after {seconds:.1} s: {}\n", failed.join(", ")));
     }
     text
 }
@@ -210,11 +177,7 @@ fn report_findings(findings: &[Finding]) -> StepResult {
 }
 
 fn from_success(is_success: bool) -> StepResult {
-    if is_success {
-        StepResult::Passed
-    } else {
-        StepResult::Failed
-    }
+    if is_success { StepResult::Passed } else { StepResult::Failed }
 }
 
 #[cfg(test)]
@@ -238,30 +201,14 @@ mod tests {
     #[track_caller]
     fn check(deps: fn(&Path) -> Result<StepResult>, expected: [StepResult; 3], closing: &str) {
         let steps = [
-            Step {
-                name: "tidy",
-                run: fails,
-                needs: StepInput::Files,
-            },
-            Step {
-                name: DEPS,
-                run: deps,
-                needs: StepInput::Files,
-            },
-            Step {
-                name: "tests",
-                run: passes,
-                needs: StepInput::Workspace,
-            },
+            Step { name: "tidy", run: fails, needs: StepInput::Files },
+            Step { name: DEPS, run: deps, needs: StepInput::Files },
+            Step { name: "tests", run: passes, needs: StepInput::Workspace },
         ];
         let reports = run_steps(&steps, Path::new("."));
         let results: Vec<_> = reports.iter().map(|step| step.result.clone()).collect();
         assert_eq!(results, expected);
-        assert!(
-            summary(&reports).ends_with(closing),
-            "{}",
-            summary(&reports)
-        );
+        assert!(summary(&reports).ends_with(closing), "{}", summary(&reports));
     }
 
     #[test]
@@ -276,33 +223,17 @@ mod tests {
     #[test]
     fn steps_that_would_repeat_an_error_are_not_run() {
         let because = "cargo cannot read the workspace, see deps";
-        let expected = [
-            StepResult::Failed,
-            StepResult::Failed,
-            StepResult::NotRun { because },
-        ];
+        let expected = [StepResult::Failed, StepResult::Failed, StepResult::NotRun { because }];
         check(breaks, expected, ": tidy, deps, tests\n");
     }
 
     #[test]
     fn summary_passes_only_if_all_steps_passed() {
-        let report_with = |result| StepReport {
-            name: "fmt",
-            result,
-            elapsed: Duration::from_millis(1_540),
-        };
+        let report_with =
+            |result| StepReport { name: "fmt", result, elapsed: Duration::from_millis(1_540) };
         let text = summary(&[report_with(StepResult::Passed)]);
-        assert_eq!(
-            text,
-            "\n[check] fmt    ok          1.5 s\n[check] passed in 1.5 s\n"
-        );
-        let text = summary(&[
-            report_with(StepResult::Passed),
-            report_with(StepResult::Failed),
-        ]);
-        assert!(
-            text.ends_with("[check] failed after 3.1 s: fmt\n"),
-            "{text}"
-        );
+        assert_eq!(text, "\n[check] fmt    ok          1.5 s\n[check] passed in 1.5 s\n");
+        let text = summary(&[report_with(StepResult::Passed), report_with(StepResult::Failed)]);
+        assert!(text.ends_with("[check] failed after 3.1 s: fmt\n"), "{text}");
     }
 }

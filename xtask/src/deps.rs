@@ -33,24 +33,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["proto", "store"]),
     ("replication", &["proto"]),
     ("gateway", &["proto", "wire", "net", "raft"]),
-    (
-        "transport",
-        &["proto", "net", "store", "raft", "replication"],
-    ),
+    ("transport", &["proto", "net", "store", "raft", "replication"]),
     ("test-harness", &[]),
     (
         "data-plane",
-        &[
-            "proto",
-            "wire",
-            "net",
-            "ingest",
-            "store",
-            "raft",
-            "replication",
-            "gateway",
-            "transport",
-        ],
+        &["proto", "wire", "net", "ingest", "store", "raft", "replication", "gateway", "transport"],
     ),
     (
         "node",
@@ -106,17 +93,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chaos", &["proto", "wire", "sim", "test-harness"]),
     (
         "benches",
-        &[
-            "proto",
-            "wire",
-            "store",
-            "transport",
-            "client",
-            "node",
-            "cli",
-            "sim",
-            "test-harness",
-        ],
+        &["proto", "wire", "store", "transport", "client", "node", "cli", "sim", "test-harness"],
     ),
     ("xtask", &[]),
 ];
@@ -145,23 +122,14 @@ const RUNTIMES: &[&str] = &[
 
 /// Crates that must not be in the dependency graph, each with the reason and an alternative.
 const BANNED: &[(&str, &str)] = &[
-    (
-        "aws-lc-rs",
-        "ring is the one TLS provider: choose the feature for ring",
-    ),
+    ("aws-lc-rs", "ring is the one TLS provider: choose the feature for ring"),
     (
         "aws-lc-sys",
         "ring is the one TLS provider, and this one needs cmake: choose the feature for ring",
     ),
-    (
-        "native-tls",
-        "ring is the one TLS provider: choose the feature for rustls with ring",
-    ),
+    ("native-tls", "ring is the one TLS provider: choose the feature for rustls with ring"),
     ("protobuf-src", "the schema is compiled in Rust: use protox"),
-    (
-        "protoc-bin-vendored",
-        "the schema is compiled in Rust, no binary is downloaded: use protox",
-    ),
+    ("protoc-bin-vendored", "the schema is compiled in Rust, no binary is downloaded: use protox"),
 ];
 
 /// Crates that only one other crate may use: crate, user, reason.
@@ -199,31 +167,16 @@ const LICENCE_EXCEPTIONS: &[(&str, &str, &str)] = &[];
 const DUPLICATE_VERSIONS: &[(&str, &str)] = &[
     ("base64", "tonic is on 0.22"),
     ("crypto-common", "follows digest"),
-    (
-        "digest",
-        "crc-fast, which object_store uses, is on 0.10, its md-5 on 0.11",
-    ),
-    (
-        "foldhash",
-        "follows hashbrown: lru, which chitchat uses, needs its hasher",
-    ),
-    (
-        "getrandom",
-        "rand 0.8 is on 0.2, ahash on 0.3, rand 0.10 and tempfile on 0.4",
-    ),
-    (
-        "hashbrown",
-        "petgraph, which prost-build uses when building, is on 0.15",
-    ),
+    ("digest", "crc-fast, which object_store uses, is on 0.10, its md-5 on 0.11"),
+    ("foldhash", "follows hashbrown: lru, which chitchat uses, needs its hasher"),
+    ("getrandom", "rand 0.8 is on 0.2, ahash on 0.3, rand 0.10 and tempfile on 0.4"),
+    ("hashbrown", "petgraph, which prost-build uses when building, is on 0.15"),
     (
         "itertools",
         "chitchat is on 0.15; prost-build and prost-derive, used when building only, on 0.14",
     ),
     ("lock_api", "sled 0.34 is on parking_lot 0.11"),
-    (
-        "num-bigint",
-        "fraction, which jsonschema uses in tests, is on 0.4, arrow on 0.5",
-    ),
+    ("num-bigint", "fraction, which jsonschema uses in tests, is on 0.4, arrow on 0.5"),
     ("parking_lot", "sled 0.34 is on 0.11"),
     ("parking_lot_core", "sled 0.34 is on parking_lot 0.11"),
     (
@@ -232,20 +185,11 @@ const DUPLICATE_VERSIONS: &[(&str, &str)] = &[
     ),
     ("rand_chacha", "follows rand"),
     ("rand_core", "follows rand"),
-    (
-        "syn",
-        "derive macros are migrating from 2 to 3; used when building only",
-    ),
+    ("syn", "derive macros are migrating from 2 to 3; used when building only"),
     ("thiserror", "openraft 0.9 is on 1"),
     ("thiserror-impl", "follows thiserror"),
-    (
-        "unicode-width",
-        "miette, which protox uses when building, is on 0.1",
-    ),
-    (
-        "zstd",
-        "chitchat is on 0.13, parquet on 0.14; both are thin wrappers of the same zstd-sys",
-    ),
+    ("unicode-width", "miette, which protox uses when building, is on 0.1"),
+    ("zstd", "chitchat is on 0.13, parquet on 0.14; both are thin wrappers of the same zstd-sys"),
     ("zstd-safe", "follows zstd"),
 ];
 

@@ -16,20 +16,12 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding about a complete file, crate or folder.
     pub fn for_file(path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self {
-            path: path.into(),
-            line: None,
-            message: message.into(),
-        }
+        Self { path: path.into(), line: None, message: message.into() }
     }
 
     /// Creates a finding about one line, counted from 1.
     pub fn for_line(path: impl Into<String>, line: usize, message: impl Into<String>) -> Self {
-        Self {
-            path: path.into(),
-            line: Some(line),
-            message: message.into(),
-        }
+        Self { path: path.into(), line: Some(line), message: message.into() }
     }
 }
 
@@ -58,15 +50,8 @@ pub fn count(findings: &[Finding]) -> String {
 pub fn expect(mut findings: Vec<Finding>, expected: &[&str]) {
     findings.sort();
     let messages: Vec<String> = findings.iter().map(Finding::to_string).collect();
-    assert_eq!(
-        messages.len(),
-        expected.len(),
-        "expected {expected:#?}, found {messages:#?}"
-    );
+    assert_eq!(messages.len(), expected.len(), "expected {expected:#?}, found {messages:#?}");
     for (line, start) in messages.iter().zip(expected) {
-        assert!(
-            line.starts_with(start),
-            "expected `{start}…`, found `{line}`"
-        );
+        assert!(line.starts_with(start), "expected `{start}…`, found `{line}`");
     }
 }

@@ -86,57 +86,30 @@ pub const LONG_TESTS: TestList = &[
     ),
     ("raft raft", &["openrafts_suite_passes_in_memory"]),
     // The tests below need many seeds to reach rare states or to expose an injected bug.
-    (
-        "replication deletes",
-        &["collected_tombstones_do_not_change_reads"],
-    ),
+    ("replication deletes", &["collected_tombstones_do_not_change_reads"]),
     (
         "replication links",
-        &[
-            "no_entry_is_skipped",
-            "rows_are_merged_before",
-            "timestamps_are_closed_before",
-        ],
+        &["no_entry_is_skipped", "rows_are_merged_before", "timestamps_are_closed_before"],
     ),
-    (
-        "replication model",
-        &["acknowledgement_of_old_epoch", "no_claim_is_wrong"],
-    ),
+    ("replication model", &["acknowledgement_of_old_epoch", "no_claim_is_wrong"]),
     ("sim echo_simulation", &["equal_seeds"]),
     ("sim histories", &["histories_of_a_correct_cluster_pass"]),
     ("sim one_node", &["checker_detects", "no_seed_violates"]),
     (
         "sim region",
-        &[
-            "equal_seeds",
-            "every_injected_bug",
-            "no_scripted_scenario_violates",
-            "no_seed_violates",
-        ],
+        &["equal_seeds", "every_injected_bug", "no_scripted_scenario_violates", "no_seed_violates"],
     ),
-    (
-        "sim regions",
-        &["equal_seeds", "every_injected_bug", "no_seed_violates"],
-    ),
+    ("sim regions", &["equal_seeds", "every_injected_bug", "no_seed_violates"]),
     ("store engine", &["crashes::disk_error_at_any_operation"]),
 ];
 
 /// The packages whose tests do not depend on real time, except for [`REAL_TIME_TESTS`].
-pub const BACKGROUND_PACKAGES: &[&str] = &[
-    "proto",
-    "raft",
-    "replication",
-    "sim",
-    "store",
-    "wire",
-    "xtask",
-];
+pub const BACKGROUND_PACKAGES: &[&str] =
+    &["proto", "raft", "replication", "sim", "store", "wire", "xtask"];
 
 /// The tests of [`BACKGROUND_PACKAGES`] that wait for real timers or for other threads.
-pub const REAL_TIME_TESTS: TestList = &[
-    ("raft raft", &["group::"]),
-    ("store engine", &["concurrent::"]),
-];
+pub const REAL_TIME_TESTS: TestList =
+    &[("raft raft", &["group::"]), ("store engine", &["concurrent::"])];
 
 /// The tests that keep two cores busy, besides the scenarios of `chaos`. Nothing runs beside them at
 /// normal priority.
@@ -170,9 +143,7 @@ pub fn find_unused_entries(tests: &[(&str, &str)]) -> Vec<String> {
     named_tests
         .chain(LARGE_PROGRAMS.iter().map(|program| (*program, "")))
         .filter(|(program, part)| {
-            !tests
-                .iter()
-                .any(|(name, test)| name == program && test.contains(part))
+            !tests.iter().any(|(name, test)| name == program && test.contains(part))
         })
         .map(|(program, part)| format!("{program} {part:?}"))
         .collect()

@@ -149,9 +149,7 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
         .args(workspace_arguments())
         .status()
         .context("run the tests in the documentation")?;
-    let long_tests = tests
-        .iter()
-        .filter(|(program, test)| includes(LONG_TESTS, program, test));
+    let long_tests = tests.iter().filter(|(program, test)| includes(LONG_TESTS, program, test));
     match (scope, long_tests.count()) {
         (TestScope::Full, _) => println!("{} tests ran.", tests.len()),
         (TestScope::Short, long_count) => println!(
@@ -167,11 +165,7 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
 
 /// Builds the tests and returns the programs that contain them, with [`LARGE_PROGRAMS`] first.
 fn build(root: &Path) -> Result<TestBuild> {
-    let arguments = [
-        "test",
-        "--no-run",
-        "--message-format=json-render-diagnostics",
-    ];
+    let arguments = ["test", "--no-run", "--message-format=json-render-diagnostics"];
     let mut build = cargo(root, &arguments)
         .args(workspace_arguments())
         .stdout(Stdio::piped())
@@ -217,15 +211,10 @@ fn plan_jobs(binaries: &[TestBinary], scope: TestScope, lane: TestLane) -> Vec<T
             .filter(|test| scope == TestScope::Full || !includes(LONG_TESTS, &binary.name, test))
             .filter(|test| binary.lane_of(test) == lane)
             .collect();
-        let tests_per_job = if binary.starts_processes {
-            1
-        } else {
-            usize::MAX
-        };
-        jobs.extend(tests.chunks(tests_per_job).map(|tests| TestJob {
-            binary,
-            tests: tests.to_vec(),
-        }));
+        let tests_per_job = if binary.starts_processes { 1 } else { usize::MAX };
+        jobs.extend(
+            tests.chunks(tests_per_job).map(|tests| TestJob { binary, tests: tests.to_vec() }),
+        );
     }
     jobs
 }
@@ -334,10 +323,7 @@ fn extract_panics(output: &str) -> String {
     for line in output.lines() {
         if line.starts_with("thread '") && line.contains(" panicked at ") {
             remaining_lines = PANIC_LINES;
-        } else if ["---- ", "failures:", "note: run with"]
-            .iter()
-            .any(|end| line.starts_with(end))
-        {
+        } else if ["---- ", "failures:", "note: run with"].iter().any(|end| line.starts_with(end)) {
             remaining_lines = 0;
         }
         if remaining_lines > 0 {
@@ -387,15 +373,9 @@ mod tests {
         };
         let background = "registry::e registry::f";
         let processes = "streams::a, streams::b";
-        assert_eq!(
-            plan(TestScope::Short),
-            ["", "group::d", processes, background]
-        );
+        assert_eq!(plan(TestScope::Short), ["", "group::d", processes, background]);
         let processes = "streams::a, streams::b, snapshots::c";
-        assert_eq!(
-            plan(TestScope::Full),
-            ["faults", "group::d", processes, background]
-        );
+        assert_eq!(plan(TestScope::Full), ["faults", "group::d", processes, background]);
     }
 
     #[test]
@@ -405,20 +385,12 @@ mod tests {
         let long = "x\n".repeat(100);
         let output = format!("$ atoll status\n{first}---- b stdout ----\nlog\n{second}{long}");
         let shortened = "x\n".repeat(PANIC_LINES - 1);
-        assert_eq!(
-            extract_panics(&output),
-            format!("{first}{second}{shortened}")
-        );
+        assert_eq!(extract_panics(&output), format!("{first}{second}{shortened}"));
     }
 
     #[test]
     fn only_lines_of_passed_tests_are_hidden() {
-        for hidden in [
-            "",
-            "running 1 test",
-            "running 12 tests",
-            "test merge::ties ... ok",
-        ] {
+        for hidden in ["", "running 1 test", "running 12 tests", "test merge::ties ... ok"] {
             assert!(!is_shown(hidden), "{hidden}");
         }
         for shown in [

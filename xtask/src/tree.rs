@@ -75,9 +75,7 @@ impl RepositoryTree {
     }
 
     pub fn text(&self, path: &str) -> Option<&str> {
-        self.texts()
-            .find(|(name, _)| *name == path)
-            .map(|(_, text)| text)
+        self.texts().find(|(name, _)| *name == path).map(|(_, text)| text)
     }
 
     /// Whether a clone of the repository contains this file or folder.
@@ -100,32 +98,18 @@ impl RepositoryTree {
 
     /// Adds a file to the tree.
     pub fn with(mut self, path: &str, size_bytes: u64, content: FileContent) -> Self {
-        self.files.push(RepositoryFile {
-            path: path.to_owned(),
-            size_bytes,
-            content,
-        });
+        self.files.push(RepositoryFile { path: path.to_owned(), size_bytes, content });
         Self::new(self.files)
     }
 }
 
 fn list_files(root: &Path) -> Result<BTreeSet<String>> {
     let output = git(root)
-        .args([
-            "ls-files",
-            "-z",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-        ])
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .output()
         .context("start git, which lists the files to check")?;
     let error_output = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "git ls-files failed: {}",
-        error_output.trim()
-    );
+    ensure!(output.status.success(), "git ls-files failed: {}", error_output.trim());
     let paths = String::from_utf8(output.stdout).context("file names must be UTF-8")?;
     Ok(paths.split_terminator('\0').map(str::to_owned).collect())
 }
@@ -156,11 +140,7 @@ fn read_file(root: &Path, path: &str) -> Result<Option<RepositoryFile>> {
     } else {
         text_or_data(fs::read(&full)?)
     };
-    Ok(Some(RepositoryFile {
-        path: path.to_owned(),
-        size_bytes: metadata.len(),
-        content,
-    }))
+    Ok(Some(RepositoryFile { path: path.to_owned(), size_bytes: metadata.len(), content }))
 }
 
 fn text_or_data(bytes: Vec<u8>) -> FileContent {
@@ -199,10 +179,7 @@ mod tests {
         let paths: Vec<&str> = tree.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!(paths, [".gitignore", "link", "new.bin", "src/kept.rs"]);
         assert_eq!(tree.text("src/kept.rs"), Some("//! kept\n"));
-        assert!(matches!(
-            tree.file("new.bin").unwrap().content,
-            FileContent::Data
-        ));
+        assert!(matches!(tree.file("new.bin").unwrap().content, FileContent::Data));
         assert!(
             matches!(&tree.file("link").unwrap().content, FileContent::Link(to) if to == "src/kept.rs")
         );

@@ -41,10 +41,7 @@ pub async fn measure(
         measure_steady_lag(&stream, probe, Duration::ZERO, window).await?;
 
     let (started, before) = (Instant::now(), stream.row_count());
-    let bulk_task = tokio::spawn(write_rows(
-        Arc::new(gateway.with_bulk_priority()),
-        bulk_load,
-    ));
+    let bulk_task = tokio::spawn(write_rows(Arc::new(gateway.with_bulk_priority()), bulk_load));
     let lag_during_load = probe.observe_while(|| !bulk_task.is_finished()).await?;
     let elapsed = started.elapsed().as_secs_f64();
     bulk_task.await??;
@@ -52,14 +49,9 @@ pub async fn measure(
 
     let rows = bulk_load.rows;
     let title = format!("{name}, a stream of {ROWS_PER_SECOND} rows/s");
-    let p99 = ratio(
-        lag_during_load.lags.quantile(0.99),
-        lag_alone.lags.quantile(0.99),
-    );
+    let p99 = ratio(lag_during_load.lags.quantile(0.99), lag_alone.lags.quantile(0.99));
     Ok(vec![
-        lag_alone
-            .lag_row(format!("{title}: lag"))
-            .rate(rows_per_second, "rows/s"),
+        lag_alone.lag_row(format!("{title}: lag")).rate(rows_per_second, "rows/s"),
         lag_during_load
             .lag_row(format!("{title} during a bulk load of {rows} rows: lag"))
             .rate(streamed_rows as f64 / elapsed, "rows/s")

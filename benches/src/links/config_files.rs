@@ -85,25 +85,16 @@ mod tests {
         assert_eq!(config.listen, listen);
         assert_eq!(config.cluster.seeds, ["127.0.0.1:14002"]);
         assert_eq!(config.advertise.link.as_deref(), Some("127.0.0.1:40000"));
-        assert_eq!(
-            (config.node.region.as_str(), config.node.data_dir),
-            ("b", data_dir)
-        );
+        assert_eq!((config.node.region.as_str(), config.node.data_dir), ("b", data_dir));
     }
 
     #[test]
     fn cluster_config_is_valid_with_either_transport() {
         let direct = build_cluster_config(TransportArgument::Direct, &[]);
         assert_eq!(direct.check(), Ok(()));
-        let kafka = build_cluster_config(
-            TransportArgument::Kafka,
-            &vec!["127.0.0.1:9092".to_owned(); 2],
-        );
+        let kafka =
+            build_cluster_config(TransportArgument::Kafka, &vec!["127.0.0.1:9092".to_owned(); 2]);
         assert_eq!(kafka.check(), Ok(()));
-        assert!(
-            build_cluster_config(TransportArgument::Kafka, &[])
-                .check()
-                .is_err()
-        );
+        assert!(build_cluster_config(TransportArgument::Kafka, &[]).check().is_err());
     }
 }

@@ -45,10 +45,8 @@ pub async fn measure(
         ResultRow::new(format!("{transport_name}: rows of region a only"))
             .rate(local.rate(local.write_duration), "rows/s")
             .cpu(local_cpu),
-        ResultRow::new(format!(
-            "{transport_name}: rows of both regions, written in a"
-        ))
-        .rate(shared.rate(shared.write_duration), "rows/s"),
+        ResultRow::new(format!("{transport_name}: rows of both regions, written in a"))
+            .rate(shared.rate(shared.write_duration), "rows/s"),
         ResultRow::new(format!("{transport_name}: the same rows, replicated to b"))
             .rate(shared.rate(shared.replication_duration), "rows/s")
             .compared_with(

@@ -14,11 +14,8 @@ use std::time::{Duration, Instant};
 /// The numbers of rows that are written per second.
 const RATES: [u64; 2] = [5_000, 50_000];
 /// One-way network delays.
-const DELAYS: [Duration; 3] = [
-    Duration::ZERO,
-    Duration::from_millis(40),
-    Duration::from_millis(120),
-];
+const DELAYS: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(40), Duration::from_millis(120)];
 /// The minimum time before a measurement. In this time connections are opened and caches are
 /// filled.
 const WARM_UP_DURATION: Duration = Duration::from_secs(1);
@@ -44,18 +41,12 @@ pub async fn measure(
             let (lag_report, rows_per_second) =
                 measure_steady_lag(&load, probe, one_way_delay, window).await?;
             load.stop().await?;
-            let title = format!(
-                "{name}, {rate} rows/s, {} ms delay: lag",
-                one_way_delay.as_millis()
-            );
+            let title =
+                format!("{name}, {rate} rows/s, {} ms delay: lag", one_way_delay.as_millis());
             let lag = lag_report.lag_row(title).rate(rows_per_second, "rows/s");
-            result_rows.extend([
-                lag,
-                lag_report.staleness_row("staleness reported by responses"),
-            ]);
-            let (elapsed, _) = probe
-                .wait_for_lag(one_way_delay * 4 + RECOVERED_LAG, RECOVERY_TIMEOUT)
-                .await?;
+            result_rows.extend([lag, lag_report.staleness_row("staleness reported by responses")]);
+            let (elapsed, _) =
+                probe.wait_for_lag(one_way_delay * 4 + RECOVERED_LAG, RECOVERY_TIMEOUT).await?;
             result_rows.extend(slow_replication_row(elapsed));
         }
     }
@@ -69,9 +60,7 @@ pub async fn measure_steady_lag(
     one_way_delay: Duration,
     window: Duration,
 ) -> anyhow::Result<(LagReport, f64)> {
-    probe
-        .observe(WARM_UP_DURATION + one_way_delay * 2 * WARM_UP_ROUND_TRIPS)
-        .await?;
+    probe.observe(WARM_UP_DURATION + one_way_delay * 2 * WARM_UP_ROUND_TRIPS).await?;
     let (started, before) = (Instant::now(), load.row_count());
     let lag_report = probe.observe(window).await?;
     let written_rows = (load.row_count() - before) as f64;
@@ -83,14 +72,10 @@ pub async fn measure_steady_lag(
 fn slow_replication_row(elapsed: Option<Duration>) -> Option<ResultRow> {
     let (title, elapsed) = match elapsed {
         Some(elapsed) if elapsed <= RECOVERED_LAG => return None,
-        Some(elapsed) => (
-            "  replication was slower than the writes: caught up after",
-            elapsed,
-        ),
-        None => (
-            "  replication was slower than the writes: not caught up within",
-            RECOVERY_TIMEOUT,
-        ),
+        Some(elapsed) => ("  replication was slower than the writes: caught up after", elapsed),
+        None => {
+            ("  replication was slower than the writes: not caught up within", RECOVERY_TIMEOUT)
+        }
     };
     Some(ResultRow::new(title).rate(elapsed.as_secs_f64(), "s"))
 }

@@ -108,9 +108,7 @@ impl LagProbe {
     async fn read_once(&mut self, lag_report: &mut LagReport) -> anyhow::Result<Option<Duration>> {
         sleep(READ_INTERVAL).await;
         let sent_at = Instant::now();
-        let response = self
-            .reader
-            .lookup(rows::build_lookup(SHARED_VIEW, KEYS), DEADLINE);
+        let response = self.reader.lookup(rows::build_lookup(SHARED_VIEW, KEYS), DEADLINE);
         let response = response.await;
         let answered_at = Instant::now();
         self.receive_written_rows().await?;
@@ -121,8 +119,7 @@ impl LagProbe {
             return Ok(None);
         };
         let missing_age =
-            self.pending_rows
-                .remove_arrived(numbers, sent_at, answered_at, &mut lag_report.lags);
+            self.pending_rows.remove_arrived(numbers, sent_at, answered_at, &mut lag_report.lags);
         lag_report.record(find_reported_staleness(&response), missing_age);
         Ok(Some(missing_age))
     }
@@ -154,11 +151,8 @@ async fn write_rows(
         let row = number % ROW_COUNT;
         let key = KEYS.start + row;
         rows::write_rows(&writer, SHARED_VIEW, key..key + 1, number).await?;
-        let written_row = WrittenRow {
-            row_index: row as usize,
-            number,
-            durable_at: Instant::now(),
-        };
+        let written_row =
+            WrittenRow { row_index: row as usize, number, durable_at: Instant::now() };
         if sender.send(written_row).is_err() {
             break;
         }
@@ -188,17 +182,9 @@ pub async fn wait_until_linked(gateways: &[Arc<GatewayClient>; 2]) -> anyhow::Re
 
 async fn check_linked([writer, reader]: &[Arc<GatewayClient>; 2]) -> anyhow::Result<()> {
     rows::write_rows(writer, SHARED_VIEW, KEYS, 0).await?;
-    let response = reader
-        .lookup(rows::build_lookup(SHARED_VIEW, KEYS), DEADLINE)
-        .await?;
-    ensure!(
-        rows::parse_numbers(&response).is_some(),
-        "rows are not replicated"
-    );
-    ensure!(
-        find_reported_staleness(&response).is_some(),
-        "the staleness is unknown"
-    );
+    let response = reader.lookup(rows::build_lookup(SHARED_VIEW, KEYS), DEADLINE).await?;
+    ensure!(rows::parse_numbers(&response).is_some(), "rows are not replicated");
+    ensure!(find_reported_staleness(&response).is_some(), "the staleness is unknown");
     Ok(())
 }
 
@@ -276,11 +262,7 @@ mod tests {
         let mut pending = PendingRows::default();
         for (row, number, millis) in [(0, 32, 10), (0, 64, 40), (1, 33, 20)] {
             let at = at(millis);
-            pending.0[row].push_back(WrittenRow {
-                row_index: row,
-                number,
-                durable_at: at,
-            });
+            pending.0[row].push_back(WrittenRow { row_index: row, number, durable_at: at });
         }
         let (mut lags, mut numbers) = (Latencies::default(), [0; ROW_COUNT as usize]);
         numbers[0] = 32;
@@ -298,11 +280,8 @@ mod tests {
         lag_report.record(Some(millis(20)), millis(30));
         lag_report.record(Some(millis(30)), millis(30));
         lag_report.record(None, millis(30));
-        let counts = (
-            lag_report.response_count,
-            lag_report.too_low_count,
-            lag_report.unknown_count,
-        );
+        let counts =
+            (lag_report.response_count, lag_report.too_low_count, lag_report.unknown_count);
         assert_eq!(counts, (3, 1, 1));
     }
 }

@@ -57,9 +57,7 @@ impl LinkedRegions {
         atoll: &Path,
         delay: Option<&SimulatedNetwork>,
     ) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("atoll-benches-")
-            .tempdir()?;
+        let folder = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
         let first_port = ports::find_free_ports(2 * (NODE_PORTS + BROKER_PORTS))?;
         let brokers = match transport {
             TransportArgument::Direct => Vec::new(),
@@ -68,20 +66,12 @@ impl LinkedRegions {
         let listen = [first_port, first_port + NODE_PORTS].map(ListenSection::with_ports_from);
         let nodes = start_nodes(&listen, delay, atoll, folder.path()).await?;
         let addresses: Vec<String> = brokers.iter().map(KafkaBroker::address).collect();
-        init_cluster(
-            listen[0].peer,
-            &config_files::build_cluster_config(transport, &addresses),
-        )
-        .await?;
+        init_cluster(listen[0].peer, &config_files::build_cluster_config(transport, &addresses))
+            .await?;
         let gateways = [connect_gateway(&listen[0])?, connect_gateway(&listen[1])?];
         rows::apply_definitions(&gateways[0]).await?;
         lag_probe::wait_until_linked(&gateways).await?;
-        Ok(Self {
-            gateways,
-            nodes,
-            brokers,
-            _folder: folder,
-        })
+        Ok(Self { gateways, nodes, brokers, _folder: folder })
     }
 
     /// Returns the name of each process, and the CPU time that it has used.
@@ -91,10 +81,8 @@ impl LinkedRegions {
             times.push((format!("region {region}"), node.read_cpu()?));
         }
         for (broker, region) in self.brokers.iter().zip(REGIONS) {
-            times.push((
-                format!("the broker of {region}"),
-                read_process_cpu(broker.process_id()?)?,
-            ));
+            times
+                .push((format!("the broker of {region}"), read_process_cpu(broker.process_id()?)?));
         }
         Ok(times)
     }
@@ -149,10 +137,7 @@ async fn start_brokers(
 /// Creates the cluster on the first node as soon as that node listens.
 async fn init_cluster(address: SocketAddr, cluster: &ClusterConfig) -> anyhow::Result<()> {
     let (end, at) = (Instant::now() + INIT_TIMEOUT, address.to_string());
-    let options = InitOptions {
-        config: cluster.clone(),
-        restore: None,
-    };
+    let options = InitOptions { config: cluster.clone(), restore: None };
     loop {
         let result = init(&TcpNetwork, &SystemEntropy, &at, &options, INIT_TIMEOUT);
         match result.await {

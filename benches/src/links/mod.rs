@@ -54,9 +54,7 @@ pub fn measure(
     options: MeasurementTimes,
 ) -> anyhow::Result<Vec<ResultRow>> {
     let atoll = server_supervisor::build_atoll()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut result_rows = Vec::new();
     for transport in TransportArgument::value_variants() {
         if transport_filter.is_some_and(|selected| selected != *transport) {
@@ -79,10 +77,7 @@ async fn measure_transport(
 ) -> anyhow::Result<Vec<ResultRow>> {
     let name = transport.name();
     if let Some(bulk_load) = times.bulk_load {
-        eprintln!(
-            "{name}: a steady stream during a bulk load of {} rows",
-            bulk_load.rows
-        );
+        eprintln!("{name}: a steady stream during a bulk load of {} rows", bulk_load.rows);
         let regions = LinkedRegions::start(transport, atoll, None).await?;
         let mut probe = LagProbe::start(&regions.gateways);
         return bulk_load::measure(
@@ -105,14 +100,8 @@ async fn measure_transport(
     let delayed_regions = LinkedRegions::start(transport, atoll, Some(&delay)).await?;
     let mut probe = LagProbe::start(&delayed_regions.gateways);
     result_rows.extend(
-        lag::measure(
-            name,
-            &delayed_regions,
-            &delay,
-            &mut probe,
-            times.measurement_duration,
-        )
-        .await?,
+        lag::measure(name, &delayed_regions, &delay, &mut probe, times.measurement_duration)
+            .await?,
     );
     eprintln!("{name}: recovery after an outage");
     result_rows.extend(outage::measure(name, &delayed_regions, &delay, &mut probe, times).await?);

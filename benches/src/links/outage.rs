@@ -32,17 +32,11 @@ pub async fn measure(
     times: MeasurementTimes,
 ) -> anyhow::Result<Vec<ResultRow>> {
     delay.set_delay(ONE_WAY_DELAY);
-    let load = WriteLoad::start(
-        &regions.gateways[0],
-        SHARED_VIEW,
-        WriteRate::Steady(ROWS_PER_SECOND),
-    );
+    let load =
+        WriteLoad::start(&regions.gateways[0], SHARED_VIEW, WriteRate::Steady(ROWS_PER_SECOND));
     let (before, _) =
         measure_steady_lag(&load, probe, ONE_WAY_DELAY, times.measurement_duration).await?;
-    ensure!(
-        before.lags.count() > 0,
-        "no row was replicated before the outage"
-    );
+    ensure!(before.lags.count() > 0, "no row was replicated before the outage");
     let limit = before.lags.quantile(0.5) * RECOVERED_LAG_FACTOR;
     let rows_before = load.row_count();
     delay.disconnect();

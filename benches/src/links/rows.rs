@@ -43,14 +43,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub async fn apply_definitions(gateway: &GatewayClient) -> anyhow::Result<()> {
     let deadline = Instant::now() + DEFINE_TIMEOUT;
     loop {
-        let file = v1::DefinitionFile {
-            name: "benches.yaml".to_owned(),
-            text: DEFINITIONS.to_owned(),
-        };
-        let request = v1::ApplyRequest {
-            files: vec![file],
-            ..Default::default()
-        };
+        let file =
+            v1::DefinitionFile { name: "benches.yaml".to_owned(), text: DEFINITIONS.to_owned() };
+        let request = v1::ApplyRequest { files: vec![file], ..Default::default() };
         match gateway.apply(request, CHANGE_DEADLINE).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() >= deadline => {
@@ -109,18 +104,12 @@ fn build_write_request(view: &str, ids: Range<i64>, number: i64) -> v1::WriteReq
 }
 
 fn build_key_column(ids: Range<i64>) -> v1::KeyColumn {
-    v1::KeyColumn {
-        name: "id".to_owned(),
-        ints: ids.collect(),
-        ..Default::default()
-    }
+    v1::KeyColumn { name: "id".to_owned(), ints: ids.collect(), ..Default::default() }
 }
 
 /// Builds a lookup of the numbers of these keys.
 pub fn build_lookup(view: &str, ids: Range<i64>) -> v1::LookupRequest {
-    let features = v1::Features {
-        names: vec![format!("{view}:number")],
-    };
+    let features = v1::Features { names: vec![format!("{view}:number")] };
     v1::LookupRequest {
         project: PROJECT.to_owned(),
         select: Some(Select::Features(features)),
@@ -153,11 +142,7 @@ mod tests {
     #[test]
     fn numbers_are_only_parsed_if_complete_and_local() {
         let response = |statuses, from: &[&str]| v1::LookupResponse {
-            columns: vec![v1::Column {
-                i64: vec![3, 4],
-                statuses,
-                ..Default::default()
-            }],
+            columns: vec![v1::Column { i64: vec![3, 4], statuses, ..Default::default() }],
             fetched_from: from.iter().map(|from| (*from).to_owned()).collect(),
             ..Default::default()
         };

@@ -60,9 +60,7 @@ pub struct LoadClient {
 impl LoadClient {
     /// Opens the connections.
     pub async fn new(address: SocketAddr, requests: Vec<Bytes>) -> anyhow::Result<Self> {
-        let framed = requests
-            .iter()
-            .map(|request| GrpcConnection::frame_message(request));
+        let framed = requests.iter().map(|request| GrpcConnection::frame_message(request));
         Self::with_messages(address, framed.collect()).await
     }
 
@@ -76,11 +74,7 @@ impl LoadClient {
         for _ in 0..CONNECTIONS {
             connections.push(GrpcConnection::connect(address).await?);
         }
-        Ok(Self {
-            connections,
-            requests,
-            next_request: Arc::default(),
-        })
+        Ok(Self { connections, requests, next_request: Arc::default() })
     }
 
     /// Sends one request.
@@ -132,10 +126,7 @@ impl LoadClient {
             RequestRate::Steady(per_second) => self.run_at_steady_rate(per_second, window).await?,
             RequestRate::Saturating => self.run_saturating(window).await?,
         };
-        Ok(LoadResult {
-            latencies,
-            duration: started.elapsed(),
-        })
+        Ok(LoadResult { latencies, duration: started.elapsed() })
     }
 
     async fn run_saturating(&self, window: Duration) -> anyhow::Result<Latencies> {

@@ -55,34 +55,19 @@ impl Dataset {
         let mut files = definitions::files();
         // The other files need a topic that only the demo has.
         files.retain(|file| file.name.starts_with("examples/shop/"));
-        let request = v1::ApplyRequest {
-            files,
-            ..Default::default()
-        };
-        gateways
-            .apply(request, CHANGE_DEADLINE)
-            .await
-            .context("apply the definitions")?;
-        let now = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)?
-            .as_micros();
+        let request = v1::ApplyRequest { files, ..Default::default() };
+        gateways.apply(request, CHANGE_DEADLINE).await.context("apply the definitions")?;
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
         let initial_history =
             history::compute(data::lines()?, i64::try_from(now)?, &DemoRegion::ALL[..1]);
-        let client = RegionClient {
-            region: DemoRegion::Eu,
-            address,
-            gateways,
-            meter: Arc::default(),
-        };
+        let client =
+            RegionClient { region: DemoRegion::Eu, address, gateways, meter: Arc::default() };
         let (_, urls) =
             history::load(&[client], &initial_history.shares, &ShopViews::new()?).await?;
         let customers = initial_history.shares.iter();
         let customers = customers.flat_map(|share| share.shop.customers().keys().copied());
         let customers = customers.collect();
-        Ok(Self {
-            customer_ids: customers,
-            urls,
-        })
+        Ok(Self { customer_ids: customers, urls })
     }
 
     /// Returns encoded requests, each for a customer and 50 articles.
@@ -146,11 +131,7 @@ fn build_url_column(form: RequestForm, urls: &[&str]) -> v1::KeyColumn {
     match form {
         RequestForm::Plain => {
             let strings = urls.iter().map(|url| (*url).to_owned()).collect();
-            v1::KeyColumn {
-                name,
-                strings,
-                ..Default::default()
-            }
+            v1::KeyColumn { name, strings, ..Default::default() }
         }
         RequestForm::Sdk | RequestForm::Matrix => {
             let mut end = 0;
@@ -159,12 +140,7 @@ fn build_url_column(form: RequestForm, urls: &[&str]) -> v1::KeyColumn {
                 end
             });
             let ends = ends.collect();
-            v1::KeyColumn {
-                name,
-                ends,
-                joined: urls.concat().into(),
-                ..Default::default()
-            }
+            v1::KeyColumn { name, ends, joined: urls.concat().into(), ..Default::default() }
         }
     }
 }
@@ -178,10 +154,8 @@ fn random_index(random: &mut FastRandom, length: usize) -> usize {
 pub fn check_response(response: &Bytes) -> anyhow::Result<()> {
     let response = v1::LookupResponse::decode(response.clone())?;
     let article_columns = response.columns.iter().filter(|column| !column.shared);
-    let values: usize = article_columns
-        .clone()
-        .map(|column| column.f64.len() + column.i64.len())
-        .sum();
+    let values: usize =
+        article_columns.clone().map(|column| column.f64.len() + column.i64.len()).sum();
     ensure!(
         article_columns.clone().count() == ARTICLE_FEATURE_COUNT
             && values == ARTICLE_FEATURE_COUNT * CANDIDATES

@@ -31,9 +31,7 @@ pub struct GrpcConnection {
 impl GrpcConnection {
     /// Opens a connection.
     pub async fn connect(address: SocketAddr) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address)
-            .await
-            .context("connect to the server")?;
+        let stream = TcpStream::connect(address).await.context("connect to the server")?;
         stream.set_nodelay(true)?;
         let mut builder = client::Builder::new();
         builder
@@ -46,10 +44,7 @@ impl GrpcConnection {
             .await
             .context("HTTP/2 handshake with the server")?;
         spawn(connection);
-        Ok(Self {
-            calls,
-            authority: address.to_string(),
-        })
+        Ok(Self { calls, authority: address.to_string() })
     }
 
     /// Encodes a message with its header.

@@ -39,10 +39,7 @@ impl HttpLoad {
                 body.len()
             )
         });
-        Self {
-            address: SocketAddr::new(grpc.ip(), grpc.port() + 1),
-            requests: requests.collect(),
-        }
+        Self { address: SocketAddr::new(grpc.ip(), grpc.port() + 1), requests: requests.collect() }
     }
 
     /// Returns the number of lookups.
@@ -63,15 +60,10 @@ impl HttpLoad {
             stream.write_all(request.as_bytes()).await?;
             let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {
-                ensure!(
-                    stream.read_line(&mut head).await? > 0,
-                    "the node closed the connection"
-                );
+                ensure!(stream.read_line(&mut head).await? > 0, "the node closed the connection");
             }
             ensure!(head.starts_with("HTTP/1.1 200"), "the node answered {head}");
-            let length = head
-                .lines()
-                .find_map(|line| line.strip_prefix("content-length: "));
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             body.resize(length.context("the response has no length")?.parse()?, 0);
             stream.read_exact(&mut body).await?;
             count += 1;

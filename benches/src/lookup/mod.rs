@@ -69,12 +69,8 @@ struct BenchmarkCluster {
 
 /// Measures lookups with both forms of request.
 pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    let scratch_dir = tempfile::Builder::new()
-        .prefix("atoll-benches-")
-        .tempdir()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let scratch_dir = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut processes = vec![ServerProcess::node(&scratch_dir.path().join("node"))?];
     let single_node = BenchmarkCluster {
         server_process: 0,
@@ -93,25 +89,13 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
     let mut benchmarks = Vec::new();
     for request_form in [RequestForm::Sdk, RequestForm::Plain] {
         let [null_name, single_name, region_name] = benchmark_names(request_form);
-        let single = create_benchmark(
-            &runtime,
-            &processes,
-            &single_node,
-            request_form,
-            single_name,
-        )?;
-        let region_benchmark = create_benchmark(
-            &runtime,
-            &processes,
-            &with_gateway,
-            request_form,
-            region_name,
-        )?;
+        let single =
+            create_benchmark(&runtime, &processes, &single_node, request_form, single_name)?;
+        let region_benchmark =
+            create_benchmark(&runtime, &processes, &with_gateway, request_form, region_name)?;
         let response = runtime.block_on(single.client.call_once())?;
         println!("{}: response of {} bytes", single.name, response.len());
-        let path = scratch_dir
-            .path()
-            .join(format!("response-{}", processes.len()));
+        let path = scratch_dir.path().join(format!("response-{}", processes.len()));
         processes.push(start_null_server(&path, &response)?);
         let server = processes.len() - 1;
         let requests = single_node.data.build_requests(request_form);
@@ -131,9 +115,7 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
         }
     }
     ensure!(
-        benchmarks
-            .iter()
-            .all(|candidate| candidate.measurements[0].latencies.count() > 0),
+        benchmarks.iter().all(|candidate| candidate.measurements[0].latencies.count() > 0),
         "no lookup succeeded"
     );
     Ok(build_result_rows(&benchmarks))
@@ -141,11 +123,9 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
 
 const fn benchmark_names(form: RequestForm) -> [&'static str; 3] {
     match form {
-        RequestForm::Sdk | RequestForm::Matrix => [
-            "null server, SDK form",
-            "lookup, SDK form",
-            "lookup, SDK form, separate gateway",
-        ],
+        RequestForm::Sdk | RequestForm::Matrix => {
+            ["null server, SDK form", "lookup, SDK form", "lookup, SDK form, separate gateway"]
+        }
         RequestForm::Plain => [
             "null server, plain form",
             "lookup, plain form",

@@ -39,15 +39,11 @@ struct OverloadCounts {
 
 /// Starts a node and measures it.
 pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    let scratch_dir = tempfile::Builder::new()
-        .prefix("atoll-benches-")
-        .tempdir()?;
+    let scratch_dir = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
     pin_to_core(1)?;
     // With several threads on one core, the client would wait longer for its own threads than for a
     // rejection.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut node = ServerProcess::node_on(0, &scratch_dir.path().join("node"))?;
     let data = runtime.block_on(Dataset::load(node.address()))?;
     let mut result_rows = Vec::new();
@@ -62,10 +58,7 @@ pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
             let load = runtime.block_on(client.run(RequestRate::Saturating, window))?;
             let cpu = node.read_cpu()?.saturating_sub(before);
             let peak_rate = load.latencies.count() as f64 / load.duration.as_secs_f64();
-            ensure!(
-                peak_rate >= 1.0,
-                "no lookup of {candidates} candidates succeeded"
-            );
+            ensure!(peak_rate >= 1.0, "no lookup of {candidates} candidates succeeded");
             result_rows.push(
                 ResultRow::new(format!("{candidates} candidates, peak"))
                     .rate(peak_rate, "responses/s")
@@ -79,14 +72,9 @@ pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
             let cpu = node.read_cpu()?.saturating_sub(before);
             let client_cpu = own_process_cpu().saturating_sub(client_cpu_before);
             let client_cpu_share = client_cpu.as_secs_f64() / started.elapsed().as_secs_f64();
-            let mut errors = responses
-                .iter()
-                .filter_map(|(response, _)| response.as_ref().err());
+            let mut errors = responses.iter().filter_map(|(response, _)| response.as_ref().err());
             if let Some(error) = errors.find(|error| error.code() != Code::ResourceExhausted) {
-                println!(
-                    "the first failure at {offered_rate} calls/s: {}",
-                    error.message()
-                );
+                println!("the first failure at {offered_rate} calls/s: {}", error.message());
             }
             let mut counts = OverloadCounts::default();
             for (response, elapsed) in responses {
@@ -140,10 +128,7 @@ impl OverloadCounts {
                     .latency(&self.rejected),
             );
         }
-        for (count, kind) in [
-            (self.late_count, "answered late"),
-            (self.failed_count, "failed"),
-        ] {
+        for (count, kind) in [(self.late_count, "answered late"), (self.failed_count, "failed")] {
             if count > 0 {
                 let rate = per_second(count);
                 lines.push(ResultRow::new(format!("{name}, {kind}")).rate(rate, "calls/s"));

@@ -56,16 +56,10 @@ struct RedisConnection {
 
 impl RedisServer {
     pub fn start() -> anyhow::Result<Self> {
-        let find_version = |program| {
-            Some((
-                program,
-                Command::new(program).arg("--version").output().ok()?,
-            ))
-        };
-        let (program, version) = ["valkey-server", "redis-server"]
-            .into_iter()
-            .find_map(find_version)
-            .context(
+        let find_version =
+            |program| Some((program, Command::new(program).arg("--version").output().ok()?));
+        let (program, version) =
+            ["valkey-server", "redis-server"].into_iter().find_map(find_version).context(
                 "neither valkey-server nor redis-server is on the PATH; install one of them",
             )?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, find_free_ports(1)?));
@@ -76,11 +70,7 @@ impl RedisServer {
             .spawn()?;
         let version = String::from_utf8_lossy(&version.stdout);
         let version = version.split(" sha=").next().unwrap_or_default().to_owned();
-        let server = Self {
-            child,
-            address,
-            version,
-        };
+        let server = Self { child, address, version };
         let started = Instant::now();
         while std::net::TcpStream::connect(address).is_err() {
             ensure!(started.elapsed() < START_TIMEOUT, "{program} did not start");
@@ -105,9 +95,7 @@ impl RedisServer {
     ) -> anyhow::Result<RedisLoad> {
         let mut connection = RedisConnection::open(self.address).await?;
         for (key, feature_count) in list_rows(layout, &data.customer_ids, &data.urls) {
-            connection
-                .send(&layout.encode_write(key, feature_count))
-                .await?;
+            connection.send(&layout.encode_write(key, feature_count)).await?;
             connection.skip_replies(1).await?;
         }
         let lookups = data
@@ -140,16 +128,9 @@ fn list_rows(
     urls: &[impl AsRef<str>],
 ) -> Vec<(Vec<u8>, usize)> {
     let prefix = layout as u8;
-    let customers = customers
-        .iter()
-        .map(|id| (format!("{prefix}{id}"), CUSTOMER_FEATURE_COUNT));
-    let urls = urls
-        .iter()
-        .map(|url| (format!("{prefix}{}", url.as_ref()), ARTICLE_FEATURE_COUNT));
-    customers
-        .chain(urls)
-        .map(|(key, count)| (key.into_bytes(), count))
-        .collect()
+    let customers = customers.iter().map(|id| (format!("{prefix}{id}"), CUSTOMER_FEATURE_COUNT));
+    let urls = urls.iter().map(|url| (format!("{prefix}{}", url.as_ref()), ARTICLE_FEATURE_COUNT));
+    customers.chain(urls).map(|(key, count)| (key.into_bytes(), count)).collect()
 }
 
 impl RedisLayout {
@@ -209,9 +190,7 @@ impl RedisLoad {
         let (mut sent, mut answered) = (0, 0);
         while Instant::now() < end || answered < sent {
             while Instant::now() < end && sent - answered < IN_FLIGHT as u64 {
-                connection
-                    .send(lookups.next().context("no lookups")?)
-                    .await?;
+                connection.send(lookups.next().context("no lookups")?).await?;
                 sent += 1;
             }
             if answered < sent {

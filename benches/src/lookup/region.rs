@@ -32,11 +32,7 @@ pub fn start(data_dir: &Path) -> anyhow::Result<Vec<ServerProcess>> {
 /// Returns the layout of a region with this number of nodes. Its gateway listens on `port`.
 pub const fn layout(port: u16, nodes: u16) -> ClusterLayout {
     let regions = 1;
-    ClusterLayout {
-        port,
-        regions,
-        nodes,
-    }
+    ClusterLayout { port, regions, nodes }
 }
 
 /// Waits until every shard is fully replicated, so that no replica is being copied during a
@@ -48,12 +44,7 @@ pub async fn wait_until_fully_replicated(gateway: SocketAddr) -> anyhow::Result<
         let request = v1::ShardsRequest { shards: vec![] };
         let response = gateways.shards(request, Duration::from_secs(5)).await?;
         let is_fully_replicated = |shard: &v1::ShardStatus| {
-            shard
-                .replicas
-                .iter()
-                .filter(|replica| replica.in_sync)
-                .count()
-                >= REPLICAS_PER_SHARD
+            shard.replicas.iter().filter(|replica| replica.in_sync).count() >= REPLICAS_PER_SHARD
         };
         if !response.shards.is_empty() && response.shards.iter().all(is_fully_replicated) {
             return Ok(());

@@ -91,10 +91,9 @@ pub fn measure(
     let lookups = comparison.connect(&node, data.build_requests(RequestForm::Sdk))?;
     dataset::check_response(&runtime.block_on(lookups.call_once())?)?;
     comparison.add_with_null_server(ATOLL, NULL_SERVER, &node, lookups.clone())?;
-    for (name, layout) in [
-        (REDIS, RedisLayout::PackedRows),
-        ("Redis, Feast's layout", RedisLayout::Feast),
-    ] {
+    for (name, layout) in
+        [(REDIS, RedisLayout::PackedRows), ("Redis, Feast's layout", RedisLayout::Feast)]
+    {
         let load = LoadGenerator::Redis(runtime.block_on(redis.fill(layout, &data))?);
         comparison.add(name, load, vec![redis.id()], Some(ATOLL));
     }
@@ -103,12 +102,7 @@ pub fn measure(
     }
     let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
     if scope == ReportScope::Full {
-        comparison.add(
-            WRITES,
-            LoadGenerator::Writes(writes.clone()),
-            vec![node.id()],
-            None,
-        );
+        comparison.add(WRITES, LoadGenerator::Writes(writes.clone()), vec![node.id()], None);
         comparison.add_writes_to_few_shards()?;
     }
     if let Some(program) = baseline {
@@ -138,8 +132,7 @@ impl Comparison<'_> {
         server: &ServerProcess,
         requests: Vec<bytes::Bytes>,
     ) -> anyhow::Result<LoadClient> {
-        self.runtime
-            .block_on(LoadClient::new(server.address(), requests))
+        self.runtime.block_on(LoadClient::new(server.address(), requests))
     }
 
     fn add(
@@ -169,21 +162,9 @@ impl Comparison<'_> {
     ) -> anyhow::Result<()> {
         let response = self.runtime.block_on(client.call_once())?;
         let null_server = start_null_server(&self.folder.join(null_name), &response)?;
-        let null_client = self
-            .runtime
-            .block_on(client.connect_to(null_server.address()))?;
-        self.add(
-            null_name,
-            LoadGenerator::Grpc(null_client),
-            vec![null_server.id()],
-            None,
-        );
-        self.add(
-            name,
-            LoadGenerator::Grpc(client),
-            vec![node.id()],
-            Some(null_name),
-        );
+        let null_client = self.runtime.block_on(client.connect_to(null_server.address()))?;
+        self.add(null_name, LoadGenerator::Grpc(null_client), vec![null_server.id()], None);
+        self.add(name, LoadGenerator::Grpc(client), vec![node.id()], Some(null_name));
         self.servers.push(null_server);
         Ok(())
     }
@@ -193,9 +174,7 @@ impl Comparison<'_> {
     fn add_writes_to_few_shards(&mut self) -> anyhow::Result<()> {
         let node = ServerProcess::node_with_shards(4, &self.folder.join("few-shards"))?;
         let data = self.runtime.block_on(Dataset::load(node.address()))?;
-        let writes = self
-            .runtime
-            .block_on(ArticleWriteLoad::new(node.address(), &data))?;
+        let writes = self.runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
         self.add(
             "the same writes with 4 shards instead of 64",
             LoadGenerator::Writes(writes),
@@ -217,22 +196,10 @@ impl Comparison<'_> {
         let data = self.runtime.block_on(Dataset::load(node.address()))?;
         let lookups = self.connect(&node, data.build_requests(RequestForm::Sdk))?;
         dataset::check_response(&self.runtime.block_on(lookups.call_once())?)?;
-        let writes = self
-            .runtime
-            .block_on(ArticleWriteLoad::new(node.address(), &data))?;
+        let writes = self.runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
         let processes = read_children(node.id())?;
-        self.add(
-            names[0],
-            LoadGenerator::Grpc(lookups),
-            processes.clone(),
-            references[0],
-        );
-        self.add(
-            names[1],
-            LoadGenerator::Writes(writes),
-            processes,
-            references[1],
-        );
+        self.add(names[0], LoadGenerator::Grpc(lookups), processes.clone(), references[0]);
+        self.add(names[1], LoadGenerator::Writes(writes), processes, references[1]);
         self.servers.push(node);
         Ok(())
     }
@@ -250,8 +217,7 @@ impl Comparison<'_> {
 
         let members = region::start(&self.folder.join("region"))?;
         let gateway = members.last().expect("a region has a gateway");
-        self.runtime
-            .block_on(region::wait_until_fully_replicated(gateway.address()))?;
+        self.runtime.block_on(region::wait_until_fully_replicated(gateway.address()))?;
         self.runtime.block_on(Dataset::load(gateway.address()))?;
         let client = self.connect(gateway, data.build_requests(RequestForm::Sdk))?;
         dataset::check_response(&self.runtime.block_on(client.call_once())?)?;
@@ -264,18 +230,15 @@ impl Comparison<'_> {
         );
         self.servers.extend(members);
 
-        let client = self.connect(
-            node,
-            data.build_requests_with_candidates(RequestForm::Sdk, 500),
-        )?;
+        let client =
+            self.connect(node, data.build_requests_with_candidates(RequestForm::Sdk, 500))?;
         self.add_with_null_server("Atoll, 1 + 500 rows", NULL_SERVER_500, node, client)
     }
 
     fn run(mut self, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
         for _ in 0..CPU_ROUNDS {
             for workload in &mut self.workloads {
-                self.runtime
-                    .block_on(workload.run_round(duration / CPU_ROUNDS))?;
+                self.runtime.block_on(workload.run_round(duration / CPU_ROUNDS))?;
             }
         }
         let to_row = |workload: &Workload| {
@@ -331,10 +294,7 @@ async fn measure_latency_during_writes(
     writes: &ArticleWriteLoad,
     duration: Duration,
 ) -> anyhow::Result<[ResultRow; 2]> {
-    let (rate, window) = (
-        RequestRate::Steady(LOOKUPS_PER_SECOND),
-        duration / LATENCY_ROUNDS,
-    );
+    let (rate, window) = (RequestRate::Steady(LOOKUPS_PER_SECOND), duration / LATENCY_ROUNDS);
     let writes_per_second = WRITTEN_ROWS_PER_SECOND / ROWS_PER_WRITE;
     let (mut alone, mut with_writes) = (Latencies::default(), Latencies::default());
     for _ in 0..LATENCY_ROUNDS {

@@ -60,11 +60,7 @@ impl ServerProcess {
         let node = Self::start("serve-single", data_dir, &arguments)?;
         let started = Instant::now();
         while test_harness::http::get(port + 1, "/readyz").is_none_or(|(status, _)| status != 200) {
-            ensure!(
-                started.elapsed() < START_TIMEOUT,
-                "{} did not start",
-                program.display()
-            );
+            ensure!(started.elapsed() < START_TIMEOUT, "{} did not start", program.display());
             thread::sleep(READY_POLL);
         }
         Ok(node)
@@ -89,11 +85,8 @@ pub fn run_node(data_dir: &Path, core: Option<usize>, shards: Option<u16>) -> an
     let runtime = start_runtime()?;
     let (node_config, mut config) = single::config(data_dir, find_free_ports(PORTS_PER_NODE)?);
     config.cluster.shards = shards.unwrap_or(config.cluster.shards);
-    let running = runtime.block_on(start_single(
-        node_config,
-        config,
-        Components::for_this_machine(),
-    ))?;
+    let running =
+        runtime.block_on(start_single(node_config, config, Components::for_this_machine()))?;
     run_until_stopped(&runtime, running)
 }
 
@@ -147,9 +140,7 @@ fn read_own_cpu() -> anyhow::Result<Duration> {
 }
 
 fn start_runtime() -> anyhow::Result<Runtime> {
-    components::runtime_builder()
-        .build()
-        .context("start a runtime")
+    components::runtime_builder().build().context("start a runtime")
 }
 
 /// Answers each lookup with the same bytes.

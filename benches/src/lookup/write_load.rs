@@ -35,11 +35,7 @@ impl ArticleWriteLoad {
             let keys = lookup.rows.clone();
             let columns = client.lookup(lookup, COMMAND_DEADLINE).await?.columns;
             let features = columns.into_iter().filter_map(|column| {
-                let feature = column
-                    .feature
-                    .strip_prefix(VIEW)?
-                    .strip_prefix(':')?
-                    .to_owned();
+                let feature = column.feature.strip_prefix(VIEW)?.strip_prefix(':')?.to_owned();
                 Some(v1::Column { feature, ..column })
             });
             let rows = v1::ViewRows {
@@ -54,10 +50,7 @@ impl ArticleWriteLoad {
                 ..Default::default()
             }));
         }
-        Ok(Self {
-            client: Arc::new(client),
-            requests: requests.into(),
-        })
+        Ok(Self { client: Arc::new(client), requests: requests.into() })
     }
 
     /// Writes as fast as the node acknowledges. Returns the number of rows.
@@ -67,10 +60,7 @@ impl ArticleWriteLoad {
             let load = self.clone();
             async move {
                 let mut rows = 0;
-                for number in (writer..)
-                    .step_by(WRITERS)
-                    .take_while(|_| Instant::now() < end)
-                {
+                for number in (writer..).step_by(WRITERS).take_while(|_| Instant::now() < end) {
                     load.clone().write(number).await?;
                     rows += u64::from(ROWS_PER_WRITE);
                 }

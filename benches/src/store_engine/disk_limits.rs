@@ -74,11 +74,7 @@ impl DiskLimits {
 }
 
 fn measure_appends(path: &Path) -> anyhow::Result<Latencies> {
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(path)?;
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     let bytes = vec![7; APPEND_BYTES];
     let mut latencies = Latencies::default();
     for index in 0..APPEND_COUNT {
@@ -99,10 +95,7 @@ fn measure_reads(path: &Path) -> anyhow::Result<(Latencies, Duration)> {
     for _ in 0..READ_BATCH_COUNT {
         let started = Instant::now();
         for _ in 0..READS_PER_BATCH {
-            file.read_exact_at(
-                &mut buffer,
-                random.next_below(FILE_BYTES - RECORD_BYTES as u64),
-            )?;
+            file.read_exact_at(&mut buffer, random.next_below(FILE_BYTES - RECORD_BYTES as u64))?;
             sink.write_all(&buffer)?;
         }
         latencies.record(started.elapsed());

@@ -41,9 +41,7 @@ impl MaintenanceThread {
     /// Stops the thread after its current step.
     pub fn stop(self) {
         self.stop.store(true, Ordering::Release);
-        self.thread
-            .join()
-            .expect("the maintenance thread does not panic");
+        self.thread.join().expect("the maintenance thread does not panic");
     }
 }
 
@@ -54,11 +52,8 @@ fn run_steps(store: &Store) -> bool {
     let has_written_hint = store.hint_step().unwrap_or(false);
     // The store writes a hint file when a segment is full. Compaction may then copy as many bytes
     // as it needs to keep pace with the appends of one segment.
-    let mut remaining_bytes = if has_written_hint {
-        store.compaction_budget(SEGMENT_BYTES)
-    } else {
-        0
-    };
+    let mut remaining_bytes =
+        if has_written_hint { store.compaction_budget(SEGMENT_BYTES) } else { 0 };
     while remaining_bytes > 0 {
         let budget = remaining_bytes.min(COMPACT_STEP_BYTES);
         match store.compact_step(budget) {

@@ -33,9 +33,7 @@ const REFERENCE_RESTART_PER_ROW: Duration = Duration::from_nanos(310);
 
 /// Runs all benchmarks on a store with this number of rows.
 pub fn measure(rows: u64, window: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    let scratch_dir = tempfile::Builder::new()
-        .prefix("atoll-benches-")
-        .tempdir()?;
+    let scratch_dir = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
     let limits = DiskLimits::measure(scratch_dir.path())?;
     let mut result_rows = limits.result_rows();
     let table = BenchmarkTable::new(rows);
@@ -44,12 +42,7 @@ pub fn measure(rows: u64, window: Duration) -> anyhow::Result<Vec<ResultRow>> {
     let maintenance = MaintenanceThread::start(Arc::clone(&store));
     result_rows.push(upserts::load(&table, &mut writer)?);
     result_rows.push(measure_index(&store, rows)?);
-    result_rows.push(upserts::measure_single_thread(
-        &table,
-        &mut writer,
-        window,
-        &limits,
-    )?);
+    result_rows.push(upserts::measure_single_thread(&table, &mut writer, window, &limits)?);
     let (result_row, mut writer) = upserts::measure_with_disk_thread(&table, writer, window)?;
     result_rows.push(result_row);
     writer.log_commits()?;
@@ -66,38 +59,23 @@ pub fn measure(rows: u64, window: Duration) -> anyhow::Result<Vec<ResultRow>> {
         result_rows.extend(cached.result_rows_compared_with(&uncached, name));
         drop((store, writer));
     }
-    result_rows.push(measure_restart(
-        "restart, files cached",
-        scratch_dir.path(),
-        rows,
-    )?);
+    result_rows.push(measure_restart("restart, files cached", scratch_dir.path(), rows)?);
     disk_limits::drop_page_cache(scratch_dir.path())?;
-    result_rows.push(measure_restart(
-        "restart, files not cached",
-        scratch_dir.path(),
-        rows,
-    )?);
+    result_rows.push(measure_restart("restart, files not cached", scratch_dir.path(), rows)?);
     Ok(result_rows)
 }
 
 fn open_store(path: &Path, row_cache_bytes: u64) -> anyhow::Result<(Arc<Store>, StoreWriter)> {
     let disk = RealDisk::open(path).context("open the scratch directory")?;
-    let settings = StoreConfig {
-        row_cache_bytes,
-        ..StoreConfig::default()
-    };
+    let settings = StoreConfig { row_cache_bytes, ..StoreConfig::default() };
     let (store, writer, _) = Store::open(Arc::new(disk), settings)?;
     Ok((store, writer))
 }
 
 fn measure_index(store: &Store, rows: u64) -> anyhow::Result<ResultRow> {
-    let indexed_rows: usize = (0..SHARD_COUNT)
-        .map(|shard| store.row_count(rows::shard_id(shard)))
-        .sum();
-    ensure!(
-        indexed_rows as u64 == rows,
-        "the index contains {indexed_rows} of {rows} rows"
-    );
+    let indexed_rows: usize =
+        (0..SHARD_COUNT).map(|shard| store.row_count(rows::shard_id(shard))).sum();
+    ensure!(indexed_rows as u64 == rows, "the index contains {indexed_rows} of {rows} rows");
     let bytes = store.index_bytes() as f64 / rows as f64;
     let result_row = ResultRow::new("index").rate(bytes, "bytes/row");
     Ok(result_row.compared_with("design 41 bytes", bytes / REFERENCE_INDEX_BYTES))
@@ -107,9 +85,8 @@ fn measure_restart(name: &str, path: &Path, rows: u64) -> anyhow::Result<ResultR
     let (started, cpu) = (Instant::now(), own_process_cpu());
     let (store, writer) = open_store(path, 0)?;
     let (elapsed, cpu) = (started.elapsed(), own_process_cpu() - cpu);
-    let indexed_rows: usize = (0..SHARD_COUNT)
-        .map(|shard| store.row_count(rows::shard_id(shard)))
-        .sum();
+    let indexed_rows: usize =
+        (0..SHARD_COUNT).map(|shard| store.row_count(rows::shard_id(shard))).sum();
     ensure!(
         indexed_rows as u64 == rows,
         "after a restart the index contains {indexed_rows} of {rows} rows"

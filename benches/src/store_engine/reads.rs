@@ -77,20 +77,15 @@ impl CachedReads {
 
     /// The results of a store with a row cache, compared with those of a store without it.
     pub fn result_rows_compared_with(&self, uncached: &Self, cache_size: &str) -> Vec<ResultRow> {
-        let pairs = [
-            ("zipf", &self.zipf, &uncached.zipf),
-            ("uniform", &self.uniform, &uncached.uniform),
-        ];
+        let pairs =
+            [("zipf", &self.zipf, &uncached.zipf), ("uniform", &self.uniform, &uncached.uniform)];
         let result_row =
             |(keys, with_cache, without_cache): (&str, &ReadMeasurement, &ReadMeasurement)| {
-                to_result_row(
-                    &format!("51 keys, row cache of {cache_size}, {keys}"),
-                    with_cache,
-                )
-                .compared_with(
-                    "CPU in the page cache",
-                    ratio(with_cache.cpu_per_batch, without_cache.cpu_per_batch),
-                )
+                to_result_row(&format!("51 keys, row cache of {cache_size}, {keys}"), with_cache)
+                    .compared_with(
+                        "CPU in the page cache",
+                        ratio(with_cache.cpu_per_batch, without_cache.cpu_per_batch),
+                    )
             };
         pairs.map(result_row).into()
     }
@@ -142,10 +137,7 @@ fn measure_cached_batches(
         cpu += thread_cpu() - before;
         latencies.record(start.elapsed());
     }
-    Ok(ReadMeasurement {
-        cpu_per_batch: average(cpu, latencies.count()),
-        latencies,
-    })
+    Ok(ReadMeasurement { cpu_per_batch: average(cpu, latencies.count()), latencies })
 }
 
 fn measure_uncached_batches(
@@ -162,10 +154,7 @@ fn measure_uncached_batches(
         cpu += thread_cpu() - before;
         latencies.record(start.elapsed());
     }
-    Ok(ReadMeasurement {
-        latencies,
-        cpu_per_batch: average(cpu, UNCACHED_BATCH_COUNT),
-    })
+    Ok(ReadMeasurement { latencies, cpu_per_batch: average(cpu, UNCACHED_BATCH_COUNT) })
 }
 
 struct BatchReader<'a> {
@@ -175,10 +164,7 @@ struct BatchReader<'a> {
 
 impl<'a> BatchReader<'a> {
     fn new(store: &'a Store) -> Self {
-        Self {
-            store,
-            staging: StagingBuffer::new(),
-        }
+        Self { store, staging: StagingBuffer::new() }
     }
 
     /// Reads the rows of `keys`, and checks that each row has the expected value.
@@ -194,17 +180,12 @@ impl<'a> BatchReader<'a> {
                 key: key.as_bytes(),
             })
             .collect();
-        self.store
-            .read_batch(&requests, &[rows::VIEW], &mut self.staging);
+        self.store.read_batch(&requests, &[rows::VIEW], &mut self.staging);
         for (index, n) in keys.iter().enumerate() {
             let is_correct = self.staging.record(index).is_some_and(|record| {
                 record.bytes()[record.fixed_area_offset()..].starts_with(&n.to_le_bytes())
             });
-            ensure!(
-                is_correct,
-                "row {n} is {:?}",
-                self.staging.rows()[index].state
-            );
+            ensure!(is_correct, "row {n} is {:?}", self.staging.rows()[index].state);
         }
         Ok(())
     }

@@ -42,8 +42,7 @@ pub fn shard_id(number: u64) -> ShardId {
 /// Returns the entity key with the number `key_number`.
 pub fn entity_key(key_number: u64) -> EntityKey {
     let mut key = EntityKey::new();
-    key.push_number(key_number.cast_signed())
-        .expect("a number is short enough");
+    key.push_number(key_number.cast_signed()).expect("a number is short enough");
     key
 }
 
@@ -56,9 +55,7 @@ impl BenchmarkTable {
     pub fn new(rows: u64) -> Self {
         let column = Column::new(FeatureType::Vector(ElementType::Float32, ELEMENTS));
         let mut random = FastRandom::new(1);
-        let random_bytes = (0..RANDOM_BYTES)
-            .map(|_| random.next_below(256) as u8)
-            .collect();
+        let random_bytes = (0..RANDOM_BYTES).map(|_| random.next_below(256) as u8).collect();
         Self {
             row_count: rows,
             schema: RowSchema::new(VIEW, SchemaVersion(1), vec![column]),
@@ -84,21 +81,9 @@ impl BenchmarkTable {
             write_time,
             origin: RegionId(1),
         };
-        let cell = Cell::Latest {
-            version,
-            content: CellValue::Value(value.into()),
-        };
-        let row = Row {
-            deletion_mark: None,
-            deletion: None,
-            cells: vec![Some(cell)],
-        };
-        let encoded = record::encode(
-            &row,
-            RecordKind::ImageAndDelta,
-            key.as_bytes(),
-            &self.schema,
-        );
+        let cell = Cell::Latest { version, content: CellValue::Value(value.into()) };
+        let row = Row { deletion_mark: None, deletion: None, cells: vec![Some(cell)] };
+        let encoded = record::encode(&row, RecordKind::ImageAndDelta, key.as_bytes(), &self.schema);
         encoded.expect("a row of one value fits").bytes
     }
 }

@@ -74,9 +74,7 @@ pub fn measure_single_thread(
     let rate = rows as f64 / started.elapsed().as_secs_f64();
     let limit = ratio(latencies.quantile(0.5), limits.median_append());
     let name = format!("durable upserts, 100 rows per sync ({limit:.1} × the disk's p50)");
-    let result_row = ResultRow::new(name)
-        .rate(rate, "rows/s")
-        .latency(&latencies);
+    let result_row = ResultRow::new(name).rate(rate, "rows/s").latency(&latencies);
     let result_row = result_row.cpu(average(own_process_cpu() - cpu, rows));
     Ok(result_row.compared_with("prototype 187,000", rate / REFERENCE_ROWS_PER_SECOND))
 }
@@ -104,11 +102,7 @@ pub fn measure_with_disk_thread(
     let mut in_flight: Option<(LastPositions, Instant)> = None;
     loop {
         let is_last = started.elapsed() >= window;
-        let keys = if is_last {
-            Vec::new()
-        } else {
-            random_keys(table, &mut random)
-        };
+        let keys = if is_last { Vec::new() } else { random_keys(table, &mut random) };
         let start = Instant::now();
         let last_positions = append_rows(table, &mut writer, &keys, event_time)?;
         let batch = writer.take_batch();
@@ -131,19 +125,12 @@ pub fn measure_with_disk_thread(
     let rate = rows as f64 / started.elapsed().as_secs_f64();
     let result_row =
         ResultRow::new("durable upserts, synced on a second thread").rate(rate, "rows/s");
-    let result_row = result_row
-        .latency(&latencies)
-        .cpu(average(own_process_cpu() - cpu, rows));
-    Ok((
-        result_row.compared_with("prototype 187,000", rate / REFERENCE_ROWS_PER_SECOND),
-        writer,
-    ))
+    let result_row = result_row.latency(&latencies).cpu(average(own_process_cpu() - cpu, rows));
+    Ok((result_row.compared_with("prototype 187,000", rate / REFERENCE_ROWS_PER_SECOND), writer))
 }
 
 fn random_keys(table: &BenchmarkTable, random: &mut FastRandom) -> Vec<u64> {
-    (0..BATCH_ROWS)
-        .map(|_| random.next_below(table.row_count))
-        .collect()
+    (0..BATCH_ROWS).map(|_| random.next_below(table.row_count)).collect()
 }
 
 /// Appends the rows `keys` with the event time `event_time`, as one entry for each shard.
@@ -153,9 +140,7 @@ fn append_rows(
     keys: &[u64],
     event_time: u64,
 ) -> anyhow::Result<LastPositions> {
-    let millis = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)?
-        .as_millis();
+    let millis = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_millis();
     let write_time = Hlc::from_millis(u64::try_from(millis)?);
     let mut keys_by_shard: [Vec<u64>; SHARD_COUNT as usize] = Default::default();
     for n in keys {
@@ -163,10 +148,7 @@ fn append_rows(
     }
     let mut encoded_entries: Vec<(Bytes, Vec<u64>)> = Vec::new();
     let mut last_positions = LastPositions::new();
-    for (shard_number, keys) in (0..)
-        .zip(&keys_by_shard)
-        .filter(|(_, keys)| !keys.is_empty())
-    {
+    for (shard_number, keys) in (0..).zip(&keys_by_shard).filter(|(_, keys)| !keys.is_empty()) {
         let shard = rows::shard_id(shard_number);
         let position = writer.log_end(shard).position.next();
         let mut builder = EntryBuilder::new(build_entry_header(shard, position, write_time));
@@ -185,10 +167,7 @@ fn append_rows(
     }
     let entries: Vec<NewEntry<'_>> = encoded_entries
         .iter()
-        .map(|(bytes, hashes)| NewEntry {
-            bytes: bytes.clone(),
-            hashes,
-        })
+        .map(|(bytes, hashes)| NewEntry { bytes: bytes.clone(), hashes })
         .collect();
     writer.append(&entries)?;
     Ok(last_positions)

@@ -11,10 +11,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if !schema.starts_with('{') {
         return;
     }
-    let settings = SourceSettings {
-        schema: Some(schema.into_owned()),
-        ..SourceSettings::default()
-    };
+    let settings =
+        SourceSettings { schema: Some(schema.into_owned()), ..SourceSettings::default() };
     let (view, mapping) = fuzz::click_view();
     if let Ok(decoder) = RecordDecoder::new(&settings, view, &mapping) {
         let record = SourceRecord {

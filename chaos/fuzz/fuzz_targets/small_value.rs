@@ -6,7 +6,8 @@ use proto::{
     token::ConsistencyToken, types::ScalarType, value::TypedValue,
 };
 
-const TYPES: [&str; 7] = ["bool", "int32", "float64", "string", "list<string>", "list<int64>", "vector<float16, 2>"];
+const TYPES: [&str; 7] =
+    ["bool", "int32", "float64", "string", "list<string>", "list<int64>", "vector<float16, 2>"];
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let _ = ConsistencyToken::decode(bytes, ClusterId(7));

@@ -13,16 +13,8 @@ use std::{hint::black_box, sync::LazyLock};
 
 /// The schema of the golden record in `proto/tests/golden`.
 static SCHEMA: LazyLock<RowSchema> = LazyLock::new(|| {
-    let types = [
-        "int64",
-        "bool",
-        "string",
-        "float32",
-        "vector<int8, 3>",
-        "list<string>",
-        "bytes",
-        "int64",
-    ];
+    let types =
+        ["int64", "bool", "string", "float32", "vector<int8, 3>", "list<string>", "bytes", "int64"];
     let mut columns = types.map(|name| Column::new(name.parse().expect("these are types")));
     columns[7].combine = Combine::Sum;
     RowSchema::new(ViewId(9), SchemaVersion(2), columns.into())

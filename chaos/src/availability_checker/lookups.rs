@@ -117,15 +117,7 @@ impl LookupReport {
 
 impl fmt::Display for LookupReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            total,
-            answerable,
-            stale,
-            failed_in_failover,
-            failed,
-            wrong,
-            ..
-        } = self;
+        let Self { total, answerable, stale, failed_in_failover, failed, wrong, .. } = self;
         write!(
             f,
             "{total} lookups, {answerable} answerable: {failed} failed, {wrong} wrong, \
@@ -136,16 +128,8 @@ impl fmt::Display for LookupReport {
 
 impl fmt::Display for LookupRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            gateway,
-            sent_at: issued,
-            answered_at: answered,
-            result: outcome,
-        } = self;
-        write!(
-            f,
-            "lookup through node {gateway} from {issued} to {answered}: {outcome:?}"
-        )
+        let Self { gateway, sent_at: issued, answered_at: answered, result: outcome } = self;
+        write!(f, "lookup through node {gateway} from {issued} to {answered}: {outcome:?}")
     }
 }
 
@@ -184,10 +168,7 @@ mod tests {
         assert_eq!(check_one(0, 20, LookupResult::Unavailable(3)).failed, 1);
         assert_eq!(check_one(0, 11, failure()).failed_in_failover, 1);
         assert!(check_one(0, 11, failure()).is_clean());
-        assert!(
-            check_one(2, 20, failure()).is_clean(),
-            "the gateway is stopped"
-        );
+        assert!(check_one(2, 20, failure()).is_clean(), "the gateway is stopped");
         assert!(check_one(0, 20, LookupResult::Stale).is_clean());
         assert_eq!(check_one(0, 20, LookupResult::Stale).stale, 1);
     }

@@ -63,10 +63,7 @@ impl Timeline {
     /// Creates a timeline of a cluster with this number of initial nodes.
     #[must_use]
     pub const fn new(initial_node_count: usize) -> Self {
-        Self {
-            initial_node_count,
-            entries: Vec::new(),
-        }
+        Self { initial_node_count, entries: Vec::new() }
     }
 
     /// Records a change of a node's state. Times must not decrease.
@@ -78,19 +75,14 @@ impl Timeline {
     #[must_use]
     pub fn is_stopped(&self, node: usize) -> bool {
         let mut node_entries = self.entries.iter().rev().filter(|entry| entry.node == node);
-        node_entries
-            .next()
-            .is_none_or(|entry| entry.change != ServingChange::Started)
+        node_entries.next().is_none_or(|entry| entry.change != ServingChange::Started)
     }
 
     fn initial_states(&self, gateway: usize) -> Vec<ServingState> {
         let changed_nodes = self.entries.iter().map(|entry| entry.node);
         let last_node = changed_nodes.chain([gateway]).max().unwrap_or_default();
         let mut states = vec![ServingState::Stopped; self.initial_node_count];
-        states.resize(
-            self.initial_node_count.max(last_node + 1),
-            ServingState::Absent,
-        );
+        states.resize(self.initial_node_count.max(last_node + 1), ServingState::Absent);
         states
     }
 
@@ -109,9 +101,7 @@ impl Timeline {
         let mut last_change_at = None;
         let mut is_answerable = true;
         let can_answer = |states: &[ServingState]| {
-            let stopped = states
-                .iter()
-                .filter(|state| **state == ServingState::Stopped);
+            let stopped = states.iter().filter(|state| **state == ServingState::Stopped);
             states[gateway] == ServingState::Serving && stopped.count() <= 1
         };
         let earlier_count = self.entries.partition_point(|entry| entry.at <= from);
@@ -120,10 +110,7 @@ impl Timeline {
             last_change_at = Some(entry.at);
         }
         is_answerable &= can_answer(&states);
-        for entry in self.entries[earlier_count..]
-            .iter()
-            .take_while(|entry| entry.at <= to)
-        {
+        for entry in self.entries[earlier_count..].iter().take_while(|entry| entry.at <= to) {
             states[entry.node] = ServingState::from_change(entry.change);
             last_change_at = Some(entry.at);
             is_answerable &= can_answer(&states);

@@ -39,19 +39,14 @@ pub fn longest_gap(
     let mut update_longest = |begin: HistoryTime, end: HistoryTime| {
         let duration = Duration::from_micros(end.0.saturating_sub(begin.0));
         if end > from && begin < to && duration > longest.duration {
-            longest = WriteGap {
-                duration,
-                start: begin,
-            };
+            longest = WriteGap { duration, start: begin };
         }
     };
     for ack in acks {
         update_longest(last_ack_at[ack.writer], ack.acknowledged_at);
         last_ack_at[ack.writer] = ack.acknowledged_at;
     }
-    last_ack_at
-        .iter()
-        .for_each(|begin| update_longest(*begin, to));
+    last_ack_at.iter().for_each(|begin| update_longest(*begin, to));
     longest
 }
 
@@ -74,11 +69,8 @@ mod tests {
     fn sample_acks() -> Vec<WriteAck> {
         let mut acks = Vec::new();
         for second in 0..30 {
-            let ack_of = |writer| WriteAck {
-                writer,
-                sent_at: at(second),
-                acknowledged_at: at(second),
-            };
+            let ack_of =
+                |writer| WriteAck { writer, sent_at: at(second), acknowledged_at: at(second) };
             acks.push(ack_of(0));
             if !(10..18).contains(&second) {
                 acks.push(ack_of(1));
@@ -88,9 +80,7 @@ mod tests {
     }
 
     fn longest_gap_seconds(writers: usize, from: u64, to: u64) -> u64 {
-        longest_gap(&sample_acks(), writers, at(from), at(to))
-            .duration
-            .as_secs()
+        longest_gap(&sample_acks(), writers, at(from), at(to)).duration.as_secs()
     }
 
     #[test]

@@ -43,30 +43,20 @@ impl NodeHost {
     /// A network namespace, given by its file. The node has `address` in it.
     #[must_use]
     pub fn in_namespace(namespace: PathBuf, address: Ipv4Addr) -> Self {
-        Self {
-            address,
-            namespace: Some(namespace),
-            ..Self::loopback()
-        }
+        Self { address, namespace: Some(namespace), ..Self::loopback() }
     }
 
     /// The same host, with the data directory on the small file system at `disk`. See
     /// [`crate::full_disk`].
     #[must_use]
     pub fn with_small_disk(self, disk: PathBuf) -> Self {
-        Self {
-            small_filesystem: Some(disk),
-            ..self
-        }
+        Self { small_filesystem: Some(disk), ..self }
     }
 
     /// The same host, but the node can open at most this number of files and connections.
     #[must_use]
     pub fn with_max_open_files(self, max_open_files: u32) -> Self {
-        Self {
-            max_open_files: Some(max_open_files),
-            ..self
-        }
+        Self { max_open_files: Some(max_open_files), ..self }
     }
 
     /// Loopback, with slow disk syncs while the file `switch` exists. See [`crate::slow_disk`].
@@ -88,15 +78,8 @@ impl NodeHost {
         variable: &'static str,
         file: PathBuf,
     ) -> Self {
-        let preloaded = Some(PreloadedLibrary {
-            library,
-            variable,
-            control_file: file,
-        });
-        Self {
-            preloaded_library: preloaded,
-            ..self
-        }
+        let preloaded = Some(PreloadedLibrary { library, variable, control_file: file });
+        Self { preloaded_library: preloaded, ..self }
     }
 
     #[must_use]
@@ -124,11 +107,9 @@ impl NodeHost {
     #[must_use]
     pub fn wrap_command(&self, program: Command) -> Command {
         match &self.namespace {
-            Some(namespace) => wrap_in(
-                "nsenter",
-                format!("--net={}", namespace.display()),
-                &program,
-            ),
+            Some(namespace) => {
+                wrap_in("nsenter", format!("--net={}", namespace.display()), &program)
+            }
             None => program,
         }
     }
@@ -158,11 +139,7 @@ const CLOCK_OFFSET_VARIABLE: &str = "CHAOS_CLOCK_OFFSET";
 /// `exec`, so signals reach the command.
 fn wrap_in(program: &str, option: String, command: &Command) -> Command {
     let mut wrapper = Command::new(program);
-    wrapper
-        .arg(option)
-        .arg("--")
-        .arg(command.get_program())
-        .args(command.get_args());
+    wrapper.arg(option).arg("--").arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
             Some(value) => wrapper.env(name, value),
@@ -178,8 +155,7 @@ mod tests {
 
     fn command_line(command: &Command) -> Vec<String> {
         let all = std::iter::once(command.get_program()).chain(command.get_args());
-        all.map(|word| word.to_string_lossy().into_owned())
-            .collect()
+        all.map(|word| word.to_string_lossy().into_owned()).collect()
     }
 
     #[test]
@@ -187,19 +163,11 @@ mod tests {
         let serve_command_on =
             |host: NodeHost| host.serve_command(Command::new("/a/atoll"), Path::new("x.toml"));
         let expected_on_loopback = ["/a/atoll", "serve", "--config", "x.toml"];
-        assert_eq!(
-            command_line(&serve_command_on(NodeHost::loopback())),
-            expected_on_loopback
-        );
+        assert_eq!(command_line(&serve_command_on(NodeHost::loopback())), expected_on_loopback);
         let slow = NodeHost::with_slow_syncs("/l.so".into(), "/on".into());
-        assert_eq!(
-            command_line(&serve_command_on(slow.clone())),
-            expected_on_loopback
-        );
-        let variables: Vec<_> = serve_command_on(slow)
-            .get_envs()
-            .map(|(name, _)| name.to_owned())
-            .collect();
+        assert_eq!(command_line(&serve_command_on(slow.clone())), expected_on_loopback);
+        let variables: Vec<_> =
+            serve_command_on(slow).get_envs().map(|(name, _)| name.to_owned()).collect();
         assert_eq!(variables, [SLOW_SYNC_VARIABLE, "LD_PRELOAD"]);
         let host_in_namespace =
             NodeHost::in_namespace("/run/netns/n1".into(), Ipv4Addr::new(10, 1, 1, 2));

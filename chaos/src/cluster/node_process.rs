@@ -170,10 +170,7 @@ impl NodeProcess {
         fs::write(&config_file, config)
             .with_context(|| format!("write {}", config_file.display()))?;
         let mut command = self.host.serve_command(atoll.command(), &config_file);
-        self.process = Some(ChildProcess::spawn_with_log(
-            &mut command,
-            &self.log_file(),
-        )?);
+        self.process = Some(ChildProcess::spawn_with_log(&mut command, &self.log_file())?);
         self.state = ProcessState::Running;
         Ok(())
     }
@@ -195,13 +192,11 @@ impl NodeProcess {
     /// an error if the process has ended.
     pub fn not_ready_reason(&mut self) -> Result<Option<String>> {
         self.check_running()?;
-        Ok(
-            match http::get_from(self.http_address(), "/readyz", HTTP_TIMEOUT) {
-                Ok(response) if response.status == 200 => None,
-                Ok(response) => Some(response.body),
-                Err(error) => Some(format!("{error:#}")),
-            },
-        )
+        Ok(match http::get_from(self.http_address(), "/readyz", HTTP_TIMEOUT) {
+            Ok(response) if response.status == 200 => None,
+            Ok(response) => Some(response.body),
+            Err(error) => Some(format!("{error:#}")),
+        })
     }
 
     /// Kills the process with SIGKILL.
@@ -217,11 +212,7 @@ impl NodeProcess {
         let deadline = Instant::now() + timeout;
         while self.is_running()? {
             if Instant::now() >= deadline {
-                bail!(
-                    "node {} did not end within {timeout:?}{}",
-                    self.name(),
-                    self.log_tail()
-                );
+                bail!("node {} did not end within {timeout:?}{}", self.name(), self.log_tail());
             }
             thread::sleep(POLL);
         }
@@ -258,17 +249,13 @@ impl NodeProcess {
     /// Resident memory of the process in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
         let process = self.process.as_ref();
-        process
-            .with_context(|| format!("node {} is down", self.name()))?
-            .resident_bytes()
+        process.with_context(|| format!("node {} is down", self.name()))?.resident_bytes()
     }
 
     /// The resources that the process uses now.
     pub fn usage(&self) -> Result<ProcessUsage> {
         let process = self.process.as_ref();
-        process
-            .with_context(|| format!("node {} is down", self.name()))?
-            .usage()
+        process.with_context(|| format!("node {} is down", self.name()))?.usage()
     }
 
     /// Freezes the process with SIGSTOP.
@@ -287,9 +274,7 @@ impl NodeProcess {
 
     pub fn send_signal(&self, signal: Signal) -> Result<()> {
         let process = self.process.as_ref();
-        process
-            .with_context(|| format!("node {} is down", self.name()))?
-            .signal(signal);
+        process.with_context(|| format!("node {} is down", self.name()))?.signal(signal);
         Ok(())
     }
 
@@ -299,11 +284,7 @@ impl NodeProcess {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let first_line = lines.len().saturating_sub(LOG_TAIL_LINES);
-        format!(
-            "\nlast lines of {}:\n{}",
-            self.name(),
-            lines[first_line..].join("\n")
-        )
+        format!("\nlast lines of {}:\n{}", self.name(), lines[first_line..].join("\n"))
     }
 }
 
@@ -322,10 +303,7 @@ mod tests {
     fn sent_bytes_are_parsed_from_metrics() {
         let line = "atoll_catch_up_bytes_total{way=\"log\"} 1048";
         assert_eq!(parse_catch_up_bytes(line), Some(1_048));
-        assert_eq!(
-            parse_catch_up_bytes("# HELP atoll_catch_up_bytes Bytes"),
-            None
-        );
+        assert_eq!(parse_catch_up_bytes("# HELP atoll_catch_up_bytes Bytes"), None);
         assert_eq!(parse_catch_up_bytes("atoll_store_index_bytes 7"), None);
     }
 }

@@ -78,10 +78,7 @@ pub struct ClusterState {
 impl ClusterState {
     /// Parses the output of the two commands.
     pub fn parse(status: Vec<Json>, shards: Vec<Json>) -> Result<Self> {
-        let status = status
-            .into_iter()
-            .next()
-            .context("atoll status printed nothing")?;
+        let status = status.into_iter().next().context("atoll status printed nothing")?;
         let status: StatusOutput = serde_json::from_value(status).context("read the status")?;
         let shards = shards.into_iter().map(serde_json::from_value);
         Ok(Self {
@@ -91,9 +88,7 @@ impl ClusterState {
             nodes: status.nodes,
             groups: status.groups,
             warnings: status.warnings,
-            shards: shards
-                .collect::<Result<_, _>>()
-                .context("read the shards")?,
+            shards: shards.collect::<Result<_, _>>().context("read the shards")?,
         })
     }
 
@@ -120,15 +115,8 @@ impl ClusterState {
             return Some(format!("group {} has no leader", group.group));
         }
         let expected_voters = shape.node_count.min(3);
-        if let Some(group) = self
-            .groups
-            .iter()
-            .find(|group| group.voters.len() < expected_voters)
-        {
-            return Some(format!(
-                "group {} has only the voters {:?}",
-                group.group, group.voters
-            ));
+        if let Some(group) = self.groups.iter().find(|group| group.voters.len() < expected_voters) {
+            return Some(format!("group {} has only the voters {:?}", group.group, group.voters));
         }
         // If a voter lost its disk, the new node has the same name, so the names do not show that a
         // voter is missing. A warning does.
@@ -140,9 +128,7 @@ impl ClusterState {
         if self.shards.len() < usize::from(shape.shard_count) {
             return Some(format!("only {} shards have replicas", self.shards.len()));
         }
-        self.shards
-            .iter()
-            .find_map(|shard| shard.find_problem(shape))
+        self.shards.iter().find_map(|shard| shard.find_problem(shape))
     }
 
     /// The leader of the region's Raft group.
@@ -163,11 +149,8 @@ impl ShardOutput {
         let in_sync = self.replicas.iter().filter(|replica| replica.in_sync);
         let count = in_sync.count();
         (count < usize::from(shape.replicas_per_shard)).then(|| {
-            let names: Vec<&str> = self
-                .replicas
-                .iter()
-                .map(|replica| replica.node.as_str())
-                .collect();
+            let names: Vec<&str> =
+                self.replicas.iter().map(|replica| replica.node.as_str()).collect();
             format!("shard {number} has {count} in-sync replicas; it has replicas on {names:?}")
         })
     }
@@ -178,11 +161,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const SHAPE: ClusterShape = ClusterShape {
-        node_count: 3,
-        replicas_per_shard: 2,
-        shard_count: 2,
-    };
+    const SHAPE: ClusterShape =
+        ClusterShape { node_count: 3, replicas_per_shard: 2, shard_count: 2 };
 
     fn fully_replicated_state() -> ClusterState {
         let node =
@@ -217,10 +197,7 @@ mod tests {
     #[test]
     fn problem_names_the_missing_part() {
         let output = find_problem_after(|state| state.shards[1].replicas[1].in_sync = false);
-        assert!(
-            output.contains("shard 1 has 1 in-sync replicas"),
-            "{output}"
-        );
+        assert!(output.contains("shard 1 has 1 in-sync replicas"), "{output}");
         let output = find_problem_after(|state| state.shards[0].primary = None);
         assert!(output.contains("shard 0 has no primary"), "{output}");
         let output = find_problem_after(|state| state.nodes[2].reachable = false);

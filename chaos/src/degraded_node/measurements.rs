@@ -15,10 +15,7 @@ impl WriteLatencies {
     #[must_use]
     pub fn new(call_kind: &'static str, mut latencies: Vec<Duration>) -> Self {
         latencies.sort();
-        Self {
-            call_kind,
-            sorted_latencies: latencies,
-        }
+        Self { call_kind, sorted_latencies: latencies }
     }
 
     fn quantile(&self, percent: usize) -> Duration {
@@ -36,10 +33,7 @@ impl fmt::Display for WriteLatencies {
             return write!(f, "no {calls}");
         }
         let [median, p99, longest] = [50, 99, 100].map(|percent| self.quantile(percent));
-        write!(
-            f,
-            "{count} {calls}, p50 {median:.1?}, p99 {p99:.1?}, longest {longest:.1?}"
-        )
+        write!(f, "{count} {calls}, p50 {median:.1?}, p99 {p99:.1?}, longest {longest:.1?}")
     }
 }
 
@@ -111,10 +105,7 @@ mod tests {
     fn quantiles_are_of_the_sorted_latencies() {
         let lengths = (1..=200).rev().map(Duration::from_millis);
         let message = WriteLatencies::new("writes", lengths.collect()).to_string();
-        assert_eq!(
-            message,
-            "200 writes, p50 101.0ms, p99 199.0ms, longest 200.0ms"
-        );
+        assert_eq!(message, "200 writes, p50 101.0ms, p99 199.0ms, longest 200.0ms");
         let none = WriteLatencies::new("writes", Vec::new());
         assert_eq!(none.to_string(), "no writes");
     }

@@ -61,10 +61,7 @@ impl SmallFileSystems {
             let path = folder.path().join(format!("disk-{index}"));
             SmallFileSystem::mount(path, BASE_BYTES + row_count * ROW_BYTES)
         };
-        Ok(Self {
-            disks: (0..node_count).map(mount).collect::<Result<_>>()?,
-            _folder: folder,
-        })
+        Ok(Self { disks: (0..node_count).map(mount).collect::<Result<_>>()?, _folder: folder })
     }
 
     /// Returns the same host, but its node stores its data on the file system with this index.
@@ -102,11 +99,7 @@ impl DiskFiller {
             }
             Ok(())
         });
-        Ok(Self {
-            path,
-            stop,
-            thread: Some(handle),
-        })
+        Ok(Self { path, stop, thread: Some(handle) })
     }
 
     /// Stops filling the file system and deletes the file.
@@ -132,20 +125,12 @@ fn reserve_more(mount_point: &Path, file: &File, reserved_bytes: u64) -> Result<
     if additional_bytes == 0 {
         return Ok(reserved_bytes);
     }
-    match fallocate(
-        file,
-        FallocateFlags::empty(),
-        reserved_bytes,
-        additional_bytes,
-    ) {
+    match fallocate(file, FallocateFlags::empty(), reserved_bytes, additional_bytes) {
         Ok(()) => Ok(reserved_bytes + additional_bytes),
         // The node has used the space since it was measured.
         Err(Errno::NOSPC) => Ok(reserved_bytes),
         Err(error) => Err(error).with_context(|| {
-            format!(
-                "reserve {additional_bytes} bytes of {}",
-                mount_point.display()
-            )
+            format!("reserve {additional_bytes} bytes of {}", mount_point.display())
         }),
     }
 }

@@ -66,16 +66,9 @@ pub fn load(cluster: &Cluster, rows: u64) -> Result<()> {
         "--quiet",
     ];
     let timeout = Duration::from_secs(60 + rows / MIN_ROWS_PER_SECOND);
-    let output = cluster
-        .run_command_with_timeout(0, &arguments, timeout)?
-        .parse_json_lines()?;
-    let accepted = output
-        .first()
-        .and_then(|summary| summary["accepted"].as_u64());
-    ensure!(
-        accepted == Some(rows),
-        "atoll load did not accept all {rows} rows: {output:?}"
-    );
+    let output = cluster.run_command_with_timeout(0, &arguments, timeout)?.parse_json_lines()?;
+    let accepted = output.first().and_then(|summary| summary["accepted"].as_u64());
+    ensure!(accepted == Some(rows), "atoll load did not accept all {rows} rows: {output:?}");
     Ok(())
 }
 
@@ -83,13 +76,7 @@ fn write_csv(file: File, row_count: u64) -> Result<()> {
     let mut out = BufWriter::new(file);
     writeln!(out, "item_id,number,share,label")?;
     for id in 0..row_count {
-        writeln!(
-            out,
-            "{id},{},{},{}",
-            number_of(id),
-            share_of(id),
-            label_of(id)
-        )?;
+        writeln!(out, "{id},{},{},{}", number_of(id), share_of(id), label_of(id))?;
     }
     Ok(out.flush()?)
 }
@@ -113,9 +100,7 @@ pub async fn run(context: Arc<LoadContext>, gateway: usize, reader: u64) -> Resu
     let mut random = context.random_for(&format!("items through {gateway} by {reader}"));
     let rows = context.config.bulk_row_count;
     while !context.is_load_over() {
-        let ids: Vec<u64> = (0..ROWS_PER_LOOKUP)
-            .map(|_| random.next_below(rows))
-            .collect();
+        let ids: Vec<u64> = (0..ROWS_PER_LOOKUP).map(|_| random.next_below(rows)).collect();
         let sent_at = context.clock.now();
         let outcome = match look_up(&mut client, &ids).await {
             Ok(response) => check_response(&response, &ids),
@@ -133,9 +118,8 @@ pub async fn check_all_rows(context: &LoadContext, gateway: usize) -> Result<Vec
     let mut errors = Vec::new();
     let mut first_id = 0;
     while first_id < context.config.bulk_row_count && errors.len() < MAX_ERRORS {
-        let ids: Vec<u64> = (first_id..context.config.bulk_row_count)
-            .take(ROWS_PER_READ as usize)
-            .collect();
+        let ids: Vec<u64> =
+            (first_id..context.config.bulk_row_count).take(ROWS_PER_READ as usize).collect();
         first_id += ROWS_PER_READ;
         match look_up_with_retries(&mut client, &ids).await? {
             LookupResult::Complete => {}
@@ -161,10 +145,7 @@ async fn look_up_with_retries(
         }
         sleep(PAUSE).await;
     }
-    bail!(
-        "a lookup of {} rows failed {READ_ATTEMPTS} times: {last_error:?}",
-        ids.len()
-    )
+    bail!("a lookup of {} rows failed {READ_ATTEMPTS} times: {last_error:?}", ids.len())
 }
 
 async fn look_up(
@@ -244,18 +225,9 @@ fn expected_response(ids: &[u64]) -> v1::LookupResponse {
     let column = v1::Column::default;
     v1::LookupResponse {
         columns: vec![
-            v1::Column {
-                i64: ids.iter().map(|id| number_of(*id)).collect(),
-                ..column()
-            },
-            v1::Column {
-                f64: ids.iter().map(|id| share_of(*id)).collect(),
-                ..column()
-            },
-            v1::Column {
-                strings: ids.iter().map(|id| label_of(*id)).collect(),
-                ..column()
-            },
+            v1::Column { i64: ids.iter().map(|id| number_of(*id)).collect(), ..column() },
+            v1::Column { f64: ids.iter().map(|id| share_of(*id)).collect(), ..column() },
+            v1::Column { strings: ids.iter().map(|id| label_of(*id)).collect(), ..column() },
         ],
         row_count: ids.len() as u32,
         ..v1::LookupResponse::default()

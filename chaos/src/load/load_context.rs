@@ -102,12 +102,7 @@ impl LoadContext {
     /// Records a lookup that has just ended and was sent at `sent_at`.
     pub fn record_lookup(&self, gateway: usize, sent_at: HistoryTime, result: LookupResult) {
         let answered_at = self.clock.now();
-        self.lookups.lock().push(LookupRecord {
-            gateway,
-            sent_at,
-            answered_at,
-            result,
-        });
+        self.lookups.lock().push(LookupRecord { gateway, sent_at, answered_at, result });
     }
 
     /// Records an acknowledgement that a shard writer has just received for a write sent at
@@ -117,11 +112,7 @@ impl LoadContext {
         // The clock is read while the lock is held, so the acknowledgements are in chronological
         // order.
         let acknowledged_at = self.clock.now();
-        acks.push(WriteAck {
-            writer,
-            sent_at,
-            acknowledged_at,
-        });
+        acks.push(WriteAck { writer, sent_at, acknowledged_at });
     }
 
     /// All recorded acknowledgements.
@@ -148,12 +139,10 @@ impl LoadContext {
 /// Converts the result of a lookup for the availability checker.
 pub fn to_lookup_result(completion: LookupCompletion) -> LookupResult {
     match completion {
-        LookupCompletion::Answered {
-            unavailable_count: 0,
-        } => LookupResult::Complete,
-        LookupCompletion::Answered {
-            unavailable_count: unavailable,
-        } => LookupResult::Unavailable(unavailable),
+        LookupCompletion::Answered { unavailable_count: 0 } => LookupResult::Complete,
+        LookupCompletion::Answered { unavailable_count: unavailable } => {
+            LookupResult::Unavailable(unavailable)
+        }
         LookupCompletion::Stale => LookupResult::Stale,
         LookupCompletion::Failed(reason) => LookupResult::Failed(reason),
     }

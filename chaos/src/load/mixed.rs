@@ -36,11 +36,7 @@ impl GatewaySelector {
         let other_gateway = self.random.next_below(self.skipped_until.len() as u64) as usize;
         let use_other = self.random.next_chance(OTHER_GATEWAY_PERCENT)
             && self.skipped_until[other_gateway] < self.call_count;
-        if use_other {
-            other_gateway
-        } else {
-            self.preferred
-        }
+        if use_other { other_gateway } else { self.preferred }
     }
 
     fn record_failure(&mut self, gateway: usize) {
@@ -71,11 +67,7 @@ pub async fn run(context: Arc<LoadContext>, preferred: usize, number: u64) -> Re
         let gateway = gateway_selector.select_next();
         client.select_gateway(gateway);
         if execute_operation(&context, &mut client, &mut generator).await? {
-            context
-                .pause(Duration::from_micros(
-                    pause_random.next_below(max_pause_micros),
-                ))
-                .await;
+            context.pause(Duration::from_micros(pause_random.next_below(max_pause_micros))).await;
         } else {
             gateway_selector.record_failure(gateway);
             context.pause(PAUSE_AFTER_FAILURE).await;
@@ -92,23 +84,15 @@ async fn execute_operation(
 ) -> Result<bool> {
     let (wall_micros, gateway) = (context.clock.wall_micros(), client.gateway());
     match generator.next_operation(EventTime::saturating(wall_micros)) {
-        WorkloadOperation::Write {
-            request_id_seed: id,
-            rows,
-        } => {
+        WorkloadOperation::Write { request_id_seed: id, rows } => {
             client.write(id, rows, wall_micros / 1_000).await?;
             // If the outcome of a write was unknown, the client retried it through the next
             // gateway.
             Ok(client.gateway() == gateway)
         }
-        WorkloadOperation::Lookup {
-            requested_cells,
-            token,
-        } => {
+        WorkloadOperation::Lookup { requested_cells, token } => {
             let sent_at = context.clock.now();
-            let completion = client
-                .look_up(&requested_cells, token == TokenUse::Client)
-                .await?;
+            let completion = client.look_up(&requested_cells, token == TokenUse::Client).await?;
             let outcome = to_lookup_result(completion);
             let has_response = !matches!(outcome, LookupResult::Failed(_));
             context.record_lookup(gateway, sent_at, outcome);

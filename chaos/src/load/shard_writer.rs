@@ -36,11 +36,7 @@ pub async fn find_rows(context: &LoadContext, shard_count: u16) -> Result<Vec<u6
         let request_id_seed = context.random_for(&format!("finder {row}")).next_u128();
         let wall_micros = context.clock.wall_micros();
         client
-            .write(
-                request_id_seed,
-                vec![build_row_write(row, 0, wall_micros)],
-                wall_micros / 1_000,
-            )
+            .write(request_id_seed, vec![build_row_write(row, 0, wall_micros)], wall_micros / 1_000)
             .await?;
         for (stream, _) in client.token().streams() {
             rows_by_shard.entry(stream.shard).or_insert(row);
@@ -57,15 +53,11 @@ pub async fn find_rows(context: &LoadContext, shard_count: u16) -> Result<Vec<u6
 /// Writes until the load ends.
 pub async fn run(context: Arc<LoadContext>, writer: usize, row: u64) -> Result<()> {
     let name = format!("steady {row}");
-    let mut client = context
-        .create_multi_gateway_client(&name)?
-        .with_call_timeout(CALL_TIMEOUT);
+    let mut client = context.create_multi_gateway_client(&name)?.with_call_timeout(CALL_TIMEOUT);
     let mut random = context.random_for(&name);
     client.select_gateway(writer % context.gateway_count());
     // Random pauses distribute the writes of all writers over time.
-    context
-        .pause(PAUSE.mul_f64(random.next_below(100) as f64 / 100.0))
-        .await;
+    context.pause(PAUSE.mul_f64(random.next_below(100) as f64 / 100.0)).await;
     for count in 1.. {
         if context.is_load_over() {
             break;
@@ -73,9 +65,7 @@ pub async fn run(context: Arc<LoadContext>, writer: usize, row: u64) -> Result<(
         let wall_micros = context.clock.wall_micros();
         let rows = vec![build_row_write(row, count, wall_micros)];
         let sent_at = context.clock.now();
-        let completion = client
-            .write(random.next_u128(), rows, wall_micros / 1_000)
-            .await?;
+        let completion = client.write(random.next_u128(), rows, wall_micros / 1_000).await?;
         if completion == WriteCompletion::Acknowledged {
             context.record_ack(writer, sent_at);
         }

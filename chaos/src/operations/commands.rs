@@ -42,9 +42,7 @@ impl OperationsRun<'_> {
             if !self.cluster.is_running(index) {
                 continue;
             }
-            let output = self
-                .cluster
-                .run_command(index, &["node", "list", "--output", "json"]);
+            let output = self.cluster.run_command(index, &["node", "list", "--output", "json"]);
             match output.and_then(test_harness::process::CommandOutput::parse_json_lines) {
                 Ok(lines) => {
                     let lines = lines.into_iter().map(serde_json::from_value);

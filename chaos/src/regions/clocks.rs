@@ -40,11 +40,7 @@ impl NodeClocks {
     pub fn set_offset(&self, node: &str, ahead_seconds: i64) -> Result<()> {
         let path = self.offset_file(node);
         // The node has mapped this file into memory, so it must be overwritten in place.
-        let file = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path);
+        let file = File::options().create(true).truncate(false).write(true).open(&path);
         let file = file.with_context(|| format!("open {}", path.display()))?;
         file.write_all_at(&ahead_seconds.to_ne_bytes(), 0)?;
         Ok(())

@@ -80,11 +80,7 @@ impl RegionCluster {
         network: Option<VirtualNetwork>,
         small_disks: Option<SmallFileSystems>,
     ) -> Result<Self> {
-        let host = |index| {
-            network
-                .as_ref()
-                .map_or_else(NodeHost::loopback, |net| net.host(index))
-        };
+        let host = |index| network.as_ref().map_or_else(NodeHost::loopback, |net| net.host(index));
         let folder = tempfile::Builder::new().prefix("atoll-chaos-").tempdir()?;
         let clocks = NodeClocks::build(folder.path())?;
         let brokers = match transport {
@@ -144,10 +140,7 @@ impl RegionCluster {
     fn initialize(&self, shard_count: u16) -> Result<()> {
         let file = self.file_path("cluster.toml");
         fs::write(&file, self.build_cluster_config(shard_count))?;
-        let (file, at) = (
-            file.display().to_string(),
-            self.regions[0][0].peer_address(),
-        );
+        let (file, at) = (file.display().to_string(), self.regions[0][0].peer_address());
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let arguments = ["init", "--config", &file, "--at", &at];
@@ -156,11 +149,7 @@ impl RegionCluster {
                 return Ok(());
             }
             let log_tail = self.regions[0][0].log_tail();
-            ensure!(
-                Instant::now() < deadline,
-                "atoll init failed: {}{log_tail}",
-                output.stderr
-            );
+            ensure!(Instant::now() < deadline, "atoll init failed: {}{log_tail}", output.stderr);
             thread::sleep(POLL);
         }
     }
@@ -174,10 +163,8 @@ impl RegionCluster {
             "[cluster]\nname = \"chaos\"\nshards = {shard_count}\ntransport = \"{transport}\"\n"
         );
         for (index, region) in REGIONS.iter().enumerate() {
-            let _ = write!(
-                text,
-                "[[region]]\nname = \"{region}\"\ncopies = {REPLICAS_PER_SHARD}\n"
-            );
+            let _ =
+                write!(text, "[[region]]\nname = \"{region}\"\ncopies = {REPLICAS_PER_SHARD}\n");
             if let Some(broker) = self.brokers.get(index) {
                 let _ = write!(
                     text,
@@ -196,9 +183,7 @@ impl RegionCluster {
         let RegionNode { region, index } = node;
         let all = self.regions.iter().flatten();
         let own_address = self.regions[region][index].peer_address();
-        let seeds = all
-            .map(NodeProcess::peer_address)
-            .filter(|seed| *seed != own_address);
+        let seeds = all.map(NodeProcess::peer_address).filter(|seed| *seed != own_address);
         // The first node, on which the cluster is created, gets seeds as well: after a restart
         // without data it must join the others.
         let config = build_node_config(&self.regions[region][index], &seeds.collect::<Vec<_>>());
@@ -231,16 +216,12 @@ impl RegionCluster {
 
     /// Lets all nodes of a region that is not running use other ports.
     pub fn change_ports(&mut self, region: usize) -> Result<()> {
-        self.regions[region]
-            .iter_mut()
-            .try_for_each(NodeProcess::change_ports)
+        self.regions[region].iter_mut().try_for_each(NodeProcess::change_ports)
     }
 
     /// Kills all processes of a region with SIGKILL.
     pub fn kill_region(&mut self, region: usize) -> Result<()> {
-        self.regions[region]
-            .iter_mut()
-            .try_for_each(NodeProcess::kill)
+        self.regions[region].iter_mut().try_for_each(NodeProcess::kill)
     }
 
     pub fn node_mut(&mut self, node: RegionNode) -> &mut NodeProcess {
@@ -307,22 +288,14 @@ impl RegionCluster {
 
     /// Waits until a region is ready and all replicas of its shards are in sync.
     pub fn wait_until_fully_replicated(&self, region: usize, timeout: Duration) -> Result<()> {
-        self.wait_until(
-            region,
-            timeout,
-            "fully replicated",
-            Self::find_replication_problem,
-        )
+        self.wait_until(region, timeout, "fully replicated", Self::find_replication_problem)
     }
 
     /// Waits until a region knows its staleness with respect to each region.
     pub fn wait_until_staleness_known(&self, region: usize, timeout: Duration) -> Result<()> {
-        self.wait_until(
-            region,
-            timeout,
-            "able to report its staleness",
-            |cluster, region| Ok(find_unknown_staleness(&cluster.fetch_lag(region)?)),
-        )
+        self.wait_until(region, timeout, "able to report its staleness", |cluster, region| {
+            Ok(find_unknown_staleness(&cluster.fetch_lag(region)?))
+        })
     }
 
     /// Waits until a region knows its staleness and has sent all its entries to the other regions.
@@ -361,17 +334,12 @@ impl RegionCluster {
         if ready.status != 200 {
             return Ok(Some(ready.body));
         }
-        let shards = self
-            .run_command(region, &["shards", "--output", "json"])?
-            .parse_json_lines()?;
-        let incomplete_shard = shards
-            .iter()
-            .find(|shard| count_in_sync_replicas(shard) < REPLICAS_PER_SHARD);
+        let shards =
+            self.run_command(region, &["shards", "--output", "json"])?.parse_json_lines()?;
+        let incomplete_shard =
+            shards.iter().find(|shard| count_in_sync_replicas(shard) < REPLICAS_PER_SHARD);
         Ok(match incomplete_shard {
-            Some(shard) => Some(format!(
-                "shard {} has too few replicas in sync",
-                shard["shard"]
-            )),
+            Some(shard) => Some(format!("shard {} has too few replicas in sync", shard["shard"])),
             None if shards.is_empty() => Some("no shard has replicas yet".into()),
             None => None,
         })
@@ -415,15 +383,10 @@ impl RegionCluster {
     }
 
     fn run_until_success(&self, region: usize, arguments: &[&str]) -> Result<()> {
-        self.wait_until(
-            region,
-            START_TIMEOUT,
-            "ready for a command",
-            |cluster, region| {
-                let output = cluster.run_command(region, arguments)?;
-                Ok((output.status != Some(0)).then_some(output.stderr))
-            },
-        )
+        self.wait_until(region, START_TIMEOUT, "ready for a command", |cluster, region| {
+            let output = cluster.run_command(region, arguments)?;
+            Ok((output.status != Some(0)).then_some(output.stderr))
+        })
     }
 
     /// The counts of replication records that each running node reports, by the labels of the
@@ -469,12 +432,7 @@ impl RegionCluster {
     /// Copies the logs and the configuration files of all nodes to `folder`.
     pub fn copy_logs(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)?;
-        for file in self
-            .regions
-            .iter()
-            .flatten()
-            .flat_map(NodeProcess::artifact_files)
-        {
+        for file in self.regions.iter().flatten().flat_map(NodeProcess::artifact_files) {
             if let Some(name) = file.file_name().filter(|_| file.exists()) {
                 fs::copy(&file, folder.join(name))?;
             }
@@ -496,13 +454,9 @@ impl RegionCluster {
     }
 
     fn find_current_leader(&self, region: usize, group: &str) -> Result<RegionNode> {
-        let status = self
-            .run_command(region, &["status", "--output", "json"])?
-            .parse_json_lines()?;
-        let mut groups = status
-            .iter()
-            .filter_map(|status| status["groups"].as_array())
-            .flatten();
+        let status =
+            self.run_command(region, &["status", "--output", "json"])?.parse_json_lines()?;
+        let mut groups = status.iter().filter_map(|status| status["groups"].as_array()).flatten();
         let found = groups.find(|status| status["group"] == group);
         let leader = found.and_then(|status| status["leader"].as_str());
         let leader = leader.with_context(|| format!("the Raft group {group:?} has no leader"))?;
@@ -516,13 +470,10 @@ impl RegionCluster {
 
     /// Returns the node that is the primary of the most shards in a region.
     pub fn find_busiest_node(&self, region: usize) -> Result<RegionNode> {
-        let shards = self
-            .run_command(region, &["shards", "--output", "json"])?
-            .parse_json_lines()?;
+        let shards =
+            self.run_command(region, &["shards", "--output", "json"])?.parse_json_lines()?;
         let primary_count = |node: &NodeProcess| {
-            let shards_of_node = shards
-                .iter()
-                .filter(|shard| shard["primary"] == node.name());
+            let shards_of_node = shards.iter().filter(|shard| shard["primary"] == node.name());
             shards_of_node.count()
         };
         let nodes = 0..GATEWAY_INDEX;
@@ -536,9 +487,7 @@ impl RegionCluster {
 
 fn count_in_sync_replicas(shard: &Json) -> usize {
     let replicas = shard["replicas"].as_array().into_iter().flatten();
-    replicas
-        .filter(|replica| replica["in_sync"] == true)
-        .count()
+    replicas.filter(|replica| replica["in_sync"] == true).count()
 }
 
 /// If a region does not know its staleness with respect to all regions, returns a description of

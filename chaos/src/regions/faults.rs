@@ -254,10 +254,7 @@ impl RegionFault {
             Self::KillGlobalLeader | Self::LeaderClockAhead => {
                 cluster.find_leader(region, "global")
             }
-            Self::FillDisk => Ok(RegionNode {
-                region,
-                index: SMALL_DISK_INDEX,
-            }),
+            Self::FillDisk => Ok(RegionNode { region, index: SMALL_DISK_INDEX }),
             Self::KillPrimary
             | Self::FreezePrimary
             | Self::RestartPrimary
@@ -279,10 +276,7 @@ impl RegionFault {
 /// Opens many connections to a node that send nothing.
 fn open_idle_connections(address: SocketAddr) -> Result<Vec<TcpStream>> {
     let limit = getrlimit(Resource::Nofile);
-    let highest = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
+    let highest = Rlimit { current: limit.maximum, maximum: limit.maximum };
     setrlimit(Resource::Nofile, highest).context("raise the limit on open files")?;
     let mut connections = Vec::new();
     for _ in 0..IDLE_CONNECTION_COUNT {

@@ -36,12 +36,10 @@ impl RegionsRun<'_> {
 
     fn check_regions(&mut self) -> Result<()> {
         for region in 0..REGIONS.len() {
-            self.cluster
-                .wait_until_fully_replicated(region, self.options.recovery_timeout)?;
+            self.cluster.wait_until_fully_replicated(region, self.options.recovery_timeout)?;
         }
         for region in 0..REGIONS.len() {
-            self.cluster
-                .wait_until_caught_up(region, self.options.recovery_timeout)?;
+            self.cluster.wait_until_caught_up(region, self.options.recovery_timeout)?;
         }
         let summary = verify_replicas(&self.cluster)?;
         self.report.print(summary);
@@ -90,15 +88,9 @@ fn verify_replicas(cluster: &RegionCluster) -> Result<String> {
         let lines = output.stdout.lines().map(serde_json::from_str);
         let shards = lines.collect::<Result<Vec<Json>, _>>();
         let shards = shards.context("parse the output of atoll verify")?;
-        let count_with = |result: &str| {
-            shards
-                .iter()
-                .filter(|shard| shard["result"] == result)
-                .count()
-        };
-        let replicas = shards
-            .iter()
-            .filter_map(|shard| shard["replicas"].as_array());
+        let count_with =
+            |result: &str| shards.iter().filter(|shard| shard["result"] == result).count();
+        let replicas = shards.iter().filter_map(|shard| shard["replicas"].as_array());
         let replicas: usize = replicas.map(Vec::len).sum();
         if let Some(different) = shards.iter().find(|shard| shard["result"] == "different") {
             anyhow::bail!("{} shards differ: {different}", count_with("different"));

@@ -56,10 +56,7 @@ impl ConflictLoad {
             stop: clients.stop_signal(),
         };
         let workload = ConflictWorkload::new(config, environment);
-        workload
-            .clients()
-            .into_iter()
-            .for_each(|client| clients.spawn(client));
+        workload.clients().into_iter().for_each(|client| clients.spawn(client));
         Ok(Self { clients, workload })
     }
 

@@ -49,19 +49,13 @@ pub fn generate_schedule(rounds: usize, seed: u64) -> Vec<RoundPlan> {
         .into_iter()
         .cycle()
         .take(rounds)
-        .map(|(fault, victim)| RoundPlan {
-            fault,
-            target: victim,
-        })
+        .map(|(fault, victim)| RoundPlan { fault, target: victim })
         .collect();
     plan.push(RoundPlan {
         fault: RoundFault::Wipe,
         target: *random.pick(&[RoundTarget::Leader, RoundTarget::Follower]),
     });
-    plan.push(RoundPlan {
-        fault: RoundFault::KillAll,
-        target: RoundTarget::Leader,
-    });
+    plan.push(RoundPlan { fault: RoundFault::KillAll, target: RoundTarget::Leader });
     for index in (1..plan.len()).rev() {
         plan.swap(index, random.next_below(index as u64 + 1) as usize);
     }
@@ -71,21 +65,14 @@ pub fn generate_schedule(rounds: usize, seed: u64) -> Vec<RoundPlan> {
 impl RoundTarget {
     /// Returns the name of the node that has this role now.
     pub fn select_node(self, state: &ClusterState) -> Result<String> {
-        let leader = state
-            .regional_leader()
-            .context("the region's group has no leader")?;
+        let leader = state.regional_leader().context("the region's group has no leader")?;
         match self {
             Self::Leader => Ok(leader.to_owned()),
             Self::Follower => {
-                let others = state
-                    .nodes
-                    .iter()
-                    .filter(|node| node.reachable && node.name != leader);
+                let others =
+                    state.nodes.iter().filter(|node| node.reachable && node.name != leader);
                 let node_with_most_primaries = others.max_by_key(|node| node.primaries);
-                Ok(node_with_most_primaries
-                    .context("only the leader is reachable")?
-                    .name
-                    .clone())
+                Ok(node_with_most_primaries.context("only the leader is reachable")?.name.clone())
             }
         }
     }
@@ -122,17 +109,11 @@ mod tests {
         assert_eq!(plan.len(), 22);
         for fault in [RoundFault::Kill, RoundFault::Freeze] {
             for target in [RoundTarget::Leader, RoundTarget::Follower] {
-                assert!(
-                    plan.contains(&RoundPlan { fault, target }),
-                    "{fault} {target:?}"
-                );
+                assert!(plan.contains(&RoundPlan { fault, target }), "{fault} {target:?}");
             }
         }
         let count = |fault| plan.iter().filter(|round| round.fault == fault).count();
-        assert_eq!(
-            [count(RoundFault::Wipe), count(RoundFault::KillAll)],
-            [1, 1]
-        );
+        assert_eq!([count(RoundFault::Wipe), count(RoundFault::KillAll)], [1, 1]);
     }
 
     #[test]

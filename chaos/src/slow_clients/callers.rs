@@ -45,10 +45,8 @@ pub struct SlowClients {
 impl SlowClients {
     /// Creates the runtime for slow clients of a gateway on loopback. It does not start any client.
     pub fn new(grpc_port: u16, http_address: SocketAddr) -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()?;
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         Ok(Self {
             grpc_address: (Ipv4Addr::LOCALHOST, grpc_port).into(),
             http_address,

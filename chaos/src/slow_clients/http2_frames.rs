@@ -37,12 +37,7 @@ pub fn encode_connection_start() -> Vec<u8> {
     window_setting.extend(MAX_WINDOW.to_be_bytes());
     bytes.extend(encode_frame(SETTINGS, 0, 0, &window_setting));
     let default_window = (64 << 10) - 1;
-    bytes.extend(encode_frame(
-        WINDOW_UPDATE,
-        0,
-        0,
-        &(MAX_WINDOW - default_window).to_be_bytes(),
-    ));
+    bytes.extend(encode_frame(WINDOW_UPDATE, 0, 0, &(MAX_WINDOW - default_window).to_be_bytes()));
     bytes
 }
 

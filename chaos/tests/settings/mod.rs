@@ -12,17 +12,11 @@ use std::time::Duration;
 /// If this environment variable is set, tests and faults that need Linux namespaces are skipped.
 pub const WITHOUT_NAMESPACES: &str = "ATOLL_TESTS_WITHOUT_NAMESPACES";
 
-pub const THREE_NODES: ClusterShape = ClusterShape {
-    node_count: 3,
-    replicas_per_shard: 2,
-    shard_count: 16,
-};
+pub const THREE_NODES: ClusterShape =
+    ClusterShape { node_count: 3, replicas_per_shard: 2, shard_count: 16 };
 
-pub const SINGLE_NODE: ClusterShape = ClusterShape {
-    node_count: 1,
-    replicas_per_shard: 1,
-    shard_count: 4,
-};
+pub const SINGLE_NODE: ClusterShape =
+    ClusterShape { node_count: 1, replicas_per_shard: 1, shard_count: 4 };
 
 pub const LOAD: LoadConfig = LoadConfig {
     seed: 1,

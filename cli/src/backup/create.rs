@@ -115,10 +115,7 @@ pub async fn create(
     }
     parts.sort_by_key(|part| (part.shard, part.residency));
     let manifest = run.complete(parts, registry).await?;
-    Ok(BackupSummary {
-        manifest,
-        resumed_parts,
-    })
+    Ok(BackupSummary { manifest, resumed_parts })
 }
 
 async fn load_definitions(
@@ -141,10 +138,8 @@ fn to_json(value: &impl serde::Serialize) -> bytes::Bytes {
 impl BackupRun<'_> {
     /// Returns the parts that an earlier run of the same backup finished.
     async fn finished_parts(&self) -> Result<Vec<BackupPart>, BackupError> {
-        let in_use = |content| BackupError::FolderInUse {
-            url: self.folder.url().to_owned(),
-            content,
-        };
+        let in_use =
+            |content| BackupError::FolderInUse { url: self.folder.url().to_owned(), content };
         let names = self.folder.list().await?;
         if names.iter().any(|name| name == MANIFEST) {
             return Err(in_use("a complete backup"));
@@ -170,16 +165,10 @@ impl BackupRun<'_> {
     ) -> Result<Vec<BackupPart>, BackupError> {
         let finished_keys = parts.iter().map(|part| (part.shard, part.residency));
         let finished_keys: BTreeSet<(u32, u32)> = finished_keys.collect();
-        let parts_of_shard = |shard| {
-            registry
-                .residencies
-                .iter()
-                .map(move |residency| (shard, *residency))
-        };
+        let parts_of_shard =
+            |shard| registry.residencies.iter().map(move |residency| (shard, *residency));
         let all_parts: Vec<(u32, u32)> = (0..registry.shards).flat_map(parts_of_shard).collect();
-        let missing = all_parts
-            .iter()
-            .filter(|part| !finished_keys.contains(part));
+        let missing = all_parts.iter().filter(|part| !finished_keys.contains(part));
         let reading =
             stream::iter(missing).map(|(shard, residency)| self.read_part(*shard, *residency));
         let mut reading = std::pin::pin!(reading.buffer_unordered(CONCURRENT_PARTS));
@@ -215,9 +204,7 @@ impl BackupRun<'_> {
                 PartError::Incomplete | PartError::Rows(_) | PartError::ObjectStore(_) => false,
             };
             if is_permanent || attempt == MAX_ATTEMPTS {
-                return Err(format!(
-                    "shard {shard} could not be backed up: {part_error}"
-                ));
+                return Err(format!("shard {shard} could not be backed up: {part_error}"));
             }
             tokio::time::sleep(pause).await;
             pause *= 2;
@@ -235,11 +222,7 @@ impl BackupRun<'_> {
             let Some(end) = page.end else {
                 let rows_of_page = objects::count_records(&page.records)?;
                 rows += rows_of_page;
-                self.rate_limiter
-                    .lock()
-                    .await
-                    .wait(rows_of_page as usize)
-                    .await;
+                self.rate_limiter.lock().await.wait(rows_of_page as usize).await;
                 if let Some(full) = builder.add(&page.records) {
                     objects.push(
                         objects::write_object(&self.folder, name(objects.len()), full).await?,
@@ -284,10 +267,7 @@ impl BackupRun<'_> {
         let first_start = parts.iter().map(|part| part.began_at_us).min();
         let manifest = BackupManifest {
             format: FORMAT,
-            cluster: BackupCluster {
-                id: registry.cluster_id,
-                name: registry.cluster_name,
-            },
+            cluster: BackupCluster { id: registry.cluster_id, name: registry.cluster_name },
             began_at_us: first_start.unwrap_or(now),
             ended_at_us: now,
             latest_hlc: registry.latest_hlc,

@@ -43,11 +43,7 @@ impl Backup {
         let text = folder.join(MANIFEST).get().await?;
         let text = text.ok_or_else(|| OpenBackupError::Incomplete(folder.url().to_owned()))?;
         let (manifest, id) = BackupManifest::open(&text)?;
-        Ok(Self {
-            folder,
-            id,
-            manifest,
-        })
+        Ok(Self { folder, id, manifest })
     }
 
     /// Reads the definitions. Returns them both as stored and parsed.

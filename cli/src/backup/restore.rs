@@ -87,17 +87,12 @@ pub async fn restore(
                 loaded_parts: loaded as u32,
                 ..Default::default()
             };
-            state = gateways
-                .report_restore_progress(request, CHANGE_DEADLINE)
-                .await?;
+            state = gateways.report_restore_progress(request, CHANGE_DEADLINE).await?;
             reported_at = Instant::now();
         }
         progress(loaded, parts.len(), rows);
     }
-    Ok(RestoreSummary {
-        state,
-        resumed_parts,
-    })
+    Ok(RestoreSummary { state, resumed_parts })
 }
 
 /// Sends the definitions to the cluster. Retries, because a new cluster may not respond yet.
@@ -137,20 +132,12 @@ async fn load_part(
             })
         })?;
         let requests = stream::iter(batches).map(|records| {
-            let request = v1::RestoreRowsRequest {
-                backup: backup.id.clone(),
-                records,
-            };
-            retry(RETRY_TIMEOUT, move || {
-                gateways.restore_rows(request.clone(), BATCH_TIMEOUT)
-            })
+            let request = v1::RestoreRowsRequest { backup: backup.id.clone(), records };
+            retry(RETRY_TIMEOUT, move || gateways.restore_rows(request.clone(), BATCH_TIMEOUT))
         });
         let requests = requests.buffer_unordered(CONCURRENT_BATCHES);
         let responses: Result<Vec<_>, ClientError> = requests.try_collect().await;
-        responses.map_err(|cause| RestoreError::Rows {
-            shard: part.shard,
-            cause,
-        })?;
+        responses.map_err(|cause| RestoreError::Rows { shard: part.shard, cause })?;
     }
     Ok(part.rows)
 }

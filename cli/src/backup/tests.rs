@@ -66,19 +66,13 @@ async fn write_backup(path: &Path) -> ObjectLocation {
     let registry = objects::write_object(&folder, "registry".into(), registry).await;
     let manifest = BackupManifest {
         format: FORMAT,
-        cluster: BackupCluster {
-            id: "c1".into(),
-            name: "shop".into(),
-        },
+        cluster: BackupCluster { id: "c1".into(), name: "shop".into() },
         began_at_us: 1,
         ended_at_us: 2,
         latest_hlc: 3,
         revision: 4,
         registry: registry.unwrap(),
-        parts: vec![
-            create_part(&folder, 0, 0..5).await,
-            create_part(&folder, 1, 5..8).await,
-        ],
+        parts: vec![create_part(&folder, 0, 0..5).await, create_part(&folder, 1, 5..8).await],
     };
     let sealed = manifest.seal().into();
     folder.join(MANIFEST).put(sealed).await.unwrap();
@@ -113,10 +107,7 @@ async fn error_names_each_missing_truncated_or_changed_object() {
                 None => fs::remove_file(&file).unwrap(),
             }
             let reason = verify(&folder).await.unwrap_err().to_string();
-            assert!(
-                reason.contains(name) && reason.contains(expected),
-                "{reason}"
-            );
+            assert!(reason.contains(name) && reason.contains(expected), "{reason}");
         }
         fs::write(&file, intact).unwrap();
     }
@@ -132,23 +123,14 @@ async fn damaged_or_truncated_manifest_is_refused() {
     write_backup(path.path()).await;
     let sealed = fs::read(path.path().join(MANIFEST)).unwrap();
     let (manifest, id) = BackupManifest::open(&sealed).unwrap();
-    assert_eq!(
-        BackupManifest::open(&manifest.seal()).unwrap(),
-        (manifest.clone(), id)
-    );
+    assert_eq!(BackupManifest::open(&manifest.seal()).unwrap(), (manifest.clone(), id));
     for index in 0..sealed.len() {
         let mut damaged = sealed.clone();
         damaged[index] ^= 1;
         assert!(BackupManifest::open(&damaged).is_err(), "byte {index}");
-        assert!(
-            BackupManifest::open(&sealed[..index]).is_err(),
-            "truncated at {index}"
-        );
+        assert!(BackupManifest::open(&sealed[..index]).is_err(), "truncated at {index}");
     }
-    let later = BackupManifest {
-        format: FORMAT + 1,
-        ..manifest
-    };
+    let later = BackupManifest { format: FORMAT + 1, ..manifest };
     let error = BackupManifest::open(&later.seal()).unwrap_err();
     assert_eq!(error, ManifestError::Newer(FORMAT + 1));
 }

@@ -54,37 +54,25 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     let files = definition_files::read(&arguments.files, arguments.project.as_ref())?;
     let request = PlanRequest {
         files: files.clone(),
-        project: arguments
-            .project
-            .as_ref()
-            .map(Name::to_string)
-            .unwrap_or_default(),
+        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };
     let planned = context.gateways.plan(request, COMMAND_DEADLINE).await?;
-    let flags = PlanFlags {
-        prune: arguments.prune,
-        break_readers: arguments.break_readers,
-    };
+    let flags = PlanFlags { prune: arguments.prune, break_readers: arguments.break_readers };
     if !planned.errors.is_empty() {
         eprintln!("{}", plan::format_plan(&planned, flags));
         return Err(PartialFailureError.into());
     }
     if planned.changes.is_empty() {
-        let no_changes = ApplyResponse {
-            revision: planned.base_revision,
-            changes: Vec::new(),
-        };
+        let no_changes = ApplyResponse { revision: planned.base_revision, changes: Vec::new() };
         context.output.print_result(
             || plan::format_plan(&planned, flags),
             || json::apply_result(&no_changes),
         )?;
         return Ok(());
     }
-    context
-        .output
-        .print_note(&plan::format_plan(&planned, flags));
+    context.output.print_note(&plan::format_plan(&planned, flags));
     plan::check_breaking(&planned, arguments.break_readers)?;
     if !arguments.yes {
         confirm(&format!("apply these changes ({})?", planned.changes.len()))?;
@@ -92,11 +80,7 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     // The registry refuses this request if definitions have changed since the plan was shown.
     let request = ApplyRequest {
         files,
-        project: arguments
-            .project
-            .as_ref()
-            .map(Name::to_string)
-            .unwrap_or_default(),
+        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: Some(planned.base_revision),
         break_readers: arguments.break_readers,
@@ -104,13 +88,7 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     };
     let applied = context.gateways.apply(request, CHANGE_DEADLINE).await?;
     context.output.print_result(
-        || {
-            format!(
-                "applied {} changes: revision {}",
-                applied.changes.len(),
-                applied.revision
-            )
-        },
+        || format!("applied {} changes: revision {}", applied.changes.len(), applied.revision),
         || json::apply_result(&applied),
     )?;
     Ok(())
@@ -127,9 +105,5 @@ pub fn confirm(question: &str) -> anyhow::Result<()> {
     io::stderr().flush()?;
     let mut response = String::new();
     io::stdin().read_line(&mut response)?;
-    if matches!(response.trim(), "y" | "Y" | "yes") {
-        Ok(())
-    } else {
-        bail!("nothing was changed")
-    }
+    if matches!(response.trim(), "y" | "Y" | "yes") { Ok(()) } else { bail!("nothing was changed") }
 }

@@ -19,19 +19,12 @@ pub struct AuditLogArguments {
 }
 
 pub async fn run(context: &CommandContext, arguments: AuditLogArguments) -> anyhow::Result<()> {
-    let request = AuditLogRequest {
-        limit: arguments.limit,
-    };
-    let log = context
-        .gateways
-        .audit_log(request, COMMAND_DEADLINE)
-        .await?;
+    let request = AuditLogRequest { limit: arguments.limit };
+    let log = context.gateways.audit_log(request, COMMAND_DEADLINE).await?;
     context.output.print_note(&format!("node {}", log.node));
     let header = ["time", "caller", "call", "details", "outcome"];
     let table = || format_table(header, log.entries.iter().map(format_row));
-    Ok(context
-        .output
-        .print_records(table, log.entries.iter().map(to_json))?)
+    Ok(context.output.print_records(table, log.entries.iter().map(to_json))?)
 }
 
 fn format_row(entry: &AuditLogEntry) -> [String; 5] {

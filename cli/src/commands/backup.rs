@@ -68,10 +68,7 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
     )
     .await;
     progress.end();
-    let create::BackupSummary {
-        manifest,
-        resumed_parts,
-    } = summary?;
+    let create::BackupSummary { manifest, resumed_parts } = summary?;
     let seconds = started.elapsed().as_secs_f64();
     let text = || {
         let mut text = format!(
@@ -80,9 +77,7 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
             format_time(manifest.began_at_us),
         );
         if resumed_parts > 0 {
-            text.push_str(&format!(
-                "\n{resumed_parts} parts were read by an earlier run"
-            ));
+            text.push_str(&format!("\n{resumed_parts} parts were read by an earlier run"));
         }
         text
     };

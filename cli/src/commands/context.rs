@@ -36,10 +36,8 @@ fn read_optional(flag: &str, file: Option<&PathBuf>) -> anyhow::Result<Option<St
 pub(super) fn client_certificate(
     globals: &GlobalArguments,
 ) -> anyhow::Result<Option<ClientCertificate>> {
-    let certificate = read_optional(
-        "--client-certificate-file",
-        globals.client_certificate_file.as_ref(),
-    )?;
+    let certificate =
+        read_optional("--client-certificate-file", globals.client_certificate_file.as_ref())?;
     let key = read_optional("--client-key-file", globals.client_key_file.as_ref())?;
     let certificate_and_key = certificate.zip(key);
     Ok(certificate_and_key.map(|(certificate, key)| ClientCertificate { certificate, key }))

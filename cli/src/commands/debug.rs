@@ -79,9 +79,7 @@ pub async fn run(
         }
     }
     let packed = archive.into_inner().and_then(GzEncoder::finish);
-    packed
-        .and_then(|mut file| file.flush())
-        .with_context(cannot_write)?;
+    packed.and_then(|mut file| file.flush()).with_context(cannot_write)?;
     let node_count = status.nodes.len();
     context.output.print_note(&format!(
         "wrote the diagnostics of {} of {node_count} nodes to {}{}; the file has no rows and no secrets, but it has the names of projects, features and nodes, and the nodes' \
@@ -107,9 +105,7 @@ async fn collect_node_files(
     let address: GatewayAddress = format!("{scheme}{}", node.grpc_address).parse()?;
     let client =
         GatewayClient::with_tls(&[address], token, &super::context::tls_options(globals)?)?;
-    let response = client
-        .debug_bundle(DebugBundleRequest {}, COMMAND_DEADLINE)
-        .await?;
+    let response = client.debug_bundle(DebugBundleRequest {}, COMMAND_DEADLINE).await?;
     let files = response.files.into_iter();
     let mut files: Vec<(String, String)> = files.map(|file| (file.name, file.text)).collect();
     // Each node reports its own view of the cluster, because differences between nodes help to find
@@ -121,9 +117,7 @@ async fn collect_node_files(
     let lag = client.lag(LagRequest {}, COMMAND_DEADLINE).await?;
     let lag = serde_json::to_string_pretty(&LagJson::from_response(&lag))?;
     files.push(("lag.json".into(), format!("{lag}\n")));
-    let shards = client
-        .shards(ShardsRequest::default(), COMMAND_DEADLINE)
-        .await?;
+    let shards = client.shards(ShardsRequest::default(), COMMAND_DEADLINE).await?;
     let line = |shard| {
         serde_json::to_string(&json::ShardStatusJson::from_status(shard)).map(|line| line + "\n")
     };

@@ -18,10 +18,8 @@ use wire::v1::DefinitionFile;
 /// Reads the files. Those of a folder are sorted by name. Schema files stand at the end.
 pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<DefinitionFile>> {
     let mut files = read_definitions(paths)?;
-    let schemas: BTreeSet<String> = files
-        .iter()
-        .flat_map(|file| schema_files(file, project))
-        .collect();
+    let schemas: BTreeSet<String> =
+        files.iter().flat_map(|file| schema_files(file, project)).collect();
     for name in schemas {
         files.push(read_one(Path::new(&name))?);
     }
@@ -32,9 +30,7 @@ pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<Def
 fn schema_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
     let definitions = parse_yaml_for(&file.name, &file.text, project).unwrap_or_default();
     let sources = definitions.into_iter().flat_map(|file| file.sources);
-    let schemas = sources
-        .flat_map(|source| [source.schema, source.key_schema])
-        .flatten();
+    let schemas = sources.flat_map(|source| [source.schema, source.key_schema]).flatten();
     schemas
         .filter(|schema| is_schema_path(schema))
         .map(|path| schema_file_name(&file.name, &path))
@@ -65,9 +61,7 @@ fn list_definition_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
         fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut definition_files = Vec::new();
     for entry in entries {
-        let path = entry
-            .with_context(|| format!("cannot read {}", folder.display()))?
-            .path();
+        let path = entry.with_context(|| format!("cannot read {}", folder.display()))?.path();
         let ending = path.extension().and_then(|ending| ending.to_str());
         if matches!(ending, Some("yaml" | "yml" | "json")) {
             definition_files.push(path);
@@ -80,10 +74,7 @@ fn list_definition_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
 fn read_one(path: &Path) -> anyhow::Result<DefinitionFile> {
     let text =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(DefinitionFile {
-        name: path.display().to_string(),
-        text,
-    })
+    Ok(DefinitionFile { name: path.display().to_string(), text })
 }
 
 #[cfg(test)]
@@ -93,12 +84,8 @@ mod tests {
     #[test]
     fn folder_gives_its_definition_files_sorted_by_name() {
         let folder = tempfile::tempdir().unwrap();
-        for (name, text) in [
-            ("b.yaml", "b"),
-            ("a.yml", "a"),
-            ("README.md", "no"),
-            ("c.json", "c"),
-        ] {
+        for (name, text) in [("b.yaml", "b"), ("a.yml", "a"), ("README.md", "no"), ("c.json", "c")]
+        {
             fs::write(folder.path().join(name), text).unwrap();
         }
         let files = read(&[folder.path().to_owned()], None).unwrap();

@@ -57,10 +57,7 @@ pub async fn run(context: &CommandContext, arguments: DeleteArguments) -> anyhow
         ))
         .into());
     }
-    let keys = arguments
-        .keys
-        .iter()
-        .map(|key| key_values::single_value_column(key, &schema.keys));
+    let keys = arguments.keys.iter().map(|key| key_values::single_value_column(key, &schema.keys));
     let request = v1::DeleteRequest {
         project: arguments.project,
         what: Some(DeleteTarget::View(arguments.view)),
@@ -72,16 +69,7 @@ pub async fn run(context: &CommandContext, arguments: DeleteArguments) -> anyhow
     let response = context.gateways.delete(request, COMMAND_DEADLINE).await?;
     let mut total = WriteSummary::default();
     total.add(response, |row| u64::from(row) + 1);
-    total
-        .format_row_errors()
-        .iter()
-        .for_each(|line| eprintln!("{line}"));
-    context
-        .output
-        .print_result(|| total.to_text(), || total.to_json())?;
-    if total.is_complete() {
-        Ok(())
-    } else {
-        Err(PartialFailureError.into())
-    }
+    total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
+    context.output.print_result(|| total.to_text(), || total.to_json())?;
+    if total.is_complete() { Ok(()) } else { Err(PartialFailureError.into()) }
 }

@@ -63,11 +63,7 @@ pub struct DemoArguments {
 
 impl DemoArguments {
     fn cluster_layout(&self) -> ClusterLayout {
-        let layout = |regions| ClusterLayout {
-            port: self.port,
-            regions,
-            nodes: self.nodes,
-        };
+        let layout = |regions| ClusterLayout { port: self.port, regions, nodes: self.nodes };
         let mut outages = self.kill.iter().chain(&self.cut);
         match self.regions {
             Some(regions) => layout(usize::from(regions)),
@@ -92,18 +88,12 @@ pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
     for outage in &options.outages {
         outage.check(&layout).map_err(UsageError)?;
     }
-    crate::output::print_paragraph(&format!(
-        "Atoll demo: {}, in this process.",
-        layout.describe()
-    ));
+    crate::output::print_paragraph(&format!("Atoll demo: {}, in this process.", layout.describe()));
     let regions = layout.regions();
     let history_task =
         spawn_blocking(move || anyhow::Ok(history::compute(data::lines()?, now_micros(), regions)));
     let cluster = EmbeddedCluster::start(layout, arguments.data_dir.as_deref()).await?;
-    println!(
-        "All nodes are ready; their data is in {}.",
-        cluster.data_dir().display()
-    );
+    println!("All nodes are ready; their data is in {}.", cluster.data_dir().display());
     let computed_history = history_task.await.context("compute the history")??;
     let outcome = demo::run::run(&cluster, &options, computed_history, wait_for_ctrl_c).await;
     cluster.stop().await;

@@ -61,9 +61,7 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     let columns = arguments.keys.iter();
     let columns = columns.map(|key| key_values::single_value_column(key, &keys));
     let related = find_related_entities(context, &project, &entity, &keys).await?;
-    let id = arguments
-        .id
-        .map(|id| RequestId::from_stored(*id.as_bytes()));
+    let id = arguments.id.map(|id| RequestId::from_stored(*id.as_bytes()));
     let request = EraseRequest {
         project,
         entity,
@@ -71,10 +69,9 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         request_id: request_id::to_bytes(id.unwrap_or_else(request_id::new_request_id)),
     };
     let receipt = context.gateways.erase(request, arguments.deadline).await?;
-    context.output.print_result(
-        || format_receipt(&receipt, &related),
-        || to_json(&receipt, &related),
-    )?;
+    context
+        .output
+        .print_result(|| format_receipt(&receipt, &related), || to_json(&receipt, &related))?;
     let unconfirmed_regions: Vec<&str> = unconfirmed(&receipt).collect();
     if !unconfirmed_regions.is_empty() {
         bail!(
@@ -94,18 +91,10 @@ async fn find_related_entities(
     entity: &str,
     keys: &[ClientJoinKey],
 ) -> anyhow::Result<Vec<String>> {
-    let request = ListRequest {
-        project: project.to_owned(),
-        object: "entity".to_owned(),
-        at_revision: None,
-    };
+    let request =
+        ListRequest { project: project.to_owned(), object: "entity".to_owned(), at_revision: None };
     let mut related = Vec::new();
-    for object in context
-        .gateways
-        .list(request, COMMAND_DEADLINE)
-        .await?
-        .objects
-    {
+    for object in context.gateways.list(request, COMMAND_DEADLINE).await?.objects {
         let other: ClientEntity = serde_json::from_str(&object.definition)?;
         if other.name != entity && keys.iter().all(|key| other.keys.contains(key)) {
             related.push(other.name);
@@ -126,9 +115,7 @@ fn format_request_id(receipt: &EraseResponse) -> String {
 }
 
 fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
-    let EraseResponse {
-        revision, views, ..
-    } = receipt;
+    let EraseResponse { revision, views, .. } = receipt;
     let row = |region: &ErasedRegion| {
         let time = |micros: Option<i64>| micros.map_or_else(|| "-".to_owned(), format_micros);
         [
@@ -138,12 +125,7 @@ fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
             time(region.erased_from_topics_at_us),
         ]
     };
-    let header = [
-        "region",
-        "unreadable since",
-        "removed from disks by",
-        "removed from topics by",
-    ];
+    let header = ["region", "unreadable since", "removed from disks by", "removed from topics by"];
     let notes = related.iter().map(|entity| {
         format!("not erased: the rows of entity {entity} with this key; find them with `atoll export`, and erase each\n")
     });
@@ -186,10 +168,7 @@ mod tests {
             erased_from_disks_at_us: Some(86_400_000_000),
             erased_from_topics_at_us: None,
         };
-        let us = ErasedRegion {
-            region: "us".into(),
-            ..Default::default()
-        };
+        let us = ErasedRegion { region: "us".into(), ..Default::default() };
         let receipt = EraseResponse {
             request_id: request_id::to_bytes(request_id::new_request_id()),
             revision: 7,

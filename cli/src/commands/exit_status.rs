@@ -30,11 +30,7 @@ pub fn exit_code(result: &anyhow::Result<()>) -> ExitCode {
 }
 
 fn exit_status(error: &anyhow::Error) -> u8 {
-    if error.is::<UsageError>() {
-        USAGE_STATUS
-    } else {
-        FAILURE_STATUS
-    }
+    if error.is::<UsageError>() { USAGE_STATUS } else { FAILURE_STATUS }
 }
 
 /// Joins the error and its causes into one line. Skips a cause whose text is already in the line.
@@ -62,22 +58,14 @@ mod tests {
     #[test]
     fn error_is_one_line_with_its_causes() {
         let error = anyhow!("connection\nrefused").context("load the history");
-        assert_eq!(
-            format_error(&error),
-            "atoll: load the history: connection refused"
-        );
+        assert_eq!(format_error(&error), "atoll: load the history: connection refused");
     }
 
     #[test]
     fn repeated_cause_is_printed_once() {
         let inner: anyhow::Result<()> = Err(anyhow!("no gateway answers"));
-        let error = inner
-            .context("no gateway answers, so nothing was read")
-            .unwrap_err();
-        assert_eq!(
-            format_error(&error),
-            "atoll: no gateway answers, so nothing was read"
-        );
+        let error = inner.context("no gateway answers, so nothing was read").unwrap_err();
+        assert_eq!(format_error(&error), "atoll: no gateway answers, so nothing was read");
     }
 
     #[test]

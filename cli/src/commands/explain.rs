@@ -47,14 +47,8 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
         keys: keys.collect::<Result<_, _>>()?,
     };
     let response = context.gateways.explain(request, COMMAND_DEADLINE).await?;
-    context
-        .output
-        .print_result(|| format_explanation(&response), || to_json(&response))?;
-    if response
-        .replicas
-        .iter()
-        .all(|replica| !replica.error.is_empty())
-    {
+    context.output.print_result(|| format_explanation(&response), || to_json(&response))?;
+    if response.replicas.iter().all(|replica| !replica.error.is_empty()) {
         bail!("no replica could read the row; `atoll status` shows which nodes are reachable");
     }
     Ok(())
@@ -80,14 +74,9 @@ fn format_explanation(response: &ExplainResponse) -> String {
     let groups = group_replicas(&response.replicas);
     let mut parts = vec![format!("{} in shard {}", response.view, response.shard)];
     if let Some(served_from) = response.served_from_us {
-        parts[0] += &format!(
-            "; events before {} are OUTSIDE_MAX_AGE",
-            format_micros(served_from)
-        );
+        parts[0] += &format!("; events before {} are OUTSIDE_MAX_AGE", format_micros(served_from));
     }
-    let readable_groups = groups
-        .iter()
-        .filter(|(replica, _)| replica.error.is_empty());
+    let readable_groups = groups.iter().filter(|(replica, _)| replica.error.is_empty());
     if readable_groups.count() > 1 {
         parts.push(
             "The replicas differ. That is normal while writes are being replicated; `atoll lag` shows how far behind each region is."
@@ -95,11 +84,7 @@ fn format_explanation(response: &ExplainResponse) -> String {
         );
     }
     for (replica, nodes) in groups {
-        parts.push(format!(
-            "{}: {}",
-            nodes.join(", "),
-            format_replica(replica, response)
-        ));
+        parts.push(format!("{}: {}", nodes.join(", "), format_replica(replica, response)));
     }
     parts.join("\n\n")
 }
@@ -119,14 +104,7 @@ fn format_replica(replica: &ExplainedReplica, response: &ExplainResponse) -> Str
     if replica.cells.is_empty() {
         return deletion.unwrap_or_else(|| "no such row".into());
     }
-    let header = [
-        "feature",
-        "value",
-        "event time",
-        "write time",
-        "region",
-        "status",
-    ];
+    let header = ["feature", "value", "event time", "write time", "region", "status"];
     let rows = replica.cells.iter().map(|cell| format_row(cell, response));
     let table = format_table(header, rows);
     match deletion {
@@ -164,10 +142,7 @@ fn value_status(
     let event_time = version.event_time_us;
     if event_time < response.retained_from_us {
         "NOT_FOUND"
-    } else if response
-        .served_from_us
-        .is_some_and(|from| event_time < from)
-    {
+    } else if response.served_from_us.is_some_and(|from| event_time < from) {
         "OUTSIDE_MAX_AGE"
     } else if cell.value == "null" {
         "NULL_VALUE"
@@ -243,10 +218,7 @@ mod tests {
             ..Default::default()
         };
         let text = format_explanation(&response);
-        assert!(
-            text.contains("eu-1, us-1:") && text.contains("PRESENT"),
-            "{text}"
-        );
+        assert!(text.contains("eu-1, us-1:") && text.contains("PRESENT"), "{text}");
         assert!(!text.contains("differ"), "{text}");
 
         response.replicas.push(replica("ap-1", "null", noon - 1));

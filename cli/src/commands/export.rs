@@ -82,9 +82,7 @@ async fn build_options(
     let schema =
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
-    let cluster = context
-        .gateways
-        .get_cluster(GetClusterRequest {}, COMMAND_DEADLINE);
+    let cluster = context.gateways.get_cluster(GetClusterRequest {}, COMMAND_DEADLINE);
     Ok(ExportOptions {
         view_schema: schema,
         folder: ObjectLocation::parse(&arguments.to)?,

@@ -82,19 +82,13 @@ pub enum OnStale {
 
 /// Looks up the features and prints them.
 pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::Result<()> {
-    let token = arguments
-        .token
-        .as_deref()
-        .map(parse_consistency_token)
-        .transpose()?;
+    let token = arguments.token.as_deref().map(parse_consistency_token).transpose()?;
     let keys = load_join_keys(context, &arguments).await?;
     let shared = build_key_columns(&arguments.shared, &keys, key_values::single_value_column)?;
     let rows = build_key_columns(&arguments.rows, &keys, key_values::multi_value_column)?;
     let select = match arguments.service {
         Some(service) => Select::Service(service),
-        None => Select::Features(v1::Features {
-            names: arguments.features,
-        }),
+        None => Select::Features(v1::Features { names: arguments.features }),
     };
     let on_stale = match arguments.on_stale {
         OnStale::Fail => v1::OnStale::Fail,
@@ -115,11 +109,8 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
     };
     let deadline = arguments.deadline.unwrap_or(COMMAND_DEADLINE);
     let response = context.gateways.lookup(request, deadline).await?;
-    let format_value = if io::stdout().is_terminal() {
-        table_text::format_short
-    } else {
-        table_text::format
-    };
+    let format_value =
+        if io::stdout().is_terminal() { table_text::format_short } else { table_text::format };
     let event_times = arguments.event_times;
     context.output.print_result(
         || lookup_output::format_table(&response, &shared, &rows, event_times, format_value),
@@ -133,10 +124,7 @@ fn build_key_columns(
     keys: &[ClientJoinKey],
     build_column: impl Fn(&KeyArgument, &[ClientJoinKey]) -> Result<v1::KeyColumn, UsageError>,
 ) -> Result<Vec<v1::KeyColumn>, UsageError> {
-    arguments
-        .iter()
-        .map(|argument| build_column(argument, keys))
-        .collect()
+    arguments.iter().map(|argument| build_column(argument, keys)).collect()
 }
 
 /// Loads the join keys of all views that the lookup reads.
@@ -151,10 +139,7 @@ async fn load_join_keys(
         }
         None => arguments.features.clone(),
     };
-    let views: BTreeSet<&str> = references
-        .iter()
-        .map(|reference| parse_view(reference))
-        .collect();
+    let views: BTreeSet<&str> = references.iter().map(|reference| parse_view(reference)).collect();
     let mut keys: Vec<ClientJoinKey> = Vec::new();
     for view in views {
         let schema = definition::load_view_schema(gateways, &arguments.project, view).await?;
@@ -169,9 +154,7 @@ async fn load_join_keys(
 
 /// Returns the view in a feature reference: `view@2` for `view@2:feature`.
 fn parse_view(reference: &str) -> &str {
-    reference
-        .split_once(':')
-        .map_or(reference, |(view, _)| view)
+    reference.split_once(':').map_or(reference, |(view, _)| view)
 }
 
 /// Parses the base64 text of a consistency token, as the HTTP API has it.

@@ -18,10 +18,7 @@ const GROUPS: [CommandGroup; 4] = [
     CommandGroup {
         title: "Use",
         commands: &[
-            (
-                "demo",
-                &["atoll demo", "atoll demo --regions 3 --cut eu:20s"],
-            ),
+            ("demo", &["atoll demo", "atoll demo --regions 3 --cut eu:20s"]),
             ("serve", &["atoll serve --single"]),
             (
                 "get",
@@ -30,10 +27,7 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll get --project shop --features customer_activity:* --rows customer_id=17850",
                 ],
             ),
-            (
-                "write",
-                &["atoll write --project shop --view customer_activity --file rows.jsonl"],
-            ),
+            ("write", &["atoll write --project shop --view customer_activity --file rows.jsonl"]),
             (
                 "load",
                 &["atoll load --project shop --view customer_activity --file activity.parquet"],
@@ -48,18 +42,9 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll ingest peek clicks",
                 ],
             ),
-            (
-                "export",
-                &["atoll export --project shop --view customer_activity --to activity"],
-            ),
-            (
-                "delete",
-                &["atoll delete --project shop --view customer_activity customer_id=17850"],
-            ),
-            (
-                "erase",
-                &["atoll erase --project shop --entity customer customer_id=17850"],
-            ),
+            ("export", &["atoll export --project shop --view customer_activity --to activity"]),
+            ("delete", &["atoll delete --project shop --view customer_activity customer_id=17850"]),
+            ("erase", &["atoll erase --project shop --entity customer customer_id=17850"]),
         ],
     },
     CommandGroup {
@@ -77,26 +62,16 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll registry export > definitions.yaml",
                 ],
             ),
-            (
-                "import",
-                &["atoll import feast feature_store.yaml > definitions.yaml"],
-            ),
+            ("import", &["atoll import feast feature_store.yaml > definitions.yaml"]),
         ],
     },
     CommandGroup {
         title: "Operate",
         commands: &[
-            (
-                "init",
-                &["atoll init --config cluster.toml --at 10.0.0.1:6572"],
-            ),
+            ("init", &["atoll init --config cluster.toml --at 10.0.0.1:6572"]),
             (
                 "node",
-                &[
-                    "atoll node list",
-                    "atoll node drain eu-2 --wait",
-                    "atoll node remove eu-2",
-                ],
+                &["atoll node list", "atoll node drain eu-2 --wait", "atoll node remove eu-2"],
             ),
             (
                 "region",
@@ -117,13 +92,7 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll token revoke 0123456789abcdef",
                 ],
             ),
-            (
-                "quota",
-                &[
-                    "atoll quota set shop --lookups-per-second 1000",
-                    "atoll quota list",
-                ],
-            ),
+            ("quota", &["atoll quota set shop --lookups-per-second 1000", "atoll quota list"]),
             (
                 "backup",
                 &[
@@ -132,14 +101,8 @@ const GROUPS: [CommandGroup; 4] = [
                 ],
             ),
             ("restore", &["atoll restore --from s3://backups/monday"]),
-            (
-                "recover",
-                &["atoll recover --region eu", "atoll recover --group global"],
-            ),
-            (
-                "size",
-                &["atoll size --rows 500M --row-bytes 400 --lookups-per-second 2000"],
-            ),
+            ("recover", &["atoll recover --region eu", "atoll recover --group global"]),
+            ("size", &["atoll size --rows 500M --row-bytes 400 --lookups-per-second 2000"]),
         ],
     },
     CommandGroup {
@@ -191,10 +154,7 @@ pub fn command() -> Command {
         .action(ArgAction::Help)
         .global(true)
         .display_order(999);
-    let command = Cli::command()
-        .mut_args(ignore_empty_variable)
-        .disable_help_flag(true)
-        .arg(help);
+    let command = Cli::command().mut_args(ignore_empty_variable).disable_help_flag(true).arg(help);
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} atoll [OPTIONS] COMMAND\n\n{}{{all-args}}{{after-help}}",
         list_commands(&command)
@@ -227,10 +187,8 @@ fn list_commands(command: &Command) -> String {
     for group in &GROUPS {
         let _ = writeln!(text, "{heading}{}:{heading:#}", group.title);
         for (name, _) in group.commands {
-            let about = command
-                .find_subcommand(name)
-                .and_then(Command::get_about)
-                .map(ToString::to_string);
+            let about =
+                command.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
             let about = about.unwrap_or_default();
             let _ = writeln!(text, "  {name_style}{name:<10}{name_style:#} {about}");
         }
@@ -243,21 +201,14 @@ fn list_commands(command: &Command) -> String {
 fn add_examples(command: Command, prefix: &str, examples: &[&str]) -> Command {
     let heading = command.get_styles().get_header();
     let mut text = format!("{heading}Examples:{heading:#}");
-    for example in examples
-        .iter()
-        .filter(|example| example.starts_with(prefix))
-    {
+    for example in examples.iter().filter(|example| example.starts_with(prefix)) {
         let _ = write!(text, "\n  {example}");
     }
-    let names: Vec<String> = command
-        .get_subcommands()
-        .map(|subcommand| subcommand.get_name().to_owned())
-        .collect();
+    let names: Vec<String> =
+        command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect();
     let command = names.into_iter().fold(command, |command, name| {
         let prefix = format!("{prefix} {name}");
-        command.mut_subcommand(name, |subcommand| {
-            add_examples(subcommand, &prefix, examples)
-        })
+        command.mut_subcommand(name, |subcommand| add_examples(subcommand, &prefix, examples))
     });
     command.after_help(text)
 }

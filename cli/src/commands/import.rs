@@ -34,10 +34,7 @@ pub fn run(context: &CommandContext, arguments: &ImportArguments) -> anyhow::Res
     let repository = repository.with_context(|| file.display().to_string())?;
     let path = &repository.registry;
     let bytes = fs::read(path).with_context(|| {
-        format!(
-            "cannot read the registry {}, which feast apply writes",
-            path.display()
-        )
+        format!("cannot read the registry {}, which feast apply writes", path.display())
     })?;
     let registry =
         decode(&bytes).with_context(|| format!("cannot read the registry {}", path.display()))?;

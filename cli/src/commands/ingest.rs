@@ -86,26 +86,14 @@ pub async fn run(context: &CommandContext, arguments: IngestArguments) -> anyhow
     let request = match arguments.command {
         IngestCommand::Status { source } => return show_status(context, project, source).await,
         IngestCommand::Peek { source, limit } => {
-            let request = PeekSourceRequest {
-                project,
-                source,
-                limit,
-            };
+            let request = PeekSourceRequest { project, source, limit };
             return peek(context, request).await;
         }
         IngestCommand::Pause { source } => operate(source, "pause"),
-        IngestCommand::Resume {
-            source,
-            skip_invalid,
-        } => OperateSourceRequest {
-            skip_invalid,
-            ..operate(source, "resume")
-        },
-        IngestCommand::Replay {
-            source,
-            from,
-            accept_old_values,
-        } => OperateSourceRequest {
+        IngestCommand::Resume { source, skip_invalid } => {
+            OperateSourceRequest { skip_invalid, ..operate(source, "resume") }
+        }
+        IngestCommand::Replay { source, from, accept_old_values } => OperateSourceRequest {
             from_us: value_text::parse_micros(&from)
                 .map_err(|error| UsageError(format!("--from: {error}; write RFC 3339")))?,
             accept_old_values,
@@ -135,9 +123,7 @@ async fn show_status(
         anyhow::ensure!(!sources.is_empty(), "there is no source {name:?}");
     }
     let table = || format_sources(&sources);
-    Ok(context
-        .output
-        .print_records(table, sources.iter().map(to_json))?)
+    Ok(context.output.print_records(table, sources.iter().map(to_json))?)
 }
 
 fn format_sources(sources: &[SourceStatus]) -> String {
@@ -185,9 +171,7 @@ fn format_row(source: &SourceStatus) -> [String; 15] {
         "remote" => ("-".to_owned(), "-".to_owned()),
         _ => (
             duration::format(Duration::from_secs_f64(source.lag_seconds.max(0.0))),
-            source
-                .lag_records
-                .map_or_else(|| "unknown".to_owned(), |records| records.to_string()),
+            source.lag_records.map_or_else(|| "unknown".to_owned(), |records| records.to_string()),
         ),
     };
     [
@@ -217,10 +201,7 @@ fn format_problem(source: &SourceStatus, problem: &SourceProblem) -> String {
         (Some(partition), Some(offset)) => format!(", partition {partition}, offset {offset}"),
         (_, _) => String::new(),
     };
-    format!(
-        "{}{place} on {}: {}",
-        source.name, problem.node, problem.message
-    )
+    format!("{}{place} on {}: {}", source.name, problem.node, problem.message)
 }
 
 fn to_json(source: &SourceStatus) -> Json {
@@ -266,9 +247,7 @@ async fn peek(context: &CommandContext, request: PeekSourceRequest) -> anyhow::R
             lines.join("\n")
         }
     };
-    Ok(context
-        .output
-        .print_records(text, records.iter().map(record_to_json))?)
+    Ok(context.output.print_records(text, records.iter().map(record_to_json))?)
 }
 
 fn format_record(record: &PeekedRecord) -> String {

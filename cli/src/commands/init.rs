@@ -29,18 +29,9 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
     // The cluster settings are the same for all nodes, so this process's environment must not
     // change them.
     let (config, _): (ClusterConfig, _) = config::load(&arguments.config, std::iter::empty())?;
-    let options = InitOptions {
-        config,
-        restore: None,
-    };
-    let result = node::init(
-        &TcpNetwork,
-        &SystemEntropy,
-        &arguments.at,
-        &options,
-        INIT_TIMEOUT,
-    )
-    .await;
+    let options = InitOptions { config, restore: None };
+    let result =
+        node::init(&TcpNetwork, &SystemEntropy, &arguments.at, &options, INIT_TIMEOUT).await;
     let initialized_cluster = match result {
         // A secure cluster tells its settings only to callers with a token.
         Err(error @ InitError::Secured { .. }) if options.config.cluster.secure != Some(false) => {

@@ -74,11 +74,7 @@ pub struct FilterArguments {
 #[derive(Debug, Args)]
 pub struct TopicArguments {
     /// Files with the values of records one after the other, as a consumer of the topic saved them
-    #[arg(
-        value_name = "FILE",
-        required_unless_present = "brokers",
-        conflicts_with = "brokers"
-    )]
+    #[arg(value_name = "FILE", required_unless_present = "brokers", conflicts_with = "brokers")]
     pub files: Vec<PathBuf>,
 
     /// Kafka brokers that accept plaintext connections; for other brokers, save the records to a
@@ -115,15 +111,11 @@ pub fn run(output: Output, arguments: InspectArguments) -> anyhow::Result<()> {
         }
         InspectCommand::Raft(FilesArguments { files, shown }) => {
             let log_ends = LogEnds::read(&files);
-            read_files(output, &files, shown, |path, report| {
-                raft::read(path, &log_ends, report)
-            })?
+            read_files(output, &files, shown, |path, report| raft::read(path, &log_ends, report))?
         }
         InspectCommand::Snapshot(FilesArguments { files, shown }) => {
             let objects = ManifestObjects::from_manifests(&files);
-            read_files(output, &files, shown, |path, report| {
-                backup::read(path, &objects, report)
-            })?
+            read_files(output, &files, shown, |path, report| backup::read(path, &objects, report))?
         }
         InspectCommand::Topic(arguments) => read_topic(output, arguments)?,
     };
@@ -167,10 +159,8 @@ fn read_topic(output: Output, arguments: TopicArguments) -> anyhow::Result<u64> 
     let (Some(topic), Some(partition)) = (arguments.topic, arguments.partition) else {
         return read_files(output, &arguments.files, filter_arguments, topic::read_file);
     };
-    let brokers = BrokerConfig {
-        addresses: arguments.brokers,
-        security: BrokerSecurity::Plaintext,
-    };
+    let brokers =
+        BrokerConfig { addresses: arguments.brokers, security: BrokerSecurity::Plaintext };
     let name = format!("{topic}/{partition}");
     print_items(output, &name, filter_arguments, |report| {
         topic::read_partition(&brokers, &topic, LogPartition(partition), report)
@@ -184,25 +174,17 @@ fn print_items(
     arguments: FilterArguments,
     read: impl FnOnce(&mut InspectionReport<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<u64> {
-    let filter = ItemFilter {
-        rows: arguments.rows,
-        shard: arguments.shard,
-        limit: arguments.limit,
-    };
+    let filter =
+        ItemFilter { rows: arguments.rows, shard: arguments.shard, limit: arguments.limit };
     if !output.is_json() {
         output.print_result(|| format!("{name}:"), || Json::Null)?;
     }
     let mut print = |item: &InspectedItem| output.print_result(|| item.text(), || item.json(name));
     let mut report = InspectionReport::new(filter, &mut print);
     let outcome = read(&mut report);
-    let InspectionCounts {
-        records,
-        rows,
-        damaged,
-    } = report.end()?;
+    let InspectionCounts { records, rows, damaged } = report.end()?;
     outcome?;
-    output.print_note(&format!(
-        "{name}: {records} records, {rows} rows in them, {damaged} damaged"
-    ));
+    output
+        .print_note(&format!("{name}: {records} records, {rows} rows in them, {damaged} damaged"));
     Ok(damaged)
 }

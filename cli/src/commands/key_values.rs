@@ -26,10 +26,9 @@ impl FromStr for KeyArgument {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once('=') {
-            Some((name, value)) if !name.is_empty() => Ok(Self {
-                name: name.to_owned(),
-                text: value.to_owned(),
-            }),
+            Some((name, value)) if !name.is_empty() => {
+                Ok(Self { name: name.to_owned(), text: value.to_owned() })
+            }
             _ => Err(InvalidKeyArgumentError(text.to_owned())),
         }
     }
@@ -57,17 +56,14 @@ fn build_column<'a>(
     keys: &[ClientJoinKey],
     texts: impl Iterator<Item = &'a str>,
 ) -> Result<v1::KeyColumn, UsageError> {
-    let key = keys
-        .iter()
-        .find(|key| key.name == argument.name)
-        .ok_or_else(|| {
-            let known: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
-            UsageError(format!(
-                "{} is not a join key here; the join keys are {}",
-                argument.name,
-                known.join(", ")
-            ))
-        })?;
+    let key = keys.iter().find(|key| key.name == argument.name).ok_or_else(|| {
+        let known: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
+        UsageError(format!(
+            "{} is not a join key here; the join keys are {}",
+            argument.name,
+            known.join(", ")
+        ))
+    })?;
     let mut builder = KeyColumnBuilder::new(&key.name, key.ty);
     for text in texts {
         let value = value_text::parse_scalar(key.ty, text)
@@ -86,14 +82,8 @@ mod tests {
     use proto::types::ScalarType;
 
     fn keys() -> Vec<ClientJoinKey> {
-        let key = |name: &str, ty| ClientJoinKey {
-            name: name.to_owned(),
-            ty,
-        };
-        vec![
-            key("customer_id", ScalarType::Int64),
-            key("stock_code", ScalarType::String),
-        ]
+        let key = |name: &str, ty| ClientJoinKey { name: name.to_owned(), ty };
+        vec![key("customer_id", ScalarType::Int64), key("stock_code", ScalarType::String)]
     }
 
     #[test]
@@ -109,9 +99,8 @@ mod tests {
 
     #[test]
     fn unknown_key_error_lists_the_join_keys() {
-        let message = single_value_column(&"customer=1".parse().unwrap(), &keys())
-            .unwrap_err()
-            .to_string();
+        let message =
+            single_value_column(&"customer=1".parse().unwrap(), &keys()).unwrap_err().to_string();
         assert_eq!(
             message,
             "customer is not a join key here; the join keys are customer_id, stock_code"
@@ -119,10 +108,7 @@ mod tests {
         let message = single_value_column(&"customer_id=x".parse().unwrap(), &keys())
             .unwrap_err()
             .to_string();
-        assert!(
-            message.starts_with("join key customer_id: \"x\" is not int64"),
-            "{message}"
-        );
+        assert!(message.starts_with("join key customer_id: \"x\" is not int64"), "{message}");
         assert!("customer_id".parse::<KeyArgument>().is_err());
     }
 }

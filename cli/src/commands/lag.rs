@@ -17,13 +17,8 @@ pub struct LagArguments {
 }
 
 pub async fn run(context: &CommandContext) -> anyhow::Result<()> {
-    let lag = context
-        .gateways
-        .lag(LagRequest {}, COMMAND_DEADLINE)
-        .await?;
-    context
-        .output
-        .print_result(|| format_lag(&lag), || to_json(&lag))?;
+    let lag = context.gateways.lag(LagRequest {}, COMMAND_DEADLINE).await?;
+    context.output.print_result(|| format_lag(&lag), || to_json(&lag))?;
     Ok(())
 }
 
@@ -43,10 +38,7 @@ fn format_lag(lag: &LagResponse) -> String {
     }
     if !lag.outboxes.is_empty() {
         let header = ["outbox to", "streams", "entries", "bytes"];
-        let rows = lag
-            .outboxes
-            .iter()
-            .map(|outbox| outbox_row(outbox, &lag.region));
+        let rows = lag.outboxes.iter().map(|outbox| outbox_row(outbox, &lag.region));
         parts.push(format_table(header, rows));
     }
     let nodes = lag.nodes.iter().map(node_row);
@@ -66,18 +58,13 @@ fn format_seconds(micros: u64) -> String {
 
 fn origin_row(origin: &OriginLag, region: &str) -> [String; 3] {
     let links = origin.links.iter().filter(|count| count.shards > 0);
-    let links: Vec<String> = links
-        .map(|count| format!("{} {}", count.shards, count.state))
-        .collect();
+    let links: Vec<String> =
+        links.map(|count| format!("{} {}", count.shards, count.state)).collect();
     let links = match origin.origin == region {
         true => "this region".to_owned(),
         false => links.join(", "),
     };
-    [
-        origin.origin.clone(),
-        format_staleness(origin.staleness_us, format_seconds),
-        links,
-    ]
+    [origin.origin.clone(), format_staleness(origin.staleness_us, format_seconds), links]
 }
 
 fn outbox_row(outbox: &OutboxLag, region: &str) -> [String; 4] {
@@ -116,10 +103,7 @@ mod tests {
     use wire::v1::{BlockedLinks, LinkCount, NodeStaleness};
 
     fn lag() -> LagResponse {
-        let count = |state: &str, shards| LinkCount {
-            state: state.to_owned(),
-            shards,
-        };
+        let count = |state: &str, shards| LinkCount { state: state.to_owned(), shards };
         let eu_lag = OriginLag {
             origin: "eu".to_owned(),
             staleness_us: Some(104_200),
@@ -150,20 +134,14 @@ mod tests {
                         node_staleness("us", None),
                     ],
                 },
-                NodeLag {
-                    node: "eu-2".to_owned(),
-                    ..Default::default()
-                },
+                NodeLag { node: "eu-2".to_owned(), ..Default::default() },
             ],
             outboxes: vec![OutboxLag {
                 regions: vec!["eu".to_owned(), "us".to_owned()],
                 shards: 64,
                 entries: Some(12),
                 bytes: None,
-                blocked: vec![BlockedLinks {
-                    reason: "start the brokers".to_owned(),
-                    shards: 1,
-                }],
+                blocked: vec![BlockedLinks { reason: "start the brokers".to_owned(), shards: 1 }],
             }],
             excluded_regions: vec!["ap".to_owned()],
         }
@@ -185,10 +163,7 @@ mod tests {
             "eu-2 does not answer",
             "not shown, because they send no more writes: ap",
         ] {
-            assert!(
-                lines.iter().any(|line| line == expected),
-                "{expected}\n{text}"
-            );
+            assert!(lines.iter().any(|line| line == expected), "{expected}\n{text}");
         }
         let json = to_json(&lag());
         assert_eq!(json["origins"]["us"], Json::Null);

@@ -178,10 +178,8 @@ async fn load_one(
         keep_state,
         ..build_load_options(context, arguments, &local_file, file.partition.clone()).await?
     };
-    let (rejects_path, state_path) = (
-        load_options.rejects_path.clone(),
-        load_options.state_path.clone(),
-    );
+    let (rejects_path, state_path) =
+        (load_options.rejects_path.clone(), load_options.state_path.clone());
     let quiet = load_options.quiet;
     let interrupted = async {
         // If the handler cannot be installed, the load runs to its end.
@@ -192,12 +190,8 @@ async fn load_one(
             eprintln!("stopping: waiting for the requests in flight");
         }
     };
-    let loaded = run_load(
-        load_options,
-        Arc::new(context.gateways.with_bulk_priority()),
-        interrupted,
-    )
-    .await;
+    let loaded =
+        run_load(load_options, Arc::new(context.gateways.with_bulk_priority()), interrupted).await;
     Ok(LoadedFile {
         summary: loaded.with_context(|| format!("load {}", file.display_name()))?,
         rejects_path,
@@ -219,17 +213,13 @@ async fn build_load_options(
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
     let gateways = &context.gateways;
-    let cluster = gateways
-        .get_cluster(GetClusterRequest {}, COMMAND_DEADLINE)
-        .await?;
+    let cluster = gateways.get_cluster(GetClusterRequest {}, COMMAND_DEADLINE).await?;
     let binding =
         ColumnBinding::new(&schema, arguments.map, arguments.event_time)?.with_partition(partition);
     let sidecar = |ending: &str| append_extension(&local_file.sidecar_path, ending);
     Ok(LoadOptions {
         binding,
-        rejects_path: arguments
-            .rejects
-            .unwrap_or_else(|| sidecar("rejects.jsonl")),
+        rejects_path: arguments.rejects.unwrap_or_else(|| sidecar("rejects.jsonl")),
         state_path: arguments.state.unwrap_or_else(|| sidecar("atoll-load")),
         identity: LoadIdentity {
             cluster: cluster.id,
@@ -263,17 +253,13 @@ async fn build_load_options(
 /// event time. They must not exceed the limit of a request.
 fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
     let quarter_second = per_second.map_or(usize::MAX, |rate| (rate as usize / 4).max(1));
-    rows.min(quarter_second)
-        .min(ROWS_PER_WRITE - FEATURES_PER_VIEW)
+    rows.min(quarter_second).min(ROWS_PER_WRITE - FEATURES_PER_VIEW)
 }
 
 /// Returns the options that decide the values of a row. A load with other options is a different
 /// load.
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
-    format!(
-        "{:?} {:?} {partition:?}",
-        arguments.map, arguments.event_time
-    )
+    format!("{:?} {:?} {partition:?}", arguments.map, arguments.event_time)
 }
 
 /// Returns the path with a dot and `ending` appended.

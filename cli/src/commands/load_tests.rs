@@ -20,16 +20,7 @@ const VIEW: &str =
 
 async fn load(gateway: &TestGateway, folder: &Path) -> anyhow::Result<()> {
     let folder = folder.to_str().expect("temporary folders have plain names");
-    let line = [
-        "atoll",
-        "load",
-        "--project",
-        "shop",
-        "--view",
-        "things",
-        "--file",
-        folder,
-    ];
+    let line = ["atoll", "load", "--project", "shop", "--view", "things", "--file", folder];
     let Command::Load(arguments) = Cli::try_parse_from(line)?.command else {
         panic!("expected the command load");
     };

@@ -69,21 +69,10 @@ pub enum NodeCommand {
 pub async fn run(context: &CommandContext, arguments: NodeArguments) -> anyhow::Result<()> {
     match arguments.command {
         NodeCommand::List => list(context).await,
-        NodeCommand::Drain {
-            node,
-            cancel,
-            fewer_copies,
-            dry_run,
-            wait,
-        } => {
+        NodeCommand::Drain { node, cancel, fewer_copies, dry_run, wait } => {
             let wait = wait.as_deref().map(parse_wait).transpose()?;
-            let request = DrainNodeRequest {
-                node,
-                cancel,
-                fewer_copies,
-                dry_run,
-                ..Default::default()
-            };
+            let request =
+                DrainNodeRequest { node, cancel, fewer_copies, dry_run, ..Default::default() };
             let response = context.gateways.drain_node(request, CHANGE_DEADLINE);
             let operation = response.await?;
             print_operation(context, &operation)?;
@@ -93,11 +82,7 @@ pub async fn run(context: &CommandContext, arguments: NodeArguments) -> anyhow::
             }
         }
         NodeCommand::Remove { node, dry_run } => {
-            let request = RemoveNodeRequest {
-                node,
-                dry_run,
-                ..Default::default()
-            };
+            let request = RemoveNodeRequest { node, dry_run, ..Default::default() };
             let response = context.gateways.remove_node(request, CHANGE_DEADLINE);
             print_operation(context, &response.await?)
         }
@@ -214,9 +199,7 @@ async fn wait_until_drained(
         let node = node.into_iter().find(|node| node.id == operation.id);
         match node.map(|node| node.state.as_str()) {
             Some("drained") => {
-                context
-                    .output
-                    .print_note(&format!("{} is drained", operation.name));
+                context.output.print_note(&format!("{} is drained", operation.name));
                 return Ok(());
             }
             Some("serving") => anyhow::bail!("the drain of {} was cancelled", operation.name),
@@ -234,10 +217,9 @@ async fn wait_until_drained(
             next_progress += PROGRESS_INTERVAL;
             let shards_left = node.primaries + node.secondaries + node.joining_replicas;
             let moves = format_moves(&current_status.moves);
-            context.output.print_note(&format!(
-                "{}: {shards_left} shards left\n{moves}",
-                operation.name
-            ));
+            context
+                .output
+                .print_note(&format!("{}: {shards_left} shards left\n{moves}", operation.name));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -45,27 +45,14 @@ pub struct PlanArguments {
 pub async fn run(context: &CommandContext, arguments: PlanArguments) -> anyhow::Result<()> {
     let request = PlanRequest {
         files: definition_files::read(&arguments.files, arguments.project.as_ref())?,
-        project: arguments
-            .project
-            .as_ref()
-            .map(Name::to_string)
-            .unwrap_or_default(),
+        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };
     let plan = context.gateways.plan(request, COMMAND_DEADLINE).await?;
-    let flags = PlanFlags {
-        prune: arguments.prune,
-        break_readers: arguments.break_readers,
-    };
-    context
-        .output
-        .print_result(|| format_plan(&plan, flags), || json::plan(&plan))?;
-    if plan.errors.is_empty() {
-        Ok(())
-    } else {
-        Err(PartialFailureError.into())
-    }
+    let flags = PlanFlags { prune: arguments.prune, break_readers: arguments.break_readers };
+    context.output.print_result(|| format_plan(&plan, flags), || json::plan(&plan))?;
+    if plan.errors.is_empty() { Ok(()) } else { Err(PartialFailureError.into()) }
 }
 
 /// The flags with which a plan was made.
@@ -103,10 +90,7 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
     parts.extend(plan.mappings.iter().map(format_mapping));
     parts.extend(plan.errors.iter().map(format_refusal));
     parts.push(match (plan.changes.len(), plan.errors.len()) {
-        (0, 0) => format!(
-            "no changes: the files match revision {}",
-            plan.base_revision
-        ),
+        (0, 0) => format!("no changes: the files match revision {}", plan.base_revision),
         (count, 0) => {
             let base = plan.base_revision;
             let hint = if plan.breaks_readers && !flags.break_readers {
@@ -161,11 +145,7 @@ pub fn check_breaking(plan: &PlanResponse, is_allowed: bool) -> anyhow::Result<(
 /// Formats the reason of a refusal, and what to do instead.
 #[must_use]
 pub fn format_refusal(error: &PlanError) -> String {
-    let field = if error.field.is_empty() {
-        String::new()
-    } else {
-        format!("{}: ", error.field)
-    };
+    let field = if error.field.is_empty() { String::new() } else { format!("{}: ", error.field) };
     format!("refused: {field}{} [{}]", error.message, error.reason)
 }
 
@@ -226,30 +206,20 @@ mod tests {
             read_by: vec!["ranking_v1".to_owned()],
             ..Default::default()
         };
-        PlanResponse {
-            base_revision: 41,
-            changes: vec![created, removed],
-            ..Default::default()
-        }
+        PlanResponse { base_revision: 41, changes: vec![created, removed], ..Default::default() }
     }
 
     #[test]
     fn plan_shows_the_readers_that_it_breaks() {
         let text = format_plan(&plan(), PlanFlags::default());
         assert!(text.contains("view item_sales@1"), "{text}");
-        assert!(
-            text.contains("breaks readers: view old@1, read by ranking_v1"),
-            "{text}"
-        );
+        assert!(text.contains("breaks readers: view old@1, read by ranking_v1"), "{text}");
         assert!(text.ends_with("changes against revision 41: 2"), "{text}");
         let unlisted: Vec<String> = (1..=30).map(|view| format!("view v{view}@1")).collect();
         let text = format_plan(&PlanResponse { unlisted, ..plan() }, PlanFlags::default());
         let line = "(remove it with --prune): view v1@1, view v2@1, view v3@1, view v4@1, view v5@1 and 25 more";
         assert!(text.contains(line), "{text}");
-        let nothing = PlanResponse {
-            base_revision: 41,
-            ..Default::default()
-        };
+        let nothing = PlanResponse { base_revision: 41, ..Default::default() };
         assert_eq!(
             format_plan(&nothing, PlanFlags::default()),
             "no changes: the files match revision 41"
@@ -275,10 +245,7 @@ mod tests {
             message: "orders is int64 and cannot become string; add a new version of the view"
                 .to_owned(),
         };
-        let refused = PlanResponse {
-            errors: vec![change],
-            ..plan()
-        };
+        let refused = PlanResponse { errors: vec![change], ..plan() };
         let text = format_plan(&refused, PlanFlags::default());
         let expected = "refused: views[0].features[1]: orders is int64 and cannot become string; \
                         add a new version of the view [INCOMPATIBLE_CHANGE]\n\

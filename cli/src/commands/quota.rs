@@ -90,14 +90,8 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
     let ListQuotasResponse { quotas, stored } = call.await?;
     match arguments.command {
         QuotaCommand::List => {
-            let header = [
-                "project",
-                "lookups/s",
-                "rows/s",
-                "bytes/s",
-                "stored rows",
-                "stored bytes",
-            ];
+            let header =
+                ["project", "lookups/s", "rows/s", "bytes/s", "stored rows", "stored bytes"];
             let usage_of = |quota: &Quota| stored.iter().find(|it| it.project == quota.project);
             let rows = quotas.iter().map(|it| format_row(it, usage_of(it)));
             let records = quotas.iter().map(|quota| {
@@ -150,10 +144,7 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
                     bytes,
                 ),
             };
-            let request = SetQuotaRequest {
-                quota: Some(quota.clone()),
-                ..Default::default()
-            };
+            let request = SetQuotaRequest { quota: Some(quota.clone()), ..Default::default() };
             let call_result = context.gateways.set_quota(request, CHANGE_DEADLINE);
             let revision = call_result.await?.revision;
             let text = || format!("{} at revision {revision}", describe_quota(&quota));
@@ -175,17 +166,11 @@ fn describe_quota(quota: &Quota) -> String {
         (quota.stored_rows, "stored rows"),
         (quota.stored_bytes, "stored bytes"),
     ];
-    let limits: Vec<String> = limits
-        .into_iter()
-        .filter_map(|(limit, unit)| Some(format!("{} {unit}", limit?)))
-        .collect();
+    let limits: Vec<String> =
+        limits.into_iter().filter_map(|(limit, unit)| Some(format!("{} {unit}", limit?))).collect();
     match limits.is_empty() {
         true => format!("project {} has no quota", quota.project),
-        false => format!(
-            "project {} is limited to {}",
-            quota.project,
-            limits.join(", ")
-        ),
+        false => format!("project {} is limited to {}", quota.project, limits.join(", ")),
     }
 }
 

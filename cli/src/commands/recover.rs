@@ -52,10 +52,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
         shards: arguments.shards,
         ..Default::default()
     };
-    let planned = context
-        .gateways
-        .recover(request.clone(), COMMAND_DEADLINE)
-        .await?;
+    let planned = context.gateways.recover(request.clone(), COMMAND_DEADLINE).await?;
     if planned.shards.is_empty() {
         context.output.print_result(
             || "nothing to recover: each shard has a valid replica".to_owned(),
@@ -103,10 +100,7 @@ async fn recover_group(
     arguments: &RecoverArguments,
 ) -> anyhow::Result<()> {
     let (gateways, output) = (&context.gateways, &context.output);
-    let mut request = RecoverRequest {
-        group: name.to_owned(),
-        ..Default::default()
-    };
+    let mut request = RecoverRequest { group: name.to_owned(), ..Default::default() };
     let planned = gateways.recover(request.clone(), CHANGE_DEADLINE).await?;
     let Some(plan) = planned.group else {
         let text =
@@ -183,19 +177,11 @@ fn group_to_json(group: &RecoveredGroup) -> Json {
 
 fn print_shards(context: &CommandContext, response: &RecoverResponse) -> anyhow::Result<()> {
     let json = || json!({ "shards": response.shards.iter().map(to_json).collect::<Vec<_>>() });
-    Ok(context
-        .output
-        .print_result(|| format_shards(response), json)?)
+    Ok(context.output.print_result(|| format_shards(response), json)?)
 }
 
 fn format_shards(response: &RecoverResponse) -> String {
-    let header = [
-        "shard",
-        "recovers from",
-        "end of its log",
-        "may have more entries",
-        "",
-    ];
+    let header = ["shard", "recovers from", "end of its log", "may have more entries", ""];
     format_table(header, response.shards.iter().map(format_row))
 }
 
@@ -251,10 +237,7 @@ mod tests {
             format_row(&shard)[3..].to_vec()
         };
         assert_eq!(shard(&[], 0, ""), ["none", ""]);
-        assert_eq!(
-            shard(&["eu-2"], 4, ""),
-            ["eu-2, not reachable", "done: incarnation 4"]
-        );
+        assert_eq!(shard(&["eu-2"], 4, ""), ["eu-2, not reachable", "done: incarnation 4"]);
         assert_eq!(shard(&[], 0, "it moved"), ["none", "refused: it moved"]);
     }
 }

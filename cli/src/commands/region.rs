@@ -90,33 +90,21 @@ pub async fn run(context: &CommandContext, arguments: RegionArguments) -> anyhow
             accept_loss: false,
             ..
         } => run_operation(context, "decommission", region_operation_arguments).await,
-        RegionCommand::Decommission {
-            operation: region_operation_arguments,
-            cluster,
-            ..
-        } => decommission_lost_region(context, region_operation_arguments, cluster).await,
+        RegionCommand::Decommission { operation: region_operation_arguments, cluster, .. } => {
+            decommission_lost_region(context, region_operation_arguments, cluster).await
+        }
     }
 }
 
 async fn load_regions(context: &CommandContext) -> anyhow::Result<ListRegionsResponse> {
-    let call = context
-        .gateways
-        .list_regions(ListRegionsRequest {}, COMMAND_DEADLINE);
+    let call = context.gateways.list_regions(ListRegionsRequest {}, COMMAND_DEADLINE);
     Ok(call.await?)
 }
 
 async fn list(context: &CommandContext) -> anyhow::Result<()> {
     let response = load_regions(context).await?;
-    let header = [
-        "region",
-        "state",
-        "copies",
-        "nodes",
-        "shards",
-        "global voters",
-        "gateways",
-        "waits for",
-    ];
+    let header =
+        ["region", "state", "copies", "nodes", "shards", "global voters", "gateways", "waits for"];
     context.output.print_records(
         || format_table(header, response.regions.iter().map(format_row)),
         response.regions.iter().map(to_json),
@@ -130,10 +118,7 @@ async fn add(context: &CommandContext, arguments: AddRegionArguments) -> anyhow:
         settings: arguments.into_config_text()?,
         ..Default::default()
     };
-    let operation = context
-        .gateways
-        .add_region(request, CHANGE_DEADLINE)
-        .await?;
+    let operation = context.gateways.add_region(request, CHANGE_DEADLINE).await?;
     print_operation(context, &operation)
 }
 
@@ -175,10 +160,7 @@ async fn decommission_lost_region(
     let mut request = build_request("decommission", &arguments);
     request.accept_loss = true;
     // Without the name of the cluster, the request only shows the steps and the losses.
-    let planned = context
-        .gateways
-        .operate_region(request.clone(), CHANGE_DEADLINE)
-        .await?;
+    let planned = context.gateways.operate_region(request.clone(), CHANGE_DEADLINE).await?;
     if arguments.dry_run {
         return print_operation(context, &planned);
     }
@@ -214,14 +196,10 @@ async fn wait_for_target_state(
         let is_current = |response: &ListRegionsResponse| response.revision >= operation.revision;
         let response = load_regions(context).await.ok().filter(is_current);
         let regions = response.iter().flat_map(|response| &response.regions);
-        let region = regions
-            .into_iter()
-            .find(|region| region.name == operation.name);
+        let region = regions.into_iter().find(|region| region.name == operation.name);
         match region.map(|region| compare_with_target(region, operation)) {
             Some(RegionProgress::Reached) => {
-                context
-                    .output
-                    .print_note(&format!("{} is {}", operation.name, operation.goal));
+                context.output.print_note(&format!("{} is {}", operation.name, operation.goal));
                 return Ok(());
             }
             Some(RegionProgress::TargetChanged(target)) => {
@@ -249,10 +227,7 @@ async fn wait_for_target_state(
 
 fn next_step_hint(operation: &RegionOperation) -> String {
     match operation.state.as_str() {
-        "draining" => format!(
-            ", or cancel it with `atoll region rejoin {}`",
-            operation.name
-        ),
+        "draining" => format!(", or cancel it with `atoll region rejoin {}`", operation.name),
         "lost" => "; if another region is lost too, decommission it as well".to_owned(),
         _ => String::new(),
     }
@@ -290,23 +265,17 @@ fn print_operation(context: &CommandContext, operation: &RegionOperation) -> any
             "steps": operation.steps, "notes": operation.notes, "revision": operation.revision,
         })
     };
-    Ok(context
-        .output
-        .print_result(|| format_operation(operation), json)?)
+    Ok(context.output.print_result(|| format_operation(operation), json)?)
 }
 
 fn format_operation(operation: &RegionOperation) -> String {
     let lines = operation.steps.iter().map(|step| format!("- {step}"));
     let notes = operation.notes.iter().map(|note| format!("! {note}"));
     let head = match operation.dry_run {
-        true => format!(
-            "dry run for region {}; the cluster would take these steps:",
-            operation.name
-        ),
-        false => format!(
-            "the cluster now takes these steps for region {}:",
-            operation.name
-        ),
+        true => {
+            format!("dry run for region {}; the cluster would take these steps:", operation.name)
+        }
+        false => format!("the cluster now takes these steps for region {}:", operation.name),
     };
     let all = [head].into_iter().chain(lines).chain(notes);
     all.collect::<Vec<_>>().join("\n")
@@ -370,10 +339,7 @@ mod tests {
             state: "active".into(),
             shards: 20,
             shards_with_primary: 19,
-            gateways: vec![
-                gateway("eu-1:6570", Some(true)),
-                gateway("eu-2:6570", Some(false)),
-            ],
+            gateways: vec![gateway("eu-1:6570", Some(true)), gateway("eu-2:6570", Some(false))],
             ..RegionStatus::default()
         };
         assert_eq!(format_row(&region)[1], "active");
@@ -398,20 +364,14 @@ mod tests {
             waiting_for: vec!["region us does not answer".into()],
             ..RegionStatus::default()
         };
-        assert_eq!(
-            format_row(&region)[1],
-            "draining, target evacuated (new racks)"
-        );
+        assert_eq!(format_row(&region)[1], "draining, target evacuated (new racks)");
         let waits = "region us does not answer".to_owned();
         assert_eq!(
             compare_with_target(&region, &operation_to("evacuated")),
             RegionProgress::Waiting(waits.clone())
         );
         let target_changed = RegionProgress::TargetChanged("evacuated".into());
-        assert_eq!(
-            compare_with_target(&region, &operation_to("draining")),
-            target_changed
-        );
+        assert_eq!(compare_with_target(&region, &operation_to("draining")), target_changed);
         region.goal = "draining".into();
         assert_eq!(
             compare_with_target(&region, &operation_to("draining")),
@@ -423,9 +383,6 @@ mod tests {
             RegionProgress::Reached
         );
         (region.state, region.goal) = ("active".into(), String::new());
-        assert_eq!(
-            compare_with_target(&region, &operation_to("active")),
-            RegionProgress::Reached
-        );
+        assert_eq!(compare_with_target(&region, &operation_to("active")), RegionProgress::Reached);
     }
 }

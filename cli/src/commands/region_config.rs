@@ -41,15 +41,13 @@ impl AddRegionArguments {
                 let mut region = RegionSection::with_name(name);
                 region.copies = self.copies.unwrap_or(region.copies);
                 region.min_in_sync = self.min_in_sync.unwrap_or(region.min_in_sync);
-                region.object_store = self.object_store.map(|url| ObjectStoreSection {
-                    url,
-                    endpoint: None,
-                });
+                region.object_store =
+                    self.object_store.map(|url| ObjectStoreSection { url, endpoint: None });
                 toml::to_string(&RegionConfigFile::new(region))?
             }
             (None, None) => {
                 return Err(
-                    UsageError("give the name of the region, or --config FILE".into()).into(),
+                    UsageError("give the name of the region, or --config FILE".into()).into()
                 );
             }
         };

@@ -116,24 +116,13 @@ impl ObjectKind {
 pub async fn run(context: &CommandContext, arguments: RegistryArguments) -> anyhow::Result<()> {
     match arguments.command {
         RegistrySubcommand::List { project, object } => list(context, project, object).await,
-        RegistrySubcommand::Show {
-            name,
-            project,
-            object,
-        } => show_object(context, name, project, object).await,
+        RegistrySubcommand::Show { name, project, object } => {
+            show_object(context, name, project, object).await
+        }
         RegistrySubcommand::History { limit } => history(context, limit).await,
-        RegistrySubcommand::Rollback {
-            revision,
-            yes,
-            break_readers,
-            expect_revision,
-        } => {
-            let request = RollbackRequest {
-                revision,
-                expect_revision,
-                break_readers,
-                ..Default::default()
-            };
+        RegistrySubcommand::Rollback { revision, yes, break_readers, expect_revision } => {
+            let request =
+                RollbackRequest { revision, expect_revision, break_readers, ..Default::default() };
             rollback(context, request, yes).await
         }
         RegistrySubcommand::Export { project, revision } => {
@@ -190,24 +179,16 @@ async fn show_object(
         Some(project) => project,
         None => choose_project(context, &name).await?,
     };
-    let request = GetRequest {
-        project,
-        object: object.map_or("", ObjectKind::as_str).to_owned(),
-        name,
-    };
+    let request =
+        GetRequest { project, object: object.map_or("", ObjectKind::as_str).to_owned(), name };
     let object = context.gateways.get(request, COMMAND_DEADLINE).await?;
-    context
-        .output
-        .print_result(|| format_object(&object), || json::object(&object))?;
+    context.output.print_result(|| format_object(&object), || json::object(&object))?;
     Ok(())
 }
 
 /// Chooses the project if the user gave none: the only one, or the one with the object's name.
 async fn choose_project(context: &CommandContext, name: &str) -> anyhow::Result<String> {
-    let response = context
-        .gateways
-        .list(ListRequest::default(), COMMAND_DEADLINE)
-        .await?;
+    let response = context.gateways.list(ListRequest::default(), COMMAND_DEADLINE).await?;
     let projects: Vec<String> = response
         .objects
         .into_iter()
@@ -247,10 +228,7 @@ fn format_object(object: &RegistryObject) -> String {
 }
 
 async fn history(context: &CommandContext, limit: u32) -> anyhow::Result<()> {
-    let response = context
-        .gateways
-        .history(HistoryRequest { limit }, COMMAND_DEADLINE)
-        .await?;
+    let response = context.gateways.history(HistoryRequest { limit }, COMMAND_DEADLINE).await?;
     // Each change has a line, and the first one of an entry says who made them.
     let rows = response.entries.iter().flat_map(|entry| {
         let mut head = [
@@ -260,12 +238,7 @@ async fn history(context: &CommandContext, limit: u32) -> anyhow::Result<()> {
         ];
         let more = entry.changes.len().checked_sub(CHANGES_SHOWN + 1);
         let more = more.map(|count| format!("and {} more, which --output json shows", count + 1));
-        let changes = entry
-            .changes
-            .iter()
-            .take(CHANGES_SHOWN)
-            .cloned()
-            .chain(more);
+        let changes = entry.changes.iter().take(CHANGES_SHOWN).cloned().chain(more);
         changes.map(move |change| {
             let [revision, time, author] = std::mem::take(&mut head);
             [revision, time, author, change]
@@ -285,16 +258,9 @@ async fn rollback(
     skip_confirmation: bool,
 ) -> anyhow::Result<()> {
     let gateways = &context.gateways;
-    let planned = gateways
-        .plan_rollback(request.clone(), COMMAND_DEADLINE)
-        .await?;
-    let flags = PlanFlags {
-        prune: false,
-        break_readers: request.break_readers,
-    };
-    context
-        .output
-        .print_note(&plan::format_plan(&planned, flags));
+    let planned = gateways.plan_rollback(request.clone(), COMMAND_DEADLINE).await?;
+    let flags = PlanFlags { prune: false, break_readers: request.break_readers };
+    context.output.print_note(&plan::format_plan(&planned, flags));
     if !planned.errors.is_empty() {
         return Err(PartialFailureError.into());
     }
@@ -305,10 +271,7 @@ async fn rollback(
             "restore the definitions of revision {restored_revision} as a new revision?"
         ))?;
     }
-    let request = RollbackRequest {
-        expect_revision: Some(planned.base_revision),
-        ..request
-    };
+    let request = RollbackRequest { expect_revision: Some(planned.base_revision), ..request };
     let response = gateways.rollback(request, CHANGE_DEADLINE).await?;
     context.output.print_result(
         || {

@@ -32,36 +32,21 @@ pub async fn run(
     let projects = match project {
         Some(project) => vec![project],
         None => {
-            let response = context
-                .gateways
-                .list(ListRequest::default(), COMMAND_DEADLINE)
-                .await?;
-            let projects = response
-                .objects
-                .into_iter()
-                .filter(|object| object.object == "project");
+            let response = context.gateways.list(ListRequest::default(), COMMAND_DEADLINE).await?;
+            let projects = response.objects.into_iter().filter(|object| object.object == "project");
             projects.map(|object| object.name).collect()
         }
     };
     let mut documents = Vec::new();
     for project in projects {
-        let request = ListRequest {
-            project: project.clone(),
-            object: String::new(),
-            at_revision,
-        };
+        let request = ListRequest { project: project.clone(), object: String::new(), at_revision };
         let response = context.gateways.list(request, COMMAND_DEADLINE).await?;
         documents.extend(collect_definitions(&project, &response.objects)?);
     }
-    let yaml: Vec<String> = documents
-        .iter()
-        .map(to_yaml)
-        .collect::<anyhow::Result<_>>()?;
+    let yaml: Vec<String> = documents.iter().map(to_yaml).collect::<anyhow::Result<_>>()?;
     context.output.print_records(
         || yaml.join("---\n").trim_end().to_owned(),
-        documents
-            .iter()
-            .map(|document| serde_json::to_value(document).unwrap_or(Json::Null)),
+        documents.iter().map(|document| serde_json::to_value(document).unwrap_or(Json::Null)),
     )?;
     Ok(())
 }
@@ -77,10 +62,7 @@ fn collect_definitions(
             .map(|object| {
                 let definition: Result<Json, _> = serde_json::from_str(&object.definition);
                 definition.with_context(|| {
-                    format!(
-                        "the definition of {} {} is not JSON",
-                        object.object, object.name
-                    )
+                    format!("the definition of {} {} is not JSON", object.object, object.name)
                 })
             })
             .collect::<anyhow::Result<Vec<Json>>>()
@@ -97,13 +79,7 @@ fn collect_definitions(
             let mut parts = definitions.chunks(OBJECTS_PER_FILE);
             parts.nth(index).unwrap_or_default().to_vec()
         });
-        ProjectDefinitions {
-            project: project.to_owned(),
-            entities,
-            sources,
-            views,
-            services,
-        }
+        ProjectDefinitions { project: project.to_owned(), entities, sources, views, services }
     };
     let count = most_objects.div_ceil(OBJECTS_PER_FILE).max(1);
     Ok((0..count).map(document).collect())
@@ -132,14 +108,12 @@ mod tests {
             definition: format!("{{\"name\": \"{kind}_{index}\"}}"),
             ..Default::default()
         };
-        let mut objects: Vec<RegistryObject> = (0..=OBJECTS_PER_FILE)
-            .map(|index| object("view", index))
-            .collect();
+        let mut objects: Vec<RegistryObject> =
+            (0..=OBJECTS_PER_FILE).map(|index| object("view", index)).collect();
         objects.push(object("entity", 0));
         let documents = collect_definitions("shop", &objects).unwrap();
-        let counts = documents
-            .iter()
-            .map(|document| (document.entities.len(), document.views.len()));
+        let counts =
+            documents.iter().map(|document| (document.entities.len(), document.views.len()));
         assert!(counts.eq([(1, OBJECTS_PER_FILE), (0, 1)]));
         assert_eq!(collect_definitions("empty", &[]).unwrap().len(), 1);
     }

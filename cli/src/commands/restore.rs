@@ -154,9 +154,7 @@ async fn uninitialized_peer_address(gateways: &GatewayClient) -> Option<String> 
     let response = gateways.status(StatusRequest {}, COMMAND_DEADLINE).await;
     let reason = response.err()?.reason()?;
     let address = gateways.preferred_address();
-    address
-        .default_peer_address()
-        .filter(|_| reason == ErrorReason::NotReady)
+    address.default_peer_address().filter(|_| reason == ErrorReason::NotReady)
 }
 
 /// Initializes the cluster at a node. Returns `None` if the node has a cluster already and the
@@ -184,13 +182,7 @@ async fn initialize_cluster(
             part_count: backup.manifest.parts.len() as u32,
         }),
     };
-    let call = node::init(
-        &TcpNetwork,
-        &SystemEntropy,
-        peer_address,
-        &options,
-        INIT_TIMEOUT,
-    );
+    let call = node::init(&TcpNetwork, &SystemEntropy, peer_address, &options, INIT_TIMEOUT);
     let error = match call.await {
         Ok(cluster) => return Ok(Some(cluster)),
         Err(error) => error,
@@ -240,10 +232,7 @@ impl SecureCluster {
             (Some(address), Some((host, _))) => format!("{scheme}{host}:{}", address.port()),
             _ => cluster.gateway.clone(),
         };
-        Some(Self {
-            gateway,
-            secrets: first_token.parent()?.to_owned(),
-        })
+        Some(Self { gateway, secrets: first_token.parent()?.to_owned() })
     }
 
     /// Connects with the credentials in the files. This works only on the machine of the node.
@@ -269,11 +258,7 @@ impl SecureCluster {
         let authorities = tls_options.authorities.get_or_insert_default();
         authorities.push_str(&authority);
         let gateway = self.gateway.parse()?;
-        Ok(GatewayClient::with_tls(
-            &[gateway],
-            Some(token.trim()),
-            &tls_options,
-        )?)
+        Ok(GatewayClient::with_tls(&[gateway], Some(token.trim()), &tls_options)?)
     }
 
     /// The command that restores the backup into this cluster, or continues an interrupted restore.

@@ -26,12 +26,7 @@ pub struct ServeArguments {
     pub config: Option<PathBuf>,
 
     /// Data directory of the node
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = "atoll-data",
-        conflicts_with = "config"
-    )]
+    #[arg(long, value_name = "DIR", default_value = "atoll-data", conflicts_with = "config")]
     pub data_dir: PathBuf,
 
     /// gRPC port of the node; HTTP uses the next port
@@ -59,10 +54,7 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     };
     if arguments.print_config {
         let memory = MemoryBudget::new(&settings, detect_memory_limit());
-        print!(
-            "{}",
-            config::print_with_sources(&memory.fill_in(&settings), &sources)
-        );
+        print!("{}", config::print_with_sources(&memory.fill_in(&settings), &sources));
         if settings.node.memory.is_some() {
             memory.check().map_err(StartError::Setting)?;
         }
@@ -80,12 +72,7 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         Err(StartError::Removed(removal)) => return exit_after_removal(removal),
         started => started?,
     };
-    println!(
-        "atoll: gRPC at {}, HTTP at {}, data in {}",
-        node.grpc,
-        node.http,
-        data_dir.display()
-    );
+    println!("atoll: gRPC at {}, HTTP at {}, data in {}", node.grpc, node.http, data_dir.display());
     let error = tokio::select! {
         error = node.wait_for_failure() => Some(error),
         _ = tokio::signal::ctrl_c() => None,
@@ -129,11 +116,8 @@ fn single_settings(
     arguments: &ServeArguments,
 ) -> Result<(NodeConfig, BTreeMap<String, String>), ConfigError> {
     let (settings, _) = single::config(&arguments.data_dir, arguments.port);
-    let sources = [
-        ("node.data_dir", "--data-dir"),
-        ("listen.grpc", "--port"),
-        ("listen.http", "--port"),
-    ];
+    let sources =
+        [("node.data_dir", "--data-dir"), ("listen.grpc", "--port"), ("listen.http", "--port")];
     let sources = sources.map(|(key, source)| (key.to_owned(), source.to_owned()));
     config::override_settings(&settings, sources.into(), std::env::vars())
 }

@@ -20,20 +20,11 @@ pub struct ShardsArguments {
 }
 
 pub async fn run(context: &CommandContext, arguments: ShardsArguments) -> anyhow::Result<()> {
-    let request = ShardsRequest {
-        shards: arguments.shards,
-    };
+    let request = ShardsRequest { shards: arguments.shards };
     let response = context.gateways.shards(request, COMMAND_DEADLINE).await?;
     context.output.print_records(
         || {
-            let header = [
-                "shard",
-                "primary",
-                "epoch",
-                "incarnation",
-                "committed",
-                "replicas",
-            ];
+            let header = ["shard", "primary", "epoch", "incarnation", "committed", "replicas"];
             let map = format_table(header, response.shards.iter().map(format_row));
             format!("{map}\n\nrevision {}", response.revision)
         },
@@ -43,38 +34,20 @@ pub async fn run(context: &CommandContext, arguments: ShardsArguments) -> anyhow
 }
 
 fn format_row(shard: &ShardStatus) -> [String; 6] {
-    let primary = if shard.primary.is_empty() {
-        "none"
-    } else {
-        &shard.primary
-    };
+    let primary = if shard.primary.is_empty() { "none" } else { &shard.primary };
     [
         shard.shard.to_string(),
         primary.to_owned(),
         shard.epoch.to_string(),
         shard.incarnation.to_string(),
         format_position(shard.committed),
-        shard
-            .replicas
-            .iter()
-            .map(format_replica)
-            .collect::<Vec<_>>()
-            .join(", "),
+        shard.replicas.iter().map(format_replica).collect::<Vec<_>>().join(", "),
     ]
 }
 
 fn format_replica(replica: &ReplicaStatus) -> String {
-    let state = if replica.in_sync {
-        "in sync"
-    } else {
-        "not in sync"
-    };
-    format!(
-        "{} {} at {} ({state})",
-        replica.node,
-        replica.role,
-        format_position(replica.position)
-    )
+    let state = if replica.in_sync { "in sync" } else { "not in sync" };
+    format!("{} {} at {} ({state})", replica.node, replica.role, format_position(replica.position))
 }
 
 fn format_position(known: Option<u64>) -> String {
@@ -98,11 +71,7 @@ mod tests {
             in_sync: false,
             position: Some(7),
         };
-        let shard = ShardStatus {
-            shard: 3,
-            replicas: vec![behind],
-            ..Default::default()
-        };
+        let shard = ShardStatus { shard: 3, replicas: vec![behind], ..Default::default() };
         assert_eq!(format_row(&shard)[1], "none");
         assert_eq!(format_row(&shard)[5], "eu-2 joining at 7 (not in sync)");
         assert_eq!(format_row(&shard)[4], "?");

@@ -71,9 +71,7 @@ impl SizeArguments {
         let check_limit = |flag: &str, ByteSize(given): ByteSize, limit: usize| {
             let given = usize::try_from(given).ok().filter(|given| *given <= limit);
             let too_large = || {
-                UsageError(format!(
-                    "{flag} must be at most {limit}; see docs/reference/limits.md"
-                ))
+                UsageError(format!("{flag} must be at most {limit}; see docs/reference/limits.md"))
             };
             given.ok_or_else(too_large)
         };
@@ -118,16 +116,9 @@ pub fn run(output: Output, arguments: &SizeArguments) -> anyhow::Result<()> {
 
 fn format_requirements(needs: &[ResourceRequirement]) -> String {
     let row = |need: &ResourceRequirement| {
-        [
-            need.label.to_owned(),
-            format_amount(need.amount),
-            need.source.clone(),
-        ]
+        [need.label.to_owned(), format_amount(need.amount), need.source.clone()]
     };
-    format_table(
-        ["in each region", "needed", "components and source"],
-        needs.iter().map(row),
-    )
+    format_table(["in each region", "needed", "components and source"], needs.iter().map(row))
 }
 
 /// Rounds cores up to a tenth, and everything else up to a whole number.
@@ -164,15 +155,11 @@ mod tests {
     fn requirements_are_printed_with_their_sources() {
         let line = "size --rows 500M --row-bytes 200 --regions 3 --writes-per-second 50k --node-memory 64GiB";
         let arguments = parse(line).unwrap();
-        let needs = estimate_requirements(
-            &arguments.sizing_input().unwrap(),
-            &arguments.machine_spec(),
-        )
-        .unwrap();
+        let needs =
+            estimate_requirements(&arguments.sizing_input().unwrap(), &arguments.machine_spec())
+                .unwrap();
         let text = format_requirements(&needs);
-        let index = text
-            .lines()
-            .find(|line| line.contains("memory for the index"));
+        let index = text.lines().find(|line| line.contains("memory for the index"));
         assert!(index.unwrap().contains("72.0 GiB"), "{text}");
         assert!(needs.iter().all(|need| !need.source.is_empty()));
         assert_eq!(round_amount(Amount::Cores(0.901)), 1.0);

@@ -16,13 +16,8 @@ pub struct StatusArguments {
 }
 
 pub async fn run(context: &CommandContext) -> anyhow::Result<()> {
-    let status = context
-        .gateways
-        .status(StatusRequest {}, COMMAND_DEADLINE)
-        .await?;
-    context
-        .output
-        .print_result(|| format_status(&status), || to_json(&status))?;
+    let status = context.gateways.status(StatusRequest {}, COMMAND_DEADLINE).await?;
+    context.output.print_result(|| format_status(&status), || to_json(&status))?;
     Ok(())
 }
 
@@ -82,10 +77,8 @@ fn node_row(node: &NodeStatus) -> [String; 11] {
         node.secondaries.to_string(),
         format_bytes(node.store_bytes),
         format_bytes(node.index_bytes),
-        node.staleness_seconds.map_or_else(
-            || "unknown".to_owned(),
-            |seconds| format!("{:.0} ms", seconds * 1_000.0),
-        ),
+        node.staleness_seconds
+            .map_or_else(|| "unknown".to_owned(), |seconds| format!("{:.0} ms", seconds * 1_000.0)),
         node.version.clone(),
         node.grpc_address.clone(),
     ]
@@ -128,11 +121,7 @@ fn format_progress(replica_move: &ReplicaMove) -> String {
 }
 
 fn group_row(group: &GroupStatus) -> [String; 5] {
-    let leader = if group.leader.is_empty() {
-        "none"
-    } else {
-        &group.leader
-    };
+    let leader = if group.leader.is_empty() { "none" } else { &group.leader };
     [
         group.group.clone(),
         leader.to_owned(),
@@ -178,18 +167,12 @@ mod tests {
                 store_bytes: 3 << 29,
                 ..Default::default()
             }],
-            groups: vec![GroupStatus {
-                group: "region eu".to_owned(),
-                ..Default::default()
-            }],
+            groups: vec![GroupStatus { group: "region eu".to_owned(), ..Default::default() }],
             warnings: vec!["region eu has 2 voters".to_owned()],
             ..Default::default()
         };
         let text = format_status(&status);
-        assert!(
-            text.contains("64 shards: 0 without a primary, 3 under-replicated"),
-            "{text}"
-        );
+        assert!(text.contains("64 shards: 0 without a primary, 3 under-replicated"), "{text}");
         assert!(text.contains("1.5 GiB"), "{text}");
         assert!(text.ends_with("! region eu has 2 voters"), "{text}");
         assert_eq!(to_json(&status)["groups"][0]["leader"], Json::Null);
@@ -206,19 +189,10 @@ mod tests {
             log_end: Some(9),
             ..Default::default()
         };
-        assert_eq!(
-            format_progress(&replica_move),
-            "40 of about 100 rows, 2.0 KiB"
-        );
+        assert_eq!(format_progress(&replica_move), "40 of about 100 rows, 2.0 KiB");
         replica_move.stage = "log".to_owned();
         assert_eq!(format_progress(&replica_move), "log at ? of 9");
-        let status = StatusResponse {
-            moves: vec![replica_move],
-            ..Default::default()
-        };
-        assert_eq!(
-            to_json(&status)["moves"][0]["from_drained_node"],
-            Json::Null
-        );
+        let status = StatusResponse { moves: vec![replica_move], ..Default::default() };
+        assert_eq!(to_json(&status)["moves"][0]["from_drained_node"], Json::Null);
     }
 }

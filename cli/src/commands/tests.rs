@@ -82,10 +82,7 @@ fn global_flags_are_accepted_before_and_after_the_command() {
     ] {
         let cli = parse(line).unwrap();
         assert_eq!(cli.globals.gateway.len(), 2, "{line}");
-        assert_eq!(
-            (cli.globals.output, cli.globals.quiet),
-            (OutputFormat::Json, true)
-        );
+        assert_eq!((cli.globals.output, cli.globals.quiet), (OutputFormat::Json, true));
         let Command::Status(status) = cli.command else {
             panic!("expected the command status");
         };
@@ -109,16 +106,8 @@ fn load_accepts_column_mapping_and_event_time() {
         (event_time.column.as_str(), event_time.unit),
         ("seen_at", Some(TimeUnit::Milliseconds))
     );
-    assert_eq!(
-        (load.rows_per_second, load.batch_rows, load.in_flight),
-        (Some(500), 4_096, 4)
-    );
-    for bad in [
-        "--rows-per-second 0",
-        "--batch-rows 10001",
-        "--in-flight 0",
-        "--map a",
-    ] {
+    assert_eq!((load.rows_per_second, load.batch_rows, load.in_flight), (Some(500), 4_096, 4));
+    for bad in ["--rows-per-second 0", "--batch-rows 10001", "--in-flight 0", "--map a"] {
         let line = format!("atoll load --project p --view v --file f.csv {bad}");
         assert_eq!(parse(&line).unwrap_err().exit_code(), 2, "{bad}");
     }
@@ -148,14 +137,7 @@ fn registry_has_subcommands() {
         RegistrySubcommand::List { .. }
     ));
     let rollback = command("atoll registry rollback 41 --yes");
-    assert!(matches!(
-        rollback,
-        RegistrySubcommand::Rollback {
-            revision: 41,
-            yes: true,
-            ..
-        }
-    ));
+    assert!(matches!(rollback, RegistrySubcommand::Rollback { revision: 41, yes: true, .. }));
     assert!(matches!(
         command("atoll registry show customer_activity@1"),
         RegistrySubcommand::Show { .. }

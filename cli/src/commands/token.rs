@@ -82,13 +82,7 @@ impl RoleArgument {
 /// Runs the sub-command.
 pub async fn run(context: &CommandContext, arguments: TokenArguments) -> anyhow::Result<()> {
     match arguments.command {
-        TokenCommand::Create {
-            role,
-            project,
-            all_projects,
-            name,
-            expires,
-        } => {
+        TokenCommand::Create { role, project, all_projects, name, expires } => {
             let token_projects = projects_of_roles(&role, project, all_projects)?;
             let request = CreateTokenRequest {
                 name,
@@ -101,18 +95,10 @@ pub async fn run(context: &CommandContext, arguments: TokenArguments) -> anyhow:
             create(context, request).await
         }
         TokenCommand::Revoke { id } => {
-            let request = RevokeTokenRequest {
-                id: id.clone(),
-                ..Default::default()
-            };
-            context
-                .gateways
-                .revoke_token(request, CHANGE_DEADLINE)
-                .await?;
+            let request = RevokeTokenRequest { id: id.clone(), ..Default::default() };
+            context.gateways.revoke_token(request, CHANGE_DEADLINE).await?;
             let text = || format!("revoked token {id}; gateways refuse it within seconds");
-            Ok(context
-                .output
-                .print_result(text, || json!({ "revoked": id }))?)
+            Ok(context.output.print_result(text, || json!({ "revoked": id }))?)
         }
         TokenCommand::List => list(context).await,
     }
@@ -133,31 +119,21 @@ fn projects_of_roles(
         let usage = "choose where the role applies: --project NAME, or --all-projects";
         return Err(UsageError(usage.into()).into());
     }
-    Ok(if all_projects {
-        vec![String::new()]
-    } else {
-        projects
-    })
+    Ok(if all_projects { vec![String::new()] } else { projects })
 }
 
 fn build_grants(roles: &[RoleArgument], projects: &[String]) -> Vec<Grant> {
     let roles = roles.iter().filter(|role| **role != RoleArgument::Join);
     let grants_of_role = |role: &RoleArgument| {
         let role = role.as_str();
-        let grant = move |project: &String| Grant {
-            role: role.into(),
-            project: project.clone(),
-        };
+        let grant = move |project: &String| Grant { role: role.into(), project: project.clone() };
         projects.iter().map(grant)
     };
     roles.flat_map(grants_of_role).collect()
 }
 
 async fn create(context: &CommandContext, request: CreateTokenRequest) -> anyhow::Result<()> {
-    let response = context
-        .gateways
-        .create_token(request, CHANGE_DEADLINE)
-        .await?;
+    let response = context.gateways.create_token(request, CHANGE_DEADLINE).await?;
     let info = response.info.unwrap_or_default();
     context.output.print_note(&format!(
         "token {}: {}; save it now, it is not shown again",
@@ -169,21 +145,15 @@ async fn create(context: &CommandContext, request: CreateTokenRequest) -> anyhow
         record["token"] = response.token.clone().into();
         record
     };
-    Ok(context
-        .output
-        .print_result(|| response.token.clone(), json)?)
+    Ok(context.output.print_result(|| response.token.clone(), json)?)
 }
 
 async fn list(context: &CommandContext) -> anyhow::Result<()> {
-    let response = context
-        .gateways
-        .list_tokens(ListTokensRequest {}, COMMAND_DEADLINE);
+    let response = context.gateways.list_tokens(ListTokensRequest {}, COMMAND_DEADLINE);
     let tokens = response.await?.tokens;
     let header = ["id", "name", "grants", "created", "created by", "expires"];
     let table = || format_table(header, tokens.iter().map(format_row));
-    Ok(context
-        .output
-        .print_records(table, tokens.iter().map(to_json))?)
+    Ok(context.output.print_records(table, tokens.iter().map(to_json))?)
 }
 
 fn describe_grants(info: &TokenInfo) -> String {

@@ -24,24 +24,17 @@ pub struct VerifyArguments {
 
 /// Prints the comparison. Fails if replicas differ or could not be compared.
 pub async fn run(context: &CommandContext, arguments: VerifyArguments) -> anyhow::Result<()> {
-    let request = VerifyRequest {
-        full: arguments.full,
-    };
+    let request = VerifyRequest { full: arguments.full };
     let response = context.gateways.verify(request, DEADLINE).await?;
     let report = ConsistencyReport::from_response(&response);
     let shards = &response.shards;
-    context.output.print_records(
-        || format_report(shards, &report),
-        shards.iter().map(to_json),
-    )?;
+    context.output.print_records(|| format_report(shards, &report), shards.iter().map(to_json))?;
     report.check()
 }
 
 fn format_report(shards: &[VerifiedShard], report: &ConsistencyReport) -> String {
     let mut parts = vec![report.to_string()];
-    let not_equal = shards
-        .iter()
-        .filter(|shard| shard.result() != VerifyResult::Equal);
+    let not_equal = shards.iter().filter(|shard| shard.result() != VerifyResult::Equal);
     let table_rows: Vec<[String; 3]> = not_equal.map(format_row).collect();
     if !table_rows.is_empty() {
         parts.push(format_table(["shard", "reason", "replicas"], table_rows));
@@ -51,17 +44,10 @@ fn format_report(shards: &[VerifiedShard], report: &ConsistencyReport) -> String
 
 fn format_row(shard: &VerifiedShard) -> [String; 3] {
     let replica = |replica: &VerifiedReplica| {
-        format!(
-            "{} {} ({} rows)",
-            replica.node, replica.digest, replica.rows
-        )
+        format!("{} {} ({} rows)", replica.node, replica.digest, replica.rows)
     };
     let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
-    [
-        shard.shard.to_string(),
-        shard.reason.clone(),
-        replicas.join(", "),
-    ]
+    [shard.shard.to_string(), shard.reason.clone(), replicas.join(", ")]
 }
 
 fn to_json(shard: &VerifiedShard) -> Json {
@@ -104,25 +90,12 @@ mod tests {
         let shards = vec![
             shard(0, VerifyResult::Equal, ""),
             shard(1, VerifyResult::Different, "other rows"),
-            shard(
-                2,
-                VerifyResult::Incomplete,
-                "writes are still being replicated",
-            ),
+            shard(2, VerifyResult::Incomplete, "writes are still being replicated"),
         ];
         let response = VerifyResponse { shards };
-        let (report, shards) = (
-            ConsistencyReport::from_response(&response),
-            &response.shards,
-        );
+        let (report, shards) = (ConsistencyReport::from_response(&response), &response.shards);
         let text = format_report(shards, &report);
-        assert!(
-            report
-                .check()
-                .unwrap_err()
-                .to_string()
-                .contains("different rows")
-        );
+        assert!(report.check().unwrap_err().to_string().contains("different rows"));
         assert!(
             text.starts_with("3 shards, 3 replicas, 15 rows: 1 equal, 1 different, 1 not compared")
         );

@@ -105,10 +105,7 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
     }
     writer.send().await?;
     let total = writer.total;
-    total
-        .format_row_errors()
-        .iter()
-        .for_each(|line| eprintln!("{line}"));
+    total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
     let expired = definition::describe_expired_rows(
         &context.gateways,
         &arguments.project,
@@ -122,11 +119,7 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
         text.push_str(&expired);
     }
     context.output.print_result(|| text, || total.to_json())?;
-    if total.is_complete() {
-        Ok(())
-    } else {
-        Err(PartialFailureError.into())
-    }
+    if total.is_complete() { Ok(()) } else { Err(PartialFailureError.into()) }
 }
 
 fn open(arguments: &WriteArguments) -> anyhow::Result<Box<dyn BufRead>> {
@@ -183,11 +176,7 @@ impl BatchWriter<'_> {
     async fn push_row(&mut self, row: SourceRow) -> anyhow::Result<()> {
         let typed = match row.result {
             Ok(typed) => typed,
-            Err(RowError {
-                reason,
-                field,
-                message,
-            }) => {
+            Err(RowError { reason, field, message }) => {
                 self.total.reject(row.number, &reason, &field, &message);
                 return Ok(());
             }
@@ -238,9 +227,7 @@ impl BatchWriter<'_> {
             }
         };
         let response = send::send_and_report(gateways, request, limits, report).await?;
-        self.total.add(response, |row| {
-            numbers.get(row as usize).copied().unwrap_or_default()
-        });
+        self.total.add(response, |row| numbers.get(row as usize).copied().unwrap_or_default());
         Ok(())
     }
 }

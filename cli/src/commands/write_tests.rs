@@ -45,10 +45,7 @@ async fn row_sets_only_its_own_features_and_can_set_null() {
     write(&gateway, rows).await.unwrap();
     let rows = "{\"customer_id\": 7, \"spend\": null, \"event_time\": \"2026-11-20T10:00:01Z\"}\n";
     write(&gateway, rows).await.unwrap();
-    assert_eq!(
-        cell(&gateway, "7", "orders"),
-        Some(CellInput::Value(TypedValue::Int64(5)))
-    );
+    assert_eq!(cell(&gateway, "7", "orders"), Some(CellInput::Value(TypedValue::Int64(5))));
     assert_eq!(cell(&gateway, "7", "spend"), Some(CellInput::Null));
 }
 
@@ -91,8 +88,5 @@ async fn missing_file_is_named_in_the_error() {
         access: AccessArguments::default(),
     };
     let error = run(&context, arguments).await.unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        format!("cannot read {}", missing.display())
-    );
+    assert_eq!(error.to_string(), format!("cannot read {}", missing.display()));
 }

@@ -42,9 +42,7 @@ fn read_rows(view_schema: &ViewSchema, batch: &RecordBatch) -> anyhow::Result<Ve
             Ok((index, feature.ty))
         })
         .collect::<anyhow::Result<_>>()?;
-    let urls = batch
-        .column_by_name("url")
-        .context("the articles file has no column url")?;
+    let urls = batch.column_by_name("url").context("the articles file has no column url")?;
     (0..batch.num_rows())
         .map(|row| {
             let key = arrow_value::read(urls, row, FeatureType::Scalar(ScalarType::String))?;
@@ -106,14 +104,8 @@ mod tests {
             assert!(rows.features.iter().all(|column| column.cells.is_empty()));
         }
         let first = &writes[0].features;
-        assert_eq!(
-            (first[0].feature.as_str(), first[0].i64[0]),
-            ("n_tokens_title", 12)
-        );
-        let topic = first
-            .iter()
-            .find(|column| column.feature == "lda_00")
-            .unwrap();
+        assert_eq!((first[0].feature.as_str(), first[0].i64[0]), ("n_tokens_title", 12));
+        let topic = first.iter().find(|column| column.feature == "lda_00").unwrap();
         assert_eq!(topic.f64[0].to_bits(), 0.033_832_148_f64.to_bits());
     }
 }

@@ -63,9 +63,7 @@ fn nearest_region(country: &str, regions: &[DemoRegion]) -> Option<DemoRegion> {
         // The other countries are in Europe, or nearer to it than to the other regions.
         _ => DemoRegion::Eu,
     };
-    Some(nearest)
-        .filter(|region| regions.contains(region))
-        .or(Some(regions[0]))
+    Some(nearest).filter(|region| regions.contains(region)).or(Some(regions[0]))
 }
 
 #[cfg(test)]
@@ -83,33 +81,20 @@ mod tests {
         for line in &lines {
             let region = customer_regions.region_of_line(line);
             *lines_by_region.entry(region).or_insert(0) += 1;
-            regions_by_customer
-                .entry(line.customer)
-                .or_default()
-                .insert(region);
+            regions_by_customer.entry(line.customer).or_default().insert(region);
         }
         for region in DemoRegion::ALL {
             let share = lines_by_region[&region] * 100 / lines.len();
             assert!((25..=45).contains(&share), "{region} sold {share} %");
         }
         regions_by_customer.remove(&None);
-        assert!(
-            regions_by_customer
-                .values()
-                .all(|regions| regions.len() == 1)
-        );
+        assert!(regions_by_customer.values().all(|regions| regions.len() == 1));
     }
 
     #[test]
     fn region_that_is_not_in_the_cluster_is_replaced_by_the_first() {
-        assert_eq!(
-            nearest_region("Japan", &DemoRegion::ALL),
-            Some(DemoRegion::Ap)
-        );
-        assert_eq!(
-            nearest_region("Japan", &DemoRegion::ALL[..2]),
-            Some(DemoRegion::Eu)
-        );
+        assert_eq!(nearest_region("Japan", &DemoRegion::ALL), Some(DemoRegion::Ap));
+        assert_eq!(nearest_region("Japan", &DemoRegion::ALL[..2]), Some(DemoRegion::Eu));
         assert_eq!(nearest_region("United Kingdom", &DemoRegion::ALL), None);
     }
 }

@@ -33,9 +33,7 @@ pub fn lines() -> anyhow::Result<Vec<TransactionLine>> {
 
 /// Returns all articles, with the columns of the file.
 pub fn articles() -> anyhow::Result<Vec<RecordBatch>> {
-    batches(ARTICLES, 1_000)?
-        .collect::<Result<_, _>>()
-        .context("read the articles")
+    batches(ARTICLES, 1_000)?.collect::<Result<_, _>>().context("read the articles")
 }
 
 fn batches(

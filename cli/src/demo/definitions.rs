@@ -14,26 +14,11 @@ pub const ITEM_SERVICE: &str = "item_ranking_v1";
 pub const ARTICLE_SERVICE: &str = "article_ranking_v1";
 
 const FILES: [(&str, &str); 5] = [
-    (
-        "examples/shop/customers.yaml",
-        include_str!("../../../examples/shop/customers.yaml"),
-    ),
-    (
-        "examples/shop/items.yaml",
-        include_str!("../../../examples/shop/items.yaml"),
-    ),
-    (
-        "examples/shop/articles.yaml",
-        include_str!("../../../examples/shop/articles.yaml"),
-    ),
-    (
-        "examples/shop/services.yaml",
-        include_str!("../../../examples/shop/services.yaml"),
-    ),
-    (
-        "examples/stream/purchases.yaml",
-        include_str!("../../../examples/stream/purchases.yaml"),
-    ),
+    ("examples/shop/customers.yaml", include_str!("../../../examples/shop/customers.yaml")),
+    ("examples/shop/items.yaml", include_str!("../../../examples/shop/items.yaml")),
+    ("examples/shop/articles.yaml", include_str!("../../../examples/shop/articles.yaml")),
+    ("examples/shop/services.yaml", include_str!("../../../examples/shop/services.yaml")),
+    ("examples/stream/purchases.yaml", include_str!("../../../examples/stream/purchases.yaml")),
 ];
 
 /// The part of a definition file that the demo needs.
@@ -99,10 +84,8 @@ mod tests {
             .iter()
             .map(|feature| (feature.name.clone(), feature.ty.to_string()))
             .collect();
-        let computed: Vec<(String, String)> = features
-            .iter()
-            .map(|(name, ty)| ((*name).to_owned(), (*ty).to_owned()))
-            .collect();
+        let computed: Vec<(String, String)> =
+            features.iter().map(|(name, ty)| ((*name).to_owned(), (*ty).to_owned())).collect();
         assert_eq!(defined, computed, "{view}");
     }
 
@@ -112,10 +95,7 @@ mod tests {
         assert_defined("customer_profile", "customer_id", &customer::PROFILE);
         assert_defined("item_sales", "stock_code", &item::SALES);
         assert_defined("item_catalog", "stock_code", &item::CATALOG);
-        assert_eq!(
-            view_schema("article_features").unwrap().view.features.len(),
-            58
-        );
+        assert_eq!(view_schema("article_features").unwrap().view.features.len(), 58);
         for service in [ITEM_SERVICE, ARTICLE_SERVICE] {
             let definition = format!("- name: {service}\n");
             assert!(FILES.iter().any(|(_, text)| text.contains(&definition)));

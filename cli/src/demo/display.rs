@@ -40,11 +40,7 @@ pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
     let mut parts = vec![
         format!("{:>4} s", elapsed.as_secs()),
         format!("{:>5} events/s {:>5} rows/s", all.events, all.rows),
-        format!(
-            "{:>4} lookups/s {}",
-            all.lookups,
-            format_percentiles(&all.latencies())
-        ),
+        format!("{:>4} lookups/s {}", all.lookups, format_percentiles(&all.latencies())),
         format!("{} failed", count_failures(&all)),
     ];
     if regions.len() > 1 {
@@ -81,9 +77,7 @@ pub fn lags_behind_others(
     region: DemoRegion,
     counts: &LoadCounts,
 ) -> impl Iterator<Item = (&'static str, ObservedLag)> + '_ {
-    let others = DemoRegion::ALL
-        .into_iter()
-        .filter(move |other| *other != region);
+    let others = DemoRegion::ALL.into_iter().filter(move |other| *other != region);
     others.filter_map(|other| Some((other.name(), *counts.lags.get(other.name())?)))
 }
 
@@ -147,9 +141,8 @@ pub fn partition_report(
     counts_by_region: &CountsByRegion,
     caught_up: Option<Duration>,
 ) -> String {
-    let mut lines = vec![format!(
-        "--- while region {region} was isolated, every region continued to answer:"
-    )];
+    let mut lines =
+        vec![format!("--- while region {region} was isolated, every region continued to answer:")];
     for (region, counts) in counts_by_region {
         let lag = |(origin, lag): (&str, ObservedLag)| {
             let longest = duration::format(lag.longest);
@@ -193,9 +186,7 @@ pub fn format_statuses(counts: &LoadCounts) -> String {
         (ValueStatus::OutsideMaxAge, "expired"),
     ];
     let mut parts = vec![format!("{:.1}% present", share(ValueStatus::Present))];
-    let occurred = others
-        .into_iter()
-        .filter(|(status, _)| counts.with_status(*status) > 0);
+    let occurred = others.into_iter().filter(|(status, _)| counts.with_status(*status) > 0);
     parts.extend(occurred.map(|(status, word)| format!("{:.1}% {word}", share(status))));
     let unavailable = counts.with_status(ValueStatus::Unavailable);
     if unavailable > 0 {
@@ -255,9 +246,7 @@ pub fn format_errors(counts: &LoadCounts) -> Vec<String> {
     let mut errors: Vec<_> = counts.errors.iter().collect();
     errors.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     let lines = errors.iter().take(MAX_ERRORS);
-    lines
-        .map(|(error, count)| format!("  {count} times: {error}"))
-        .collect()
+    lines.map(|(error, count)| format!("  {count} times: {error}")).collect()
 }
 
 #[cfg(test)]
@@ -266,10 +255,7 @@ mod tests {
     use wire::v1::NodeStatus;
 
     fn region_second(region: DemoRegion, lags: &[(&str, Option<u64>)]) -> RegionSecond {
-        let node = |reachable| NodeStatus {
-            reachable,
-            ..Default::default()
-        };
+        let node = |reachable| NodeStatus { reachable, ..Default::default() };
         let status = StatusResponse {
             nodes: vec![node(true), node(region != DemoRegion::Us)],
             shards: 64,
@@ -283,15 +269,8 @@ mod tests {
             };
             ((*origin).to_owned(), lag)
         };
-        let counts = LoadCounts {
-            lags: lags.iter().map(lag).collect(),
-            ..LoadCounts::default()
-        };
-        RegionSecond {
-            region,
-            counts,
-            status: Some(status),
-        }
+        let counts = LoadCounts { lags: lags.iter().map(lag).collect(), ..LoadCounts::default() };
+        RegionSecond { region, counts, status: Some(status) }
     }
 
     #[test]
@@ -334,14 +313,9 @@ mod tests {
             region_second(DemoRegion::Eu, &[("us", None), ("ap", None)]),
             region_second(DemoRegion::Ap, &[("us", Some(420)), ("eu", None)]),
         ];
-        let during = regions
-            .into_iter()
-            .map(|second| (second.region, second.counts));
-        let text = partition_report(
-            DemoRegion::Eu,
-            &during.collect(),
-            Some(Duration::from_secs(2)),
-        );
+        let during = regions.into_iter().map(|second| (second.region, second.counts));
+        let text =
+            partition_report(DemoRegion::Eu, &during.collect(), Some(Duration::from_secs(2)));
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].ends_with(

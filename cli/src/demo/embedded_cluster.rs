@@ -140,9 +140,7 @@ impl EmbeddedCluster {
     #[must_use]
     pub fn gateway(&self, region: DemoRegion) -> GatewayAddress {
         let address = format!("127.0.0.1:{}", self.layout.gateway_port(region));
-        address
-            .parse()
-            .expect("a loopback address with a port is valid")
+        address.parse().expect("a loopback address with a port is valid")
     }
 
     /// Stops a node as a crash would: it flushes nothing and does not notify its peers.
@@ -181,10 +179,7 @@ impl EmbeddedCluster {
 
     /// Reconnects all regions and restarts every stopped node.
     pub async fn heal_all(&self) -> anyhow::Result<()> {
-        self.layout
-            .regions()
-            .iter()
-            .for_each(|region| self.heal_region(*region));
+        self.layout.regions().iter().for_each(|region| self.heal_region(*region));
         for member in self.layout.members() {
             if !self.running.lock().await.contains_key(&member) {
                 self.restart_node(member).await?;

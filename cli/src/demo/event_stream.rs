@@ -67,15 +67,7 @@ impl EventStream {
         views: Arc<ShopViews>,
         purchases: Option<PurchaseTopic>,
     ) -> Self {
-        Self {
-            lines,
-            next: 0,
-            round: 0,
-            shop,
-            views,
-            purchases,
-            last_micros: 0,
-        }
+        Self { lines, next: 0, round: 0, shop, views, purchases, last_micros: 0 }
     }
 
     /// Writes `events_per_second` lines until the task is dropped.
@@ -122,20 +114,12 @@ impl EventStream {
             customers.extend(line.customer);
             items.insert(line.item);
         }
-        let customers: Vec<_> = customers
-            .iter()
-            .map(|id| (*id, &self.shop.customers()[id]))
-            .collect();
-        let items: Vec<_> = items
-            .iter()
-            .map(|code| (&**code, &self.shop.items()[code]))
-            .collect();
+        let customers: Vec<_> =
+            customers.iter().map(|id| (*id, &self.shop.customers()[id])).collect();
+        let items: Vec<_> = items.iter().map(|code| (&**code, &self.shop.items()[code])).collect();
         let mut writes = self.views.customers(customers.into_iter())?;
         writes.extend(self.views.items(items.into_iter())?);
-        Ok(EventBatch {
-            events: events as u64,
-            request: shop_views::build_write_request(writes),
-        })
+        Ok(EventBatch { events: events as u64, request: shop_views::build_write_request(writes) })
     }
 
     fn next_line(&mut self) -> TransactionLine {
@@ -151,10 +135,8 @@ impl EventStream {
 }
 
 async fn write(gateways: Arc<GatewayClient>, meter: Arc<LoadMeter>, batch: EventBatch) {
-    let limits = RetryLimits {
-        call_timeout: Duration::from_secs(5),
-        total_timeout: Duration::from_mins(1),
-    };
+    let limits =
+        RetryLimits { call_timeout: Duration::from_secs(5), total_timeout: Duration::from_mins(1) };
     match send::send(&gateways, codec::pack(&batch.request), limits).await {
         Ok(response) if response.unknown.is_empty() => {
             let rejected = response.rejected.len() as u64;
@@ -241,36 +223,17 @@ mod tests {
     }
 
     fn find_rows<'a>(batch: &'a EventBatch, view: &str) -> &'a v1::ViewRows {
-        batch
-            .request
-            .writes
-            .iter()
-            .find(|rows| rows.view == view)
-            .unwrap()
+        batch.request.writes.iter().find(|rows| rows.view == view).unwrap()
     }
 
     #[test]
     fn batch_writes_each_key_once_with_the_current_time_as_event_time() {
-        let lines = vec![
-            line(1, "A", Some(7)),
-            line(1, "B", Some(7)),
-            line(2, "A", None),
-        ];
-        let mut stream = EventStream::new(
-            Shop::default(),
-            lines,
-            ShopViews::new().unwrap().into(),
-            None,
-        );
+        let lines = vec![line(1, "A", Some(7)), line(1, "B", Some(7)), line(2, "A", None)];
+        let mut stream =
+            EventStream::new(Shop::default(), lines, ShopViews::new().unwrap().into(), None);
         let batch = stream.next_batch(3, 1_000).unwrap();
-        assert_eq!(
-            find_rows(&batch, "customer_activity").event_times_us,
-            [1_001]
-        );
-        assert_eq!(
-            find_rows(&batch, "item_sales").event_times_us,
-            [1_002, 1_001]
-        );
+        assert_eq!(find_rows(&batch, "customer_activity").event_times_us, [1_001]);
+        assert_eq!(find_rows(&batch, "item_sales").event_times_us, [1_002, 1_001]);
         let ids: Vec<i64> = find_rows(&batch, "customer_profile").keys[0].ints.clone();
         assert_eq!(ids, [7]);
     }
@@ -299,10 +262,7 @@ mod tests {
         );
         let batch = stream.next_batch(3, 1_000).unwrap();
         let activity = find_rows(&batch, "customer_activity");
-        let orders = activity
-            .features
-            .iter()
-            .find(|column| column.feature == "orders_24h");
+        let orders = activity.features.iter().find(|column| column.feature == "orders_24h");
         assert_eq!(orders.unwrap().i64, [3]);
     }
 }

@@ -59,10 +59,7 @@ impl InitialState {
     /// All items that any region sold.
     #[must_use]
     pub fn items(&self) -> BTreeSet<Arc<str>> {
-        let items = self
-            .shares
-            .iter()
-            .flat_map(|share| share.shop.items().keys());
+        let items = self.shares.iter().flat_map(|share| share.shop.items().keys());
         items.map(Arc::clone).collect()
     }
 
@@ -75,10 +72,7 @@ impl InitialState {
         let mut items: Vec<_> = shop.items().iter().collect();
         items.sort_by_key(|(_, item)| std::cmp::Reverse(item.last_event_at()));
         let items = items.into_iter().map(|(code, _)| Arc::clone(code));
-        ExampleKeys {
-            customer: customer.map_or(0, |(id, _)| *id),
-            items: items.take(2).collect(),
-        }
+        ExampleKeys { customer: customer.map_or(0, |(id, _)| *id), items: items.take(2).collect() }
     }
 }
 
@@ -102,24 +96,16 @@ pub fn compute(
     let mut shares: Vec<RegionShare> = regions.iter().map(share).collect();
     for line in &lines {
         let region = customer_regions.region_of_line(line);
-        share_of(&mut shares, region)
-            .shop
-            .apply(line, line.time_micros + shift);
+        share_of(&mut shares, region).shop.apply(line, line.time_micros + shift);
     }
     for line in streamed {
         let region = customer_regions.region_of_line(&line);
         share_of(&mut shares, region).remaining_lines.push(line);
     }
     let first_time = lines.first().map_or(0, |line| line.time_micros);
-    let first_day = Timestamp::from_microsecond(first_time).map_or_else(
-        |_| String::new(),
-        |time| time.strftime("%Y-%m-%d").to_string(),
-    );
-    InitialState {
-        shares,
-        lines: lines.len(),
-        first_day,
-    }
+    let first_day = Timestamp::from_microsecond(first_time)
+        .map_or_else(|_| String::new(), |time| time.strftime("%Y-%m-%d").to_string());
+    InitialState { shares, lines: lines.len(), first_day }
 }
 
 fn share_of(shares: &mut [RegionShare], region: DemoRegion) -> &mut RegionShare {
@@ -140,15 +126,9 @@ pub async fn load(
     let mut requests = Vec::new();
     for (region_client, share) in region_clients.iter().zip(shares) {
         let region_requests = write_requests(&share.shop, views)?;
-        requests.extend(
-            region_requests
-                .into_iter()
-                .map(|request| (region_client, request)),
-        );
+        requests.extend(region_requests.into_iter().map(|request| (region_client, request)));
     }
-    let articles = articles
-        .into_iter()
-        .map(|rows| shop_views::build_write_request(vec![rows]));
+    let articles = articles.into_iter().map(|rows| shop_views::build_write_request(vec![rows]));
     requests.extend(region_clients.iter().cycle().zip(articles));
 
     let rows = stream::iter(requests)
@@ -160,23 +140,15 @@ pub async fn load(
 }
 
 fn write_requests(shop: &Shop, views: &ShopViews) -> anyhow::Result<Vec<v1::WriteRequest>> {
-    let customers: Vec<_> = shop
-        .customers()
-        .iter()
-        .map(|(id, customer)| (*id, customer))
-        .collect();
+    let customers: Vec<_> = shop.customers().iter().map(|(id, customer)| (*id, customer)).collect();
     let items = shop.items().iter();
     let items: Vec<_> = items.map(|(code, item)| (&**code, item)).collect();
     let mut requests = Vec::new();
     for part in customers.chunks(KEYS_PER_REQUEST) {
-        requests.push(shop_views::build_write_request(
-            views.customers(part.iter().copied())?,
-        ));
+        requests.push(shop_views::build_write_request(views.customers(part.iter().copied())?));
     }
     for part in items.chunks(KEYS_PER_REQUEST) {
-        requests.push(shop_views::build_write_request(
-            views.items(part.iter().copied())?,
-        ));
+        requests.push(shop_views::build_write_request(views.items(part.iter().copied())?));
     }
     Ok(requests)
 }
@@ -211,39 +183,16 @@ mod tests {
         let all = lines.len();
         let now = 1_795_000_000_000_000;
         let initial = compute(lines, now, &DemoRegion::ALL);
-        let streamed = initial
-            .shares
-            .iter()
-            .map(|share| share.remaining_lines.len());
+        let streamed = initial.shares.iter().map(|share| share.remaining_lines.len());
         assert_eq!(initial.lines + streamed.sum::<usize>(), all);
         let mut last = 0;
-        for RegionShare {
-            shop,
-            remaining_lines,
-            ..
-        } in &initial.shares
-        {
-            assert!(
-                remaining_lines.len() > 50_000,
-                "too few lines are left for the stream"
-            );
-            last = last.max(
-                shop.items()
-                    .values()
-                    .map(ShopItem::last_event_at)
-                    .max()
-                    .unwrap(),
-            );
+        for RegionShare { shop, remaining_lines, .. } in &initial.shares {
+            assert!(remaining_lines.len() > 50_000, "too few lines are left for the stream");
+            last = last.max(shop.items().values().map(ShopItem::last_event_at).max().unwrap());
         }
         assert_eq!(last, now);
         assert_eq!(initial.first_day, "2010-12-01");
-        let customers = initial
-            .shares
-            .iter()
-            .map(|share| share.shop.customers().len());
-        assert_eq!(
-            (customers.sum::<usize>(), initial.items().len()),
-            (3_360, 3_774)
-        );
+        let customers = initial.shares.iter().map(|share| share.shop.customers().len());
+        assert_eq!((customers.sum::<usize>(), initial.items().len()), (3_360, 3_774));
     }
 }

@@ -111,19 +111,15 @@ impl LoadMeter {
     /// Counts an acknowledged write with the features of `events` lines.
     pub fn record_write(&self, events: u64, rows: u64, rejected: u64, now: Instant) {
         let previous_write = {
-            let mut last = self
-                .last_write
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.last_write.lock().unwrap_or_else(PoisonError::into_inner);
             last.replace(now).unwrap_or(now)
         };
         let mut counts = self.counts();
         counts.events += events;
         counts.rows += rows;
         counts.rejected_rows += rejected;
-        counts.longest_write_gap = counts
-            .longest_write_gap
-            .max(now.saturating_duration_since(previous_write));
+        counts.longest_write_gap =
+            counts.longest_write_gap.max(now.saturating_duration_since(previous_write));
     }
 
     /// Counts a write that failed after all retries.
@@ -179,12 +175,8 @@ impl LoadCounts {
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
         }
-        self.items
-            .add(&other.items)
-            .expect("both have the same bounds");
-        self.articles
-            .add(&other.articles)
-            .expect("both have the same bounds");
+        self.items.add(&other.items).expect("both have the same bounds");
+        self.articles.add(&other.articles).expect("both have the same bounds");
         self.longest_write_gap = self.longest_write_gap.max(other.longest_write_gap);
     }
 
@@ -197,10 +189,7 @@ impl LoadCounts {
     /// The number of values with this status.
     #[must_use]
     pub fn with_status(&self, status: ValueStatus) -> u64 {
-        self.values
-            .get(status.as_str_name())
-            .copied()
-            .unwrap_or_default()
+        self.values.get(status.as_str_name()).copied().unwrap_or_default()
     }
 
     /// The latencies of both kinds of lookups.
@@ -217,20 +206,13 @@ impl LoadCounts {
                 longest: Duration::from_micros(staleness.micros.unwrap_or_default()),
                 was_unknown: staleness.micros.is_none(),
             };
-            self.lags
-                .entry(staleness.origin.clone())
-                .or_default()
-                .add(lag);
+            self.lags.entry(staleness.origin.clone()).or_default().add(lag);
         }
     }
 
     fn add_statuses(&mut self, response: &LookupResponse) {
         for column in &response.columns {
-            let rows = if column.shared {
-                1
-            } else {
-                u64::from(response.row_count)
-            };
+            let rows = if column.shared { 1 } else { u64::from(response.row_count) };
             let statuses = (column.statuses as usize)
                 .checked_sub(1)
                 .and_then(|index| response.statuses.get(index));
@@ -259,11 +241,8 @@ mod tests {
 
     #[test]
     fn statuses_and_defaults_are_counted() {
-        let column = |statuses: u32, shared: bool| Column {
-            statuses,
-            shared,
-            ..Default::default()
-        };
+        let column =
+            |statuses: u32, shared: bool| Column { statuses, shared, ..Default::default() };
         let response = LookupResponse {
             columns: vec![column(0, true), column(0, false), column(1, false)],
             statuses: vec![Bytes::from_static(&[1, 3 + 16, 5])],
@@ -283,10 +262,7 @@ mod tests {
     #[test]
     fn longest_staleness_and_unknown_staleness_are_recorded_per_region() {
         let response = |micros| LookupResponse {
-            staleness: vec![OriginStaleness {
-                origin: "us".to_owned(),
-                micros,
-            }],
+            staleness: vec![OriginStaleness { origin: "us".to_owned(), micros }],
             ..Default::default()
         };
         let meter = LoadMeter::default();
@@ -295,10 +271,7 @@ mod tests {
             meter.record_lookup(LookupKind::Items, Duration::ZERO, &response(micros));
             total.add(&meter.take());
         }
-        let expected = ObservedLag {
-            longest: Duration::from_millis(400),
-            was_unknown: true,
-        };
+        let expected = ObservedLag { longest: Duration::from_millis(400), was_unknown: true };
         assert_eq!(total.lags["us"], expected);
     }
 
@@ -312,9 +285,6 @@ mod tests {
         meter.record_write(100, 400, 1, at(2_050));
         total.add(&meter.take());
         assert_eq!(total.longest_write_gap, Duration::from_secs(2));
-        assert_eq!(
-            (total.events, total.rows, total.rejected_rows),
-            (200, 800, 1)
-        );
+        assert_eq!((total.events, total.rows, total.rejected_rows), (200, 800, 1));
     }
 }

@@ -117,9 +117,7 @@ impl LoadMonitor {
     pub fn total(&self, region_clients: &[RegionClient]) -> LoadCounts {
         let mut total = LoadCounts::default();
         self.counts().values().for_each(|counts| total.add(counts));
-        region_clients
-            .iter()
-            .for_each(|region_client| total.add(&region_client.meter.take()));
+        region_clients.iter().for_each(|region_client| total.add(&region_client.meter.take()));
         total
     }
 
@@ -139,12 +137,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 async fn load_of_last_second(region_client: &RegionClient) -> RegionSecond {
     let counts = region_client.meter.take();
-    let status = region_client
-        .gateways
-        .status(v1::StatusRequest {}, STATUS_DEADLINE);
-    RegionSecond {
-        region: region_client.region,
-        counts,
-        status: status.await.ok(),
-    }
+    let status = region_client.gateways.status(v1::StatusRequest {}, STATUS_DEADLINE);
+    RegionSecond { region: region_client.region, counts, status: status.await.ok() }
 }

@@ -77,14 +77,11 @@ impl LookupKeys {
             *random.choose(&self.customers)
         };
         let mut shared = KeyColumnBuilder::new("customer_id", ScalarType::Int64);
-        shared
-            .push(&TypedValue::Int64(customer))
-            .expect("its type is int64");
+        shared.push(&TypedValue::Int64(customer)).expect("its type is int64");
         let mut keys = KeyColumnBuilder::new(key, ScalarType::String);
         for _ in 0..rows {
             let candidate = random.choose(candidates).clone();
-            keys.push(&TypedValue::String(candidate))
-                .expect("its type is string");
+            keys.push(&TypedValue::String(candidate)).expect("its type is string");
         }
         v1::LookupRequest {
             project: PROJECT.to_owned(),
@@ -170,9 +167,6 @@ mod tests {
                 request.shared[0].ints[0] >= FIRST_UNKNOWN_CUSTOMER
             })
             .count();
-        assert!(
-            (5..60).contains(&unknown_customers),
-            "{unknown_customers} of 1,000"
-        );
+        assert!((5..60).contains(&unknown_customers), "{unknown_customers} of 1,000");
     }
 }

@@ -71,9 +71,7 @@ impl FromStr for DemoRegion {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = Self::ALL.into_iter();
         all.find(|region| region.name() == text)
-            .ok_or(UnknownMemberError(
-                "is not a region; the regions are eu, us and ap",
-            ))
+            .ok_or(UnknownMemberError("is not a region; the regions are eu, us and ap"))
     }
 }
 
@@ -112,9 +110,7 @@ impl FromStr for DemoMember {
                 kind: MemberKind::Node(number.parse().ok()?),
             })
         });
-        node.ok_or(UnknownMemberError(
-            "is not a node; nodes are named eu/1, eu/2, us/1",
-        ))
+        node.ok_or(UnknownMemberError("is not a node; nodes are named eu/1, eu/2, us/1"))
     }
 }
 
@@ -142,9 +138,7 @@ impl ClusterLayout {
             let region = *region;
             let nodes = (1..=self.nodes).map(MemberKind::Node);
             let gateway = self.has_gateways().then_some(MemberKind::Gateway);
-            nodes
-                .chain(gateway)
-                .map(move |kind| DemoMember { region, kind })
+            nodes.chain(gateway).map(move |kind| DemoMember { region, kind })
         };
         self.regions().iter().flat_map(members_of_region).collect()
     }
@@ -180,10 +174,7 @@ impl ClusterLayout {
             let addresses = [listen.peer, listen.link, listen.gossip];
             addresses.map(|address| (address.port(), member.region))
         };
-        self.members()
-            .into_iter()
-            .flat_map(ports_of_member)
-            .collect()
+        self.members().into_iter().flat_map(ports_of_member).collect()
     }
 
     const fn has_gateways(&self) -> bool {
@@ -213,11 +204,7 @@ impl ClusterLayout {
     pub fn settings(&self, member: DemoMember, data_dir: &Path) -> NodeConfig {
         let others = self.members().into_iter().filter(|other| *other != member);
         let seeds = others
-            .map(|other| {
-                ListenSection::with_ports_from(self.first_port(other))
-                    .peer
-                    .to_string()
-            })
+            .map(|other| ListenSection::with_ports_from(self.first_port(other)).peer.to_string())
             .collect();
         let roles = match (member.kind, self.has_gateways()) {
             (MemberKind::Gateway, _) => vec![NodeRole::Gateway, NodeRole::Voter],
@@ -284,11 +271,7 @@ mod tests {
 
     #[test]
     fn region_with_two_nodes_has_a_voting_gateway_and_single_node_has_all_roles() {
-        let layout = ClusterLayout {
-            port: 6570,
-            regions: 2,
-            nodes: 2,
-        };
+        let layout = ClusterLayout { port: 6570, regions: 2, nodes: 2 };
         let expected = ["eu/1", "eu/2", "eu/gateway", "us/1", "us/2", "us/gateway"];
         assert_eq!(names(&layout), expected);
         let (members, dir) = (layout.members(), Path::new("d"));
@@ -303,11 +286,7 @@ mod tests {
         assert_eq!(gateway.node.roles, [NodeRole::Gateway, NodeRole::Voter]);
         assert_eq!(layout.settings(members[1], dir).listen.grpc.port(), 6680);
 
-        let single = ClusterLayout {
-            port: 7000,
-            regions: 1,
-            nodes: 1,
-        };
+        let single = ClusterLayout { port: 7000, regions: 1, nodes: 1 };
         assert_eq!(names(&single), ["eu/1"]);
         let (only, dir) = (single.members()[0], Path::new("d"));
         assert_eq!(single.settings(only, dir).listen.grpc.port(), 7000);
@@ -316,11 +295,7 @@ mod tests {
 
     #[test]
     fn members_listen_on_different_ports() {
-        let layout = ClusterLayout {
-            port: 6570,
-            regions: 3,
-            nodes: 5,
-        };
+        let layout = ClusterLayout { port: 6570, regions: 3, nodes: 5 };
         let ports = layout.members().into_iter().flat_map(|member| {
             let first = layout.first_port(member);
             first..first + 5
@@ -337,10 +312,7 @@ mod tests {
     #[test]
     fn node_names_have_region_and_number() {
         let member: DemoMember = "us/2".parse().unwrap();
-        assert_eq!(
-            (member.region, member.kind),
-            (DemoRegion::Us, MemberKind::Node(2))
-        );
+        assert_eq!((member.region, member.kind), (DemoRegion::Us, MemberKind::Node(2)));
         for bad in ["us", "us/", "us/gateway", "mars/1", "2"] {
             assert!(bad.parse::<DemoMember>().is_err(), "{bad}");
         }

@@ -46,12 +46,7 @@ impl NextStepExamples<'_> {
 /// The commands, each with a description.
 #[must_use]
 pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
-    let NextStepExamples {
-        customer,
-        items: [first, second],
-        article,
-        ..
-    } = examples;
+    let NextStepExamples { customer, items: [first, second], article, .. } = examples;
     let port = examples.gateways[0].1;
     let atoll = examples.command_for_port(port);
     let http = port + 1;
@@ -84,18 +79,9 @@ pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
             "show records of a topic that feeds a view, and what becomes of them",
             format!("{atoll} ingest peek purchases --limit 3"),
         ),
-        example(
-            "list the definitions",
-            format!("{atoll} registry list --project {PROJECT}"),
-        ),
-        example(
-            "show the state of nodes, Raft groups and replicas",
-            format!("{atoll} status"),
-        ),
-        example(
-            "show which nodes hold which shard",
-            format!("{atoll} shards"),
-        ),
+        example("list the definitions", format!("{atoll} registry list --project {PROJECT}")),
+        example("show the state of nodes, Raft groups and replicas", format!("{atoll} status")),
+        example("show which nodes hold which shard", format!("{atoll} shards")),
     ];
     commands.extend(multi_region_commands(examples));
     commands
@@ -112,10 +98,8 @@ fn multi_region_commands(examples: &NextStepExamples<'_>) -> Vec<(String, String
     let [(first, first_port), (second, second_port), ..] = examples.gateways else {
         return Vec::new();
     };
-    let (atoll, atoll_second) = (
-        examples.command_for_port(*first_port),
-        examples.command_for_port(*second_port),
-    );
+    let (atoll, atoll_second) =
+        (examples.command_for_port(*first_port), examples.command_for_port(*second_port));
     let customer = examples.customer;
     let write_command = write_command(&atoll, customer);
     vec![
@@ -155,11 +139,8 @@ mod tests {
     use clap::Parser as _;
 
     const ONE: [(DemoRegion, u16); 1] = [(DemoRegion::Eu, 7000)];
-    const ALL: [(DemoRegion, u16); 3] = [
-        (DemoRegion::Eu, 6570),
-        (DemoRegion::Us, 6580),
-        (DemoRegion::Ap, 6590),
-    ];
+    const ALL: [(DemoRegion, u16); 3] =
+        [(DemoRegion::Eu, 6570), (DemoRegion::Us, 6580), (DemoRegion::Ap, 6590)];
 
     fn examples(gateways: &[(DemoRegion, u16)]) -> NextStepExamples<'_> {
         NextStepExamples {
@@ -187,10 +168,7 @@ mod tests {
         for (gateways, expected) in [(&ONE[..], 8), (&ALL, 13)] {
             let commands = commands(&examples(gateways));
             let mut count = 0;
-            for words in commands
-                .iter()
-                .flat_map(|(_, command)| parse_commands(command))
-            {
+            for words in commands.iter().flat_map(|(_, command)| parse_commands(command)) {
                 Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
                 count += 1;
             }
@@ -201,10 +179,7 @@ mod tests {
     #[test]
     fn http_example_has_a_json_body() {
         let commands = commands(&examples(&ALL));
-        let (_, curl) = commands
-            .iter()
-            .find(|(_, command)| command.starts_with("curl"))
-            .unwrap();
+        let (_, curl) = commands.iter().find(|(_, command)| command.starts_with("curl")).unwrap();
         assert!(curl.contains("127.0.0.1:6571"), "{curl}");
         let body = curl.split('\'').nth(1).unwrap();
         let body: serde_json::Value = serde_json::from_str(body).unwrap();
@@ -214,19 +189,10 @@ mod tests {
     #[test]
     fn commands_name_ports_and_regions_that_are_not_the_default() {
         let text = format_commands(&examples(&ONE));
-        assert!(
-            text.contains("target/release/atoll demo --port 7000"),
-            "{text}"
-        );
-        assert!(
-            text.contains("target/release/atoll --gateway 127.0.0.1:7000 status"),
-            "{text}"
-        );
+        assert!(text.contains("target/release/atoll demo --port 7000"), "{text}");
+        assert!(text.contains("target/release/atoll --gateway 127.0.0.1:7000 status"), "{text}");
         let text = format_commands(&examples(&ALL));
         assert!(text.contains("atoll demo --regions 3\n"), "{text}");
-        assert!(
-            text.contains("target/release/atoll --gateway 127.0.0.1:6580 lag"),
-            "{text}"
-        );
+        assert!(text.contains("target/release/atoll --gateway 127.0.0.1:6580 lag"), "{text}");
     }
 }

@@ -32,20 +32,12 @@ pub struct InvalidOutageError {
 
 /// Parses the node to stop, and for how long.
 pub fn parse_node_outage(text: &str) -> Result<Outage, InvalidOutageError> {
-    parse_outage(
-        text,
-        OutageTarget::Node,
-        "REGION/NODE:DURATION, for example eu/1:20s",
-    )
+    parse_outage(text, OutageTarget::Node, "REGION/NODE:DURATION, for example eu/1:20s")
 }
 
 /// Parses the region to isolate, and for how long.
 pub fn parse_region_outage(text: &str) -> Result<Outage, InvalidOutageError> {
-    parse_outage(
-        text,
-        OutageTarget::Region,
-        "REGION:DURATION, for example eu:20s",
-    )
+    parse_outage(text, OutageTarget::Region, "REGION:DURATION, for example eu:20s")
 }
 
 fn parse_outage<T: FromStr<Err: fmt::Display>>(
@@ -53,17 +45,11 @@ fn parse_outage<T: FromStr<Err: fmt::Display>>(
     into_target: impl Fn(T) -> OutageTarget,
     example: &'static str,
 ) -> Result<Outage, InvalidOutageError> {
-    let invalid = |reason: String| InvalidOutageError {
-        given: text.to_owned(),
-        error: reason,
-        example,
-    };
-    let (target_text, duration_text) = text
-        .rsplit_once(':')
-        .ok_or_else(|| invalid("has no duration".to_owned()))?;
-    let parsed_target = target_text
-        .parse()
-        .map_err(|fault| invalid(format!("{fault}")))?;
+    let invalid =
+        |reason: String| InvalidOutageError { given: text.to_owned(), error: reason, example };
+    let (target_text, duration_text) =
+        text.rsplit_once(':').ok_or_else(|| invalid("has no duration".to_owned()))?;
+    let parsed_target = target_text.parse().map_err(|fault| invalid(format!("{fault}")))?;
     let duration = duration::parse(duration_text)
         .map_err(|error| invalid(format!("has an invalid duration ({error})")))?;
     let target = into_target(parsed_target);
@@ -79,20 +65,15 @@ impl Outage {
                 let nodes = layout.members().into_iter();
                 let nodes = nodes.map(|member| member.to_string());
                 let nodes = nodes.filter(|name| !name.ends_with("gateway")).collect();
-                Err(format!(
-                    "--kill: there is no node {member}; {}",
-                    list_names(nodes)
-                ))
+                Err(format!("--kill: there is no node {member}; {}", list_names(nodes)))
             }
-            OutageTarget::Region(_) if layout.regions().len() == 1 => Err(
-                "--cut: a single region cannot be isolated from others; remove --regions 1".into(),
-            ),
+            OutageTarget::Region(_) if layout.regions().len() == 1 => {
+                Err("--cut: a single region cannot be isolated from others; remove --regions 1"
+                    .into())
+            }
             OutageTarget::Region(region) if !layout.regions().contains(&region) => {
                 let regions = layout.regions().iter().map(ToString::to_string).collect();
-                Err(format!(
-                    "--cut: there is no region {region}; {}",
-                    list_names(regions)
-                ))
+                Err(format!("--cut: there is no region {region}; {}", list_names(regions)))
             }
             OutageTarget::Node(_) | OutageTarget::Region(_) => Ok(()),
         }
@@ -106,62 +87,30 @@ mod tests {
 
     #[test]
     fn outage_is_parsed_from_target_and_duration() {
-        let node = DemoMember {
-            region: DemoRegion::Eu,
-            kind: MemberKind::Node(1),
-        };
+        let node = DemoMember { region: DemoRegion::Eu, kind: MemberKind::Node(1) };
         let duration = Duration::from_secs(20);
-        let (node, region) = (
-            OutageTarget::Node(node),
-            OutageTarget::Region(DemoRegion::Eu),
-        );
-        assert_eq!(
-            parse_node_outage("eu/1:20s"),
-            Ok(Outage {
-                target: node,
-                duration
-            })
-        );
-        assert_eq!(
-            parse_region_outage("eu:20s"),
-            Ok(Outage {
-                target: region,
-                duration
-            })
-        );
+        let (node, region) = (OutageTarget::Node(node), OutageTarget::Region(DemoRegion::Eu));
+        assert_eq!(parse_node_outage("eu/1:20s"), Ok(Outage { target: node, duration }));
+        assert_eq!(parse_region_outage("eu:20s"), Ok(Outage { target: region, duration }));
         for bad in ["eu/1", ":20s", "eu/1:", "eu/1:soon", "eu:20s"] {
             let message = parse_node_outage(bad).unwrap_err().to_string();
             assert!(message.ends_with("for example eu/1:20s"), "{message}");
         }
         let message = parse_region_outage("mars:20s").unwrap_err().to_string();
-        assert!(
-            message.contains("the regions are eu, us and ap"),
-            "{message}"
-        );
+        assert!(message.contains("the regions are eu, us and ap"), "{message}");
     }
 
     #[test]
     fn outages_of_missing_nodes_and_regions_are_refused() {
-        let layout = |regions| ClusterLayout {
-            port: 6570,
-            regions,
-            nodes: 2,
-        };
+        let layout = |regions| ClusterLayout { port: 6570, regions, nodes: 2 };
         let check = |outage: Result<Outage, InvalidOutageError>, regions| {
             outage.unwrap().check(&layout(regions))
         };
         assert_eq!(check(parse_node_outage("us/2:1s"), 2), Ok(()));
         assert_eq!(check(parse_region_outage("us:1s"), 2), Ok(()));
         let error = check(parse_node_outage("us/3:1s"), 2).unwrap_err();
-        assert!(
-            error.ends_with("there are eu/1, eu/2, us/1, us/2"),
-            "{error}"
-        );
-        assert!(
-            check(parse_region_outage("ap:1s"), 2)
-                .unwrap_err()
-                .ends_with("there are eu, us")
-        );
+        assert!(error.ends_with("there are eu/1, eu/2, us/1, us/2"), "{error}");
+        assert!(check(parse_region_outage("ap:1s"), 2).unwrap_err().ends_with("there are eu, us"));
         assert!(check(parse_region_outage("eu:1s"), 1).is_err());
     }
 }

@@ -54,18 +54,14 @@ async fn stop_and_restart_node(
     node: DemoMember,
     duration: Duration,
 ) -> anyhow::Result<String> {
-    monitor.announce(format!(
-        "node {node} is stopped for {}",
-        duration::format(duration)
-    ));
+    monitor.announce(format!("node {node} is stopped for {}", duration::format(duration)));
     cluster.kill_node(node).await;
     sleep(duration).await;
     let restarted = cluster.restart_node(node).await;
     restarted.with_context(|| format!("restart {node}"))?;
     monitor.announce(format!("node {node} is ready again, and catches up"));
-    let region_client = region_clients
-        .iter()
-        .find(|region_client| region_client.region == node.region);
+    let region_client =
+        region_clients.iter().find(|region_client| region_client.region == node.region);
     let in_sync =
         wait_until_in_sync(region_client.expect("every region of the cluster has a client")).await;
     let counts = monitor.take();
@@ -78,9 +74,7 @@ async fn stop_and_restart_node(
 async fn wait_until_in_sync(region_client: &RegionClient) -> Option<Duration> {
     let started = Instant::now();
     while started.elapsed() < IN_SYNC_TIMEOUT {
-        let status = region_client
-            .gateways
-            .status(v1::StatusRequest {}, STATUS_DEADLINE);
+        let status = region_client.gateways.status(v1::StatusRequest {}, STATUS_DEADLINE);
         let is_fully_replicated = |status: v1::StatusResponse| {
             status.shards_under_replicated == 0
                 && status.shards_without_primary == 0
@@ -110,9 +104,7 @@ async fn isolate_and_reconnect_region(
     sleep(duration).await;
     let counts = monitor.take();
     monitor.restore(&counts);
-    monitor.announce(format!(
-        "region {region} is reconnected, and all regions catch up"
-    ));
+    monitor.announce(format!("region {region} is reconnected, and all regions catch up"));
     cluster.heal_region(region);
     let caught_up = verification::wait_until_replicated(region_clients, Instant::now()).await;
     display::partition_report(region, &counts, caught_up)

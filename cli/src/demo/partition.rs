@@ -34,10 +34,7 @@ impl NetworkPartitions {
     /// Starts with all regions connected.
     #[must_use]
     pub fn new(ports: BTreeMap<u16, DemoRegion>) -> Self {
-        Self {
-            isolated: Arc::new(watch::Sender::new(BTreeSet::new())),
-            ports: Arc::new(ports),
-        }
+        Self { isolated: Arc::new(watch::Sender::new(BTreeSet::new())), ports: Arc::new(ports) }
     }
 
     /// Blocks all traffic between a region and the others.
@@ -58,10 +55,7 @@ impl NetworkPartitions {
     #[must_use]
     pub fn components(&self, region: DemoRegion) -> Components {
         let machine = Components::for_this_machine();
-        let partitions = RegionPartitions {
-            region,
-            partitions: self.clone(),
-        };
+        let partitions = RegionPartitions { region, partitions: self.clone() };
         Components {
             network: Arc::new(components::PartitionableNetwork(
                 partitions.clone(),
@@ -71,10 +65,7 @@ impl NetworkPartitions {
                 partitions.clone(),
                 machine.links,
             )),
-            datagrams: Arc::new(components::PartitionableDatagrams(
-                partitions,
-                machine.datagrams,
-            )),
+            datagrams: Arc::new(components::PartitionableDatagrams(partitions, machine.datagrams)),
             ..machine
         }
     }
@@ -115,12 +106,7 @@ impl RegionPath {
     fn wait_until_open(&self) -> BoxFuture<'static, io::Result<()>> {
         let (mut isolated, ends) = (self.isolated.clone(), self.ends);
         Box::pin(async move {
-            match timeout(
-                IDLE_TIMEOUT,
-                isolated.wait_for(|regions| is_open(regions, ends)),
-            )
-            .await
-            {
+            match timeout(IDLE_TIMEOUT, isolated.wait_for(|regions| is_open(regions, ends))).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) | Err(_) => Err(io::ErrorKind::TimedOut.into()),
             }

@@ -70,14 +70,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
 
     let example_keys = initial.example_keys();
     let purchases = PurchaseTopic::create(cluster.topics());
-    let mut tasks = start_load(
-        &region_clients,
-        options,
-        initial,
-        views,
-        purchases,
-        &lookup_keys,
-    )?;
+    let mut tasks = start_load(&region_clients, options, initial, views, purchases, &lookup_keys)?;
     let (example, next_commands) = find_examples(cluster, &example_keys, &lookup_keys);
     let (started, monitor) = (Instant::now(), LoadMonitor::new(example.clone()));
     if !monitor.has_screen() {
@@ -101,10 +94,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
     }
     monitor.close_screen();
     tasks.shutdown().await;
-    println!(
-        "\n{}\n",
-        display::format_summary(started.elapsed(), &monitor.total(&region_clients))
-    );
+    println!("\n{}\n", display::format_summary(started.elapsed(), &monitor.total(&region_clients)));
     let verified = tokio::select! {
         result = verification::verify_replicas(cluster, &region_clients) => result,
         () = wait_for_interrupt() => {
@@ -120,15 +110,10 @@ pub async fn run<Stopped: Future<Output = ()>>(
 
 /// Applies the definitions in the first region, and waits until all regions know them.
 async fn apply_definitions(region_clients: &[RegionClient]) -> anyhow::Result<()> {
-    let request = v1::ApplyRequest {
-        files: definitions::files(),
-        ..Default::default()
-    };
+    let request = v1::ApplyRequest { files: definitions::files(), ..Default::default() };
     let deadline = Instant::now() + DEFINITIONS_TIMEOUT;
     let response = loop {
-        let applied = region_clients[0]
-            .gateways
-            .apply(request.clone(), CHANGE_DEADLINE);
+        let applied = region_clients[0].gateways.apply(request.clone(), CHANGE_DEADLINE);
         match applied.await {
             Ok(response) => break response,
             Err(error) if error.is_retryable() && Instant::now() < deadline => {}
@@ -153,10 +138,7 @@ async fn wait_for_revision(
     deadline: Instant,
 ) -> anyhow::Result<()> {
     loop {
-        let request = v1::ListRequest {
-            project: PROJECT.to_owned(),
-            ..Default::default()
-        };
+        let request = v1::ListRequest { project: PROJECT.to_owned(), ..Default::default() };
         let listed = region_client.gateways.list(request, COMMAND_DEADLINE).await;
         if listed.is_ok_and(|list| list.revision >= revision) {
             return Ok(());
@@ -177,9 +159,7 @@ async fn load_history(
     views: &ShopViews,
 ) -> anyhow::Result<LookupKeys> {
     let (shares, items) = (&initial.shares, initial.items());
-    let customers = shares
-        .iter()
-        .flat_map(|share| share.shop.customers().keys());
+    let customers = shares.iter().flat_map(|share| share.shop.customers().keys());
     let customers: Vec<i64> = customers.copied().collect();
     print_paragraph(&format!(
         "Computed features of {} customers and {} items from {} real transaction lines of an online shop, which start on {} and are shifted to end now.",
@@ -202,16 +182,9 @@ async fn load_history(
         .await
         .filter(|_| region_clients.len() > 1)
     {
-        println!(
-            "All rows were readable in every region {} later.",
-            duration::format(elapsed)
-        );
+        println!("All rows were readable in every region {} later.", duration::format(elapsed));
     }
-    Ok(LookupKeys {
-        customers,
-        items: items.iter().map(ToString::to_string).collect(),
-        articles,
-    })
+    Ok(LookupKeys { customers, items: items.iter().map(ToString::to_string).collect(), articles })
 }
 
 /// Makes one lookup and prints its size and duration, as an example for the rates that follow.
@@ -222,10 +195,7 @@ async fn print_example_lookup(
     let mut request = lookup_keys.build_request(LookupKind::Items, 3, &mut FastRandom::new(3));
     request.omit_names = false;
     let started = Instant::now();
-    let response = region_client
-        .gateways
-        .lookup(request, COMMAND_DEADLINE)
-        .await;
+    let response = region_client.gateways.lookup(request, COMMAND_DEADLINE).await;
     let response = response.context("look up")?;
     print_paragraph(&format!(
         "One lookup of {ITEM_SERVICE} in project {PROJECT}: {} features of 1 customer and {} items in {}.",
@@ -260,10 +230,8 @@ fn start_load(
         let events_per_second = f64::from(options.events_per_second) * fraction;
         let (lines, views) = (share.remaining_lines, Arc::clone(&views));
         let stream = EventStream::new(share.shop, lines, views, purchases.take());
-        let (gateways, meter) = (
-            Arc::clone(&region_client.gateways),
-            Arc::clone(&region_client.meter),
-        );
+        let (gateways, meter) =
+            (Arc::clone(&region_client.gateways), Arc::clone(&region_client.meter));
         tasks.spawn(stream.run(gateways, meter, events_per_second));
         for _ in 0..LOOKUP_CONNECTIONS {
             let client = GatewayClient::new(std::slice::from_ref(&region_client.address), None)?;

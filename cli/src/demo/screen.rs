@@ -54,11 +54,7 @@ impl ScreenExample {
             column.push(&value).expect("the value has the key's type");
             vec![column.finish()]
         };
-        let shared = key_column(
-            "customer_id",
-            ScalarType::Int64,
-            TypedValue::Int64(self.customer),
-        );
+        let shared = key_column("customer_id", ScalarType::Int64, TypedValue::Int64(self.customer));
         let item = TypedValue::String(self.item.clone());
         let rows = key_column("stock_code", ScalarType::String, item);
         let request = v1::LookupRequest {
@@ -71,11 +67,7 @@ impl ScreenExample {
             ..Default::default()
         };
         let (region, started) = (region_client.region, Instant::now());
-        match region_client
-            .gateways
-            .lookup(request, STATUS_DEADLINE)
-            .await
-        {
+        match region_client.gateways.lookup(request, STATUS_DEADLINE).await {
             Ok(response) => format!(
                 "One lookup in {region}, just now, in {}:\n{}",
                 duration::format(started.elapsed()),
@@ -96,16 +88,8 @@ impl ScreenExample {
     pub fn render(&self, frame: &ScreenFrame<'_>) -> String {
         let title = format!("Atoll demo, {} s", frame.elapsed.as_secs());
         let busy_note = format_busy_note(frame.load_per_core).unwrap_or_default();
-        let header = [
-            "region",
-            "nodes",
-            "rows/s",
-            "lookups/s",
-            "p50 ms",
-            "p99 ms",
-            "failed",
-            "behind by",
-        ];
+        let header =
+            ["region", "nodes", "rows/s", "lookups/s", "p50 ms", "p99 ms", "failed", "behind by"];
         let regions = format_table(header, frame.regions.iter().map(format_region));
         let status = [
             format!("{title:<65}Ctrl-C stops it"),
@@ -116,9 +100,7 @@ impl ScreenExample {
             frame.lookup.to_owned(),
         ];
         let status = status.join("\n");
-        let lines = status
-            .lines()
-            .map(|line| line.chars().take(COLUMNS).collect());
+        let lines = status.lines().map(|line| line.chars().take(COLUMNS).collect());
         let status = lines.collect::<Vec<String>>().join("\n");
         // Commands are not cut, so that they can be copied.
         format!("{status}\n\n{}", self.format_commands())
@@ -127,11 +109,7 @@ impl ScreenExample {
     /// Formats commands that work while the demo runs.
     #[must_use]
     pub fn format_commands(&self) -> String {
-        let Self {
-            program,
-            customer,
-            item,
-        } = self;
+        let Self { program, customer, item } = self;
         format!(
             "Try it in another terminal:\n  {program} status\n  {program} get --project {PROJECT} \\\n    \
              --service {ITEM_SERVICE} \\\n    --shared customer_id={customer} --rows stock_code={item}"
@@ -140,11 +118,7 @@ impl ScreenExample {
 }
 
 fn format_region(second: &RegionSecond) -> [String; 8] {
-    let RegionSecond {
-        region,
-        counts,
-        status,
-    } = second;
+    let RegionSecond { region, counts, status } = second;
     let nodes = status.as_ref().map_or_else(
         || "?".to_owned(),
         |status| {
@@ -155,10 +129,7 @@ fn format_region(second: &RegionSecond) -> [String; 8] {
     let latencies = counts.latencies();
     let percentile = |quantile| match latencies.is_empty() {
         true => "-".to_owned(),
-        false => format!(
-            "{:.1}",
-            latencies.value_at_quantile(quantile) as f64 / 1_000.0
-        ),
+        false => format!("{:.1}", latencies.value_at_quantile(quantile) as f64 / 1_000.0),
     };
     let lags: Vec<_> = display::lags_behind_others(*region, counts).collect();
     let behind = match lags.iter().map(|(_, lag)| lag.longest).max() {
@@ -217,11 +188,7 @@ mod tests {
                 ..LoadCounts::default()
             };
             counts.items.saturating_record(2_000);
-            RegionSecond {
-                region,
-                counts,
-                status: None,
-            }
+            RegionSecond { region, counts, status: None }
         });
         let example = ScreenExample {
             program: "target/release/atoll --gateway 127.0.0.1:7000".to_owned(),
@@ -243,16 +210,8 @@ mod tests {
     fn screen_of_three_regions_fits_a_small_terminal() {
         let screen = render(5.0);
         assert!(screen.lines().count() < 24, "{screen}");
-        assert!(
-            screen.lines().all(|line| line.chars().count() <= COLUMNS),
-            "{screen}"
-        );
-        let row = |region| {
-            screen
-                .lines()
-                .find(|line| line.starts_with(region))
-                .unwrap()
-        };
+        assert!(screen.lines().all(|line| line.chars().count() <= COLUMNS), "{screen}");
+        let row = |region| screen.lines().find(|line| line.starts_with(region)).unwrap();
         assert!(row(" eu").ends_with(" 0.4 s"), "{screen}");
         assert!(row(" ap").ends_with(" unknown"), "{screen}");
     }

@@ -48,13 +48,9 @@ impl ShopViews {
             .clone()
             .map(|(id, customer)| row(id, customer, customer.activity()))
             .collect();
-        let profile = customers
-            .map(|(id, customer)| row(id, customer, customer.profile()))
-            .collect();
-        Ok(vec![
-            encode_rows(&self.activity, activity)?,
-            encode_rows(&self.profile, profile)?,
-        ])
+        let profile =
+            customers.map(|(id, customer)| row(id, customer, customer.profile())).collect();
+        Ok(vec![encode_rows(&self.activity, activity)?, encode_rows(&self.profile, profile)?])
     }
 
     /// Rows of both item views.
@@ -67,29 +63,16 @@ impl ShopViews {
             cells,
             event_time: Some(item.last_event_at()),
         };
-        let sales = items
-            .clone()
-            .map(|(code, item)| row(code, item, item.sales()))
-            .collect();
-        let catalog = items
-            .map(|(code, item)| row(code, item, item.catalog()))
-            .collect();
-        Ok(vec![
-            encode_rows(&self.sales, sales)?,
-            encode_rows(&self.catalog, catalog)?,
-        ])
+        let sales = items.clone().map(|(code, item)| row(code, item, item.sales())).collect();
+        let catalog = items.map(|(code, item)| row(code, item, item.catalog())).collect();
+        Ok(vec![encode_rows(&self.sales, sales)?, encode_rows(&self.catalog, catalog)?])
     }
 }
 
 /// Encodes rows of one view.
 pub fn encode_rows(view_schema: &ViewSchema, rows: Vec<TypedRow>) -> anyhow::Result<v1::ViewRows> {
-    view_rows(
-        &view_schema.view.name,
-        &view_schema.keys,
-        &view_schema.view.features,
-        &rows,
-    )
-    .with_context(|| format!("rows of view {}", view_schema.view.name))
+    view_rows(&view_schema.view.name, &view_schema.keys, &view_schema.view.features, &rows)
+        .with_context(|| format!("rows of view {}", view_schema.view.name))
 }
 
 /// Creates a write request with a new request id. Views without rows are omitted.
@@ -98,10 +81,7 @@ pub fn build_write_request(writes: Vec<v1::ViewRows>) -> v1::WriteRequest {
     v1::WriteRequest {
         project: definitions::PROJECT.to_owned(),
         request_id: request_id::to_bytes(request_id::new_request_id()),
-        writes: writes
-            .into_iter()
-            .filter(|rows| !rows.event_times_us.is_empty())
-            .collect(),
+        writes: writes.into_iter().filter(|rows| !rows.event_times_us.is_empty()).collect(),
         ..Default::default()
     }
 }

@@ -43,10 +43,7 @@ pub async fn wait_until_replicated(
 
 /// Whether a region's staleness with respect to every region is less than `elapsed`.
 async fn has_caught_up(region_client: &RegionClient, regions: usize, elapsed: Duration) -> bool {
-    let lag = region_client
-        .gateways
-        .lag(v1::LagRequest {}, COMMAND_DEADLINE)
-        .await;
+    let lag = region_client.gateways.lag(v1::LagRequest {}, COMMAND_DEADLINE).await;
     let is_recent = |origin: &v1::OriginLag| {
         let staleness = origin.staleness_us.map(Duration::from_micros);
         staleness.is_some_and(|staleness| staleness < elapsed)
@@ -70,10 +67,7 @@ pub async fn verify_replicas(
         duration::format(elapsed)
     );
     let request = v1::VerifyRequest { full: true };
-    let response = region_clients[0]
-        .gateways
-        .verify(request, CHECK_DEADLINE)
-        .await;
+    let response = region_clients[0].gateways.verify(request, CHECK_DEADLINE).await;
     let report = ConsistencyReport::from_response(&response.context("compare all replicas")?);
     println!("Consistency check: {report}.");
     report.check()

@@ -57,31 +57,21 @@ pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
     let entities_by_name = entities.map(|entity| (entity.name.clone(), entity));
     let specs: BTreeMap<String, EntitySpec> = entities_by_name.collect();
     let views = views.filter(|view| view.project == project).collect();
-    for view in conversion
-        .names
-        .keep_distinct("feature view", views, |view| &view.name)
-    {
+    for view in conversion.names.keep_distinct("feature view", views, |view| &view.name) {
         conversion.convert_view(&view, &specs);
     }
     let services = registry.feature_services.into_iter();
     let services = services.filter_map(|service| service.spec);
-    let services = services
-        .filter(|service| service.project == project)
-        .collect();
-    for service in conversion
-        .names
-        .keep_distinct("feature service", services, |service| &service.name)
+    let services = services.filter(|service| service.project == project).collect();
+    for service in
+        conversion.names.keep_distinct("feature service", services, |service| &service.name)
     {
         conversion.convert_service(&service);
     }
     ImportResult {
         definitions: DefinitionFileBuilder {
             project: name,
-            entities: conversion
-                .entities
-                .into_values()
-                .map(|entity| entity.definition)
-                .collect(),
+            entities: conversion.entities.into_values().map(|entity| entity.definition).collect(),
             views: conversion.views.into_values().collect(),
             services: conversion.services.into_values().collect(),
         },
@@ -136,9 +126,8 @@ impl Conversion {
         };
         let (features, imported) = self.convert_features(&object, view);
         if features.is_empty() {
-            self.names.note(format!(
-                "{object} was not imported: none of its features could be imported"
-            ));
+            self.names
+                .note(format!("{object} was not imported: none of its features could be imported"));
             return;
         }
         let entity = self.convert_entity(view, specs, keys);
@@ -168,9 +157,8 @@ impl Conversion {
     ) -> (Vec<Value>, BTreeSet<String>) {
         let (mut features, mut imported) = (Vec::new(), BTreeSet::new());
         let fields = view.features.iter().collect();
-        for field in self
-            .names
-            .keep_distinct(&format!("{object}: feature"), fields, |field| &field.name)
+        for field in
+            self.names.keep_distinct(&format!("{object}: feature"), fields, |field| &field.name)
         {
             let Some(ty) = feature_type(field) else {
                 self.names.note(format!(
@@ -182,10 +170,7 @@ impl Conversion {
             };
             imported.insert(field.name.clone());
             let mut feature = Map::new();
-            feature.insert(
-                "name".into(),
-                self.names.convert("feature", &field.name).into(),
-            );
+            feature.insert("name".into(), self.names.convert("feature", &field.name).into());
             feature.insert("type".into(), ty.into());
             put_text(&mut feature, "description", &field.description);
             features.push(feature.into());
@@ -250,10 +235,8 @@ impl Conversion {
         let is_same = |converted_entity: &ConvertedEntity| {
             converted_entity.entities == view.entities && converted_entity.keys == keys
         };
-        if let Some(known) = self
-            .entities
-            .iter()
-            .find(|(_, converted_entity)| is_same(converted_entity))
+        if let Some(known) =
+            self.entities.iter().find(|(_, converted_entity)| is_same(converted_entity))
         {
             return known.0.clone();
         }
@@ -307,10 +290,7 @@ impl Conversion {
     fn convert_service(&mut self, service: &ServiceSpec) {
         let object = format!("feature service {:?}", service.name);
         if let Some(part) = service.features.iter().find(|part| {
-            let mut roles = service
-                .features
-                .iter()
-                .filter(|other| other.view == part.view);
+            let mut roles = service.features.iter().filter(|other| other.view == part.view);
             part.join_key_map.iter().any(|(from, to)| from != to)
                 || roles.any(|other| other.alias != part.alias)
         }) {
@@ -324,10 +304,7 @@ impl Conversion {
             let Some(imported) = self.imported.get(&part.view) else {
                 return Some(format!("{:?}", part.view));
             };
-            let field = part
-                .features
-                .iter()
-                .find(|field| !imported.contains(&field.name))?;
+            let field = part.features.iter().find(|field| !imported.contains(&field.name))?;
             Some(format!("{:?} of {:?}", field.name, part.view))
         });
         if let Some(missing) = missing {
@@ -336,13 +313,10 @@ impl Conversion {
             ));
         }
         let parts = service.features.iter();
-        let references: Vec<_> = parts
-            .flat_map(|part| self.convert_references(&object, part))
-            .collect();
+        let references: Vec<_> =
+            parts.flat_map(|part| self.convert_references(&object, part)).collect();
         if references.is_empty() {
-            return self
-                .names
-                .note(format!("{object} was not imported: it has no features"));
+            return self.names.note(format!("{object} was not imported: it has no features"));
         }
         let name = self.names.convert("feature service", &service.name);
         let mut definition = Map::new();
@@ -418,9 +392,7 @@ impl NameConverter {
     ) -> Vec<T> {
         let mut counts = BTreeMap::<Name, usize>::new();
         for object in &objects {
-            *counts
-                .entry(Name::from_foreign(name_of(object)))
-                .or_default() += 1;
+            *counts.entry(Name::from_foreign(name_of(object))).or_default() += 1;
         }
         let is_distinct = |object: &T| {
             let (in_feast, name) = (name_of(object), Name::from_foreign(name_of(object)));

@@ -50,10 +50,7 @@ impl FeastRepository {
             .map_err(|error| FeastRepositoryError::Malformed(error.to_string()))?;
         let (registry, kind) = match file.registry {
             RegistryLocation::Path(path) => (path, None),
-            RegistryLocation::Described {
-                path,
-                registry_type,
-            } => (path, registry_type),
+            RegistryLocation::Described { path, registry_type } => (path, registry_type),
         };
         let is_file = kind.as_deref().is_none_or(|kind| kind == "file");
         if !is_file || registry.contains("://") {
@@ -61,10 +58,7 @@ impl FeastRepository {
             return Err(FeastRepositoryError::UnsupportedRegistry(location));
         }
         let folder = path.parent().unwrap_or(Path::new(""));
-        Ok(Self {
-            project: file.project,
-            registry: folder.join(registry),
-        })
+        Ok(Self { project: file.project, registry: folder.join(registry) })
     }
 }
 
@@ -83,25 +77,13 @@ mod tests {
 
     #[test]
     fn registry_path_is_relative_to_the_repository() {
-        check(
-            "project: shop\nregistry: data/registry.db\n",
-            Ok("repo/data/registry.db"),
-        );
-        check(
-            "project: shop\nregistry: { path: /a/r.db, cache_ttl_seconds: 60 }\n",
-            Ok("/a/r.db"),
-        );
+        check("project: shop\nregistry: data/registry.db\n", Ok("repo/data/registry.db"));
+        check("project: shop\nregistry: { path: /a/r.db, cache_ttl_seconds: 60 }\n", Ok("/a/r.db"));
         check(
             "project: shop\nregistry: { registry_type: sql, path: x }\n",
             Err("is sql; only files"),
         );
-        check(
-            "project: shop\nregistry: s3://a/r.db\n",
-            Err("is s3://a/r.db; only files"),
-        );
-        check(
-            "registry: data/registry.db\n",
-            Err("not a feature_store.yaml"),
-        );
+        check("project: shop\nregistry: s3://a/r.db\n", Err("is s3://a/r.db; only files"));
+        check("registry: data/registry.db\n", Err("not a feature_store.yaml"));
     }
 }

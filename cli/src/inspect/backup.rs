@@ -31,9 +31,8 @@ impl ManifestObjects {
         let mut backup_objects = BTreeMap::new();
         let manifests = paths.iter().filter(|path| path.ends_with(MANIFEST));
         for path in manifests {
-            let Some((manifest, _)) = fs::read(path)
-                .ok()
-                .and_then(|text| BackupManifest::open(&text).ok())
+            let Some((manifest, _)) =
+                fs::read(path).ok().and_then(|text| BackupManifest::open(&text).ok())
             else {
                 continue;
             };
@@ -91,20 +90,12 @@ fn add_object(
     let records_offset = all.len() - records.len();
     let decoded_records: Vec<_> =
         decode_skipping_corruption(records, 16, parse_checked_record).collect();
-    let item = with_object_checksum(
-        InspectedItem::new("object", 0, all.len() as u64),
-        path,
-        objects,
-        all,
-    );
+    let item =
+        with_object_checksum(InspectedItem::new("object", 0, all.len() as u64), path, objects, all);
     report.add(
-        item.version(all[4]).shard(shard).with_property(
-            "rows",
-            decoded_records
-                .iter()
-                .filter(|(_, row)| row.is_ok())
-                .count(),
-        ),
+        item.version(all[4])
+            .shard(shard)
+            .with_property("rows", decoded_records.iter().filter(|(_, row)| row.is_ok()).count()),
     );
     for (range, record) in decoded_records {
         let (offset, bytes) = ((records_offset + range.start) as u64, range.len() as u64);

@@ -35,13 +35,10 @@ impl LogEnds {
     /// Reads the headers of these files. Segments in the same folder belong to one log.
     #[must_use]
     pub fn read(paths: &[PathBuf]) -> Self {
-        let headers = paths
-            .iter()
-            .filter_map(|path| Some((folder(path), header(path)?)));
+        let headers = paths.iter().filter_map(|path| Some((folder(path), header(path)?)));
         let ends = headers.filter(|(_, header)| header.previous != SegmentId(0));
         Self(
-            ends.map(|(folder, header)| ((folder, header.previous), header.previous_end))
-                .collect(),
+            ends.map(|(folder, header)| ((folder, header.previous), header.previous_end)).collect(),
         )
     }
 
@@ -59,7 +56,5 @@ fn folder(path: &Path) -> PathBuf {
 /// itself is read.
 fn header(path: &Path) -> Option<SegmentHeader> {
     let file = open_to_read(path).ok()?;
-    SegmentFileReader::open(&path.to_string_lossy(), file)
-        .ok()??
-        .header
+    SegmentFileReader::open(&path.to_string_lossy(), file).ok()??.header
 }

@@ -73,10 +73,9 @@ fn open(
 ) -> io::Result<Option<SegmentFileReader>> {
     let size = file.size_bytes()?;
     let (reader, damage) = match SegmentFileReader::open(&path.to_string_lossy(), file) {
-        Ok(Some(reader)) if reader.header.is_none() => (
-            Some(reader),
-            Some("the file's header is damaged".to_owned()),
-        ),
+        Ok(Some(reader)) if reader.header.is_none() => {
+            (Some(reader), Some("the file's header is damaged".to_owned()))
+        }
         Ok(Some(reader)) => (Some(reader), None),
         Ok(None) => {
             let reason = "it is not a file of a Raft group, or it is damaged completely";
@@ -129,9 +128,9 @@ fn add_record(group: &WriteGroup, report: &mut InspectionReport<'_>) {
 
 fn with_log_id(item: InspectedItem, log_id: Option<LogId>) -> InspectedItem {
     match log_id {
-        Some(log_id) => item
-            .with_property("term", log_id.leader_id.term)
-            .with_property("index", log_id.index),
+        Some(log_id) => {
+            item.with_property("term", log_id.leader_id.term).with_property("index", log_id.index)
+        }
         None => item,
     }
 }
@@ -164,10 +163,8 @@ fn add_entry(
         EntryPayload::Blank => return report.add(item.with_property("type", "blank")),
         EntryPayload::Membership(members) => {
             let voters = format_node_ids(members.voter_ids());
-            return report.add(
-                item.with_property("type", "members")
-                    .with_property("voters", voters),
-            );
+            return report
+                .add(item.with_property("type", "members").with_property("voters", voters));
         }
         EntryPayload::Normal(command) => command,
     };
@@ -183,19 +180,12 @@ fn add_entry(
         _ => None,
     };
     report.add(item.with_property("command", name));
-    report.add(
-        command_item
-            .version(version)
-            .with_property("content", command),
-    );
+    report.add(command_item.version(version).with_property("content", command));
 }
 
 fn format_node_ids(nodes: impl Iterator<Item = u64>) -> Vec<String> {
     let nodes: BTreeSet<u64> = nodes.collect();
-    nodes
-        .into_iter()
-        .map(|node| NodeId(node).to_string())
-        .collect()
+    nodes.into_iter().map(|node| NodeId(node).to_string()).collect()
 }
 
 fn add_snapshot(bytes: &[u8], report: &mut InspectionReport<'_>) {

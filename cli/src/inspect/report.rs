@@ -55,10 +55,7 @@ impl InspectedItem {
     #[must_use]
     pub fn row(kind: &'static str, offset: u64, bytes: u64) -> Self {
         let depth = Depth::Row;
-        Self {
-            depth,
-            ..Self::new(kind, offset, bytes)
-        }
+        Self { depth, ..Self::new(kind, offset, bytes) }
     }
 
     /// Sets the version of the item's format.
@@ -92,11 +89,7 @@ impl InspectedItem {
     #[must_use]
     pub fn damaged(self, error: Option<String>) -> Self {
         match error {
-            Some(_) => Self {
-                checksum: ChecksumResult::Wrong,
-                error,
-                ..self
-            },
+            Some(_) => Self { checksum: ChecksumResult::Wrong, error, ..self },
             None => self,
         }
     }
@@ -225,13 +218,7 @@ impl<'a> InspectionReport<'a> {
         filter: ItemFilter,
         show: &'a mut dyn FnMut(&InspectedItem) -> io::Result<()>,
     ) -> Self {
-        Self {
-            filter,
-            show,
-            shown: 0,
-            counts: InspectionCounts::default(),
-            show_error: None,
-        }
+        Self { filter, show, shown: 0, counts: InspectionCounts::default(), show_error: None }
     }
 
     /// Adds an item.

@@ -37,17 +37,12 @@ pub(super) fn with_hlc(item: InspectedItem, hlc: Hlc) -> InspectedItem {
     if hlc == Hlc::ZERO {
         return item;
     }
-    item.with_property("hlc", hlc.to_string())
-        .with_property("written", time(hlc.event_time()))
+    item.with_property("hlc", hlc.to_string()).with_property("written", time(hlc.event_time()))
 }
 
 /// Describes the row at `offset`.
 pub(super) fn row(offset: u64, record: &RecordView<'_>) -> InspectedItem {
-    let CellVersion {
-        event_time,
-        write_time,
-        origin,
-    } = record.version();
+    let CellVersion { event_time, write_time, origin } = record.version();
     let item = InspectedItem::row("row", offset, record.bytes().len() as u64)
         .with_property("type", record_kind_name(record.kind()))
         .with_property("view", record.view().0)

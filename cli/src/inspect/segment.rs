@@ -29,12 +29,7 @@ pub fn read(path: &Path, ends: &LogEnds, report: &mut InspectionReport<'_>) -> i
 }
 
 fn add_element(element: FileElement<'_>, report: &mut InspectionReport<'_>) {
-    let FileElement {
-        offset,
-        bytes,
-        element_kind,
-        error,
-    } = element;
+    let FileElement { offset, bytes, element_kind, error } = element;
     let record = |kind| InspectedItem::new(kind, offset, bytes).version(FORMAT_VERSION);
     let row = |kind| InspectedItem::row(kind, offset, bytes);
     let item = match element_kind {
@@ -64,9 +59,9 @@ fn add_element(element: FileElement<'_>, report: &mut InspectionReport<'_>) {
             snapshot_attachment(record("attachment").without_checksum(), content, crc)
         }
         FileElementKind::Spare => record("spare").without_checksum(),
-        FileElementKind::TextFile(text) => InspectedItem::new("note", offset, bytes)
-            .without_checksum()
-            .with_property("text", text),
+        FileElementKind::TextFile(text) => {
+            InspectedItem::new("note", offset, bytes).without_checksum().with_property("text", text)
+        }
         FileElementKind::Unknown => InspectedItem::new("bytes", offset, bytes),
     };
     report.add(item.damaged(error));
@@ -102,9 +97,8 @@ fn group(
         return item;
     }
     let commits = commits.iter();
-    let commits: Map<String, Json> = commits
-        .map(|(shard, position)| (shard.to_string(), position.0.into()))
-        .collect();
+    let commits: Map<String, Json> =
+        commits.map(|(shard, position)| (shard.to_string(), position.0.into())).collect();
     item.with_property("committed", commits)
 }
 

@@ -44,11 +44,7 @@ use std::{
 };
 use store::disk::RealDisk;
 
-const ROWS: ItemFilter = ItemFilter {
-    rows: true,
-    shard: None,
-    limit: None,
-};
+const ROWS: ItemFilter = ItemFilter { rows: true, shard: None, limit: None };
 
 /// Returns the items that the filter selects, and the counts.
 fn inspect(
@@ -88,10 +84,7 @@ impl PeerNetwork for DisconnectedNetwork {
         _: RaftRequest,
     ) -> RaftCallFuture {
         Box::pin(async move {
-            Err(RaftCallError::Unreachable(
-                target,
-                "no network in this test".into(),
-            ))
+            Err(RaftCallError::Unreachable(target, "no network in this test".into()))
         })
     }
 }
@@ -166,10 +159,7 @@ async fn raft_files_are_read_and_damaged_records_are_skipped() {
     assert_eq!(commands.len(), 60);
     assert_eq!(commands[6]["content"]["set_policy"]["copies"], 7);
     let snapshots = of_kind(&shown, "snapshot");
-    assert_eq!(
-        (snapshots.len(), &snapshots[0]["group"]),
-        (1, &json!("global"))
-    );
+    assert_eq!((snapshots.len(), &snapshots[0]["group"]), (1, &json!("global")));
     let parts = of_kind(&shown, "part");
     assert!(parts.iter().any(|part| part["key"] == "head"));
 
@@ -205,13 +195,8 @@ async fn create_backup(folder: &Path) -> [PathBuf; 3] {
     let location = ObjectLocation::parse(folder.to_str().unwrap()).unwrap();
     let mut builder = RowObjectBuilder::default();
     assert_eq!(builder.add(&records(0..5).concat()), None);
-    let (rows, object) = (
-        objects::row_object_name(12, 0, 0),
-        builder.finish().unwrap(),
-    );
-    let rows_object = objects::write_object(&location, rows.clone(), object)
-        .await
-        .unwrap();
+    let (rows, object) = (objects::row_object_name(12, 0, 0), builder.finish().unwrap());
+    let rows_object = objects::write_object(&location, rows.clone(), object).await.unwrap();
     let registry = Registry::default().to_backup().into();
     let registry = objects::write_object(&location, "registry-4".into(), registry).await;
     let part = BackupPart {
@@ -227,10 +212,7 @@ async fn create_backup(folder: &Path) -> [PathBuf; 3] {
     };
     let manifest = BackupManifest {
         format: FORMAT,
-        cluster: BackupCluster {
-            id: "c1".into(),
-            name: "shop".into(),
-        },
+        cluster: BackupCluster { id: "c1".into(), name: "shop".into() },
         began_at_us: 1,
         ended_at_us: 2,
         latest_hlc: 3,
@@ -261,10 +243,7 @@ async fn backup_files_are_read_and_damaged_rows_are_skipped() {
     assert_eq!((&part["shard"], &part["rows"]), (&json!(12), &json!(5)));
     let rows = of_kind(&shown, "row");
     assert_eq!(rows[3]["key"], json!([3, "größe"]));
-    assert_eq!(
-        (&rows[3]["view"], &rows[3]["shard"]),
-        (&json!(7), &json!(12))
-    );
+    assert_eq!((&rows[3]["view"], &rows[3]["shard"]), (&json!(7), &json!(12)));
 
     let offset = rows[1]["offset"].as_u64().unwrap() as usize;
     flip(&files[2], offset + 50);
@@ -321,10 +300,8 @@ fn saved_link_records_are_read_and_damaged_ones_are_skipped() {
     flip(&path, retained[0].len() + 5);
     let (shown, counts) = read(ItemFilter::default());
     assert_eq!((counts.records, counts.damaged), (5, 1), "{shown:?}");
-    let sequences: Vec<_> = of_kind(&shown, "entry")
-        .iter()
-        .map(|item| item["sequence"].as_u64().unwrap())
-        .collect();
+    let sequences: Vec<_> =
+        of_kind(&shown, "entry").iter().map(|item| item["sequence"].as_u64().unwrap()).collect();
     assert_eq!(sequences, [1, 3, 4, 5]);
 }
 
@@ -341,22 +318,12 @@ fn filter_selects_items_but_all_are_counted() {
     };
     let (shown, counts) = inspect(ItemFilter::default(), all);
     assert_eq!(shown.len(), 6);
-    let expected = InspectionCounts {
-        records: 6,
-        rows: 4,
-        damaged: 1,
-    };
+    let expected = InspectionCounts { records: 6, rows: 4, damaged: 1 };
     assert_eq!(counts, expected);
-    let of_shard = ItemFilter {
-        shard: Some(3),
-        ..ROWS
-    };
+    let of_shard = ItemFilter { shard: Some(3), ..ROWS };
     // The damaged item may belong to any shard.
     assert_eq!(inspect(of_shard, all).0.len(), 7);
-    let few = ItemFilter {
-        limit: Some(2),
-        ..of_shard
-    };
+    let few = ItemFilter { limit: Some(2), ..of_shard };
     let (shown, counts) = inspect(few, all);
     assert_eq!((shown.len(), counts), (2, expected));
 }

@@ -35,10 +35,8 @@ pub fn read_file(path: &Path, report: &mut InspectionReport<'_>) -> io::Result<(
     let expected_start = Cell::new(0);
     let decode = |bytes: &[u8]| {
         let start = all.len() - bytes.len();
-        let length = link::length_of(bytes).ok_or(DecodeError {
-            format: "link record",
-            fault: "its length is invalid",
-        })?;
+        let length = link::length_of(bytes)
+            .ok_or(DecodeError { format: "link record", fault: "its length is invalid" })?;
         match link::decode(&all.slice_ref(&bytes[..length])) {
             Err(LinkRecordError::Malformed(error)) => Err(error),
             Err(LinkRecordError::Unsupported { .. }) if start != expected_start.get() => {
@@ -55,12 +53,7 @@ pub fn read_file(path: &Path, report: &mut InspectionReport<'_>) -> io::Result<(
     };
     for (range, found) in decode_skipping_corruption(&all, 1, decode) {
         let (offset, bytes) = (range.start as u64, range.len() as u64);
-        add_record(
-            offset,
-            bytes,
-            found.map_err(LinkRecordError::from).flatten(),
-            report,
-        );
+        add_record(offset, bytes, found.map_err(LinkRecordError::from).flatten(), report);
     }
     Ok(())
 }
@@ -77,37 +70,27 @@ pub fn read_partition(
     let action = || format!("read partition {} of {topic}", partition.0);
     let (mut next_position, end) = reader.watermarks(partition).with_context(action)?;
     if next_position < end {
-        reader
-            .read(partition, ReadStart::Beginning)
-            .with_context(action)?;
+        reader.read(partition, ReadStart::Beginning).with_context(action)?;
     }
-    let (mut last_record_at, mut problem) = (
-        Instant::now(),
-        "the broker sends no more records".to_owned(),
-    );
+    let (mut last_record_at, mut problem) =
+        (Instant::now(), "the broker sends no more records".to_owned());
     while next_position < end && !report.is_full() {
         for arrival in reader.poll(POLL_WAIT) {
             match arrival {
-                LogReadEvent::Record {
-                    position, record, ..
-                } if position <= end => {
+                LogReadEvent::Record { position, record, .. } if position <= end => {
                     (next_position, last_record_at) = (position, Instant::now());
                     let (offset, bytes) = (position - 1, record.len() as u64);
                     add_record(offset, bytes, link::decode(&record), report);
                 }
                 LogReadEvent::Record { .. } => next_position = end,
-                LogReadEvent::PositionUnavailable(_) => bail!(
-                    "{}: its records were deleted meanwhile; try again",
-                    action()
-                ),
+                LogReadEvent::PositionUnavailable(_) => {
+                    bail!("{}: its records were deleted meanwhile; try again", action())
+                }
                 LogReadEvent::Warning(error) => problem = error,
             }
         }
         if last_record_at.elapsed() > READ_TIMEOUT {
-            bail!(
-                "{}: {problem}; reading stopped at position {next_position} of {end}",
-                action()
-            );
+            bail!("{}: {problem}; reading stopped at position {next_position} of {end}", action());
         }
     }
     Ok(())
@@ -152,11 +135,8 @@ fn entry(item: InspectedItem, entry: &LinkEntry) -> InspectedItem {
         .with_property("cluster", entry.cluster().to_string())
         .with_property("origin", stream.origin.0)
         .with_number("residency", stream.residency.0);
-    rows::with_hlc(
-        with_stream_position(item, entry.stream_position()),
-        entry.hlc(),
-    )
-    .with_property("rows", entry.row_count())
+    rows::with_hlc(with_stream_position(item, entry.stream_position()), entry.hlc())
+        .with_property("rows", entry.row_count())
 }
 
 fn with_stream_position(item: InspectedItem, position: StreamPosition) -> InspectedItem {

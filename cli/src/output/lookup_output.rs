@@ -24,11 +24,7 @@ fn values_of_column<'a>(
     column: &'a Column,
 ) -> impl Iterator<Item = PrintedValue<'a>> {
     let zero_based_index = |number: u32| (number as usize).checked_sub(1);
-    let rows = if column.shared {
-        1
-    } else {
-        response.row_count as usize
-    };
+    let rows = if column.shared { 1 } else { response.row_count as usize };
     let statuses = zero_based_index(column.statuses).and_then(|index| response.statuses.get(index));
     let times = zero_based_index(column.times).and_then(|index| response.times.get(index));
     (0..rows).map(move |row| {
@@ -53,21 +49,13 @@ impl PrintedValue<'_> {
     }
 
     fn to_json(&self) -> Json {
-        let value = self
-            .has_value()
-            .then(|| column::value_at(self.column, self.row));
-        value
-            .flatten()
-            .map_or(Json::Null, |value| value_json::render(&value))
+        let value = self.has_value().then(|| column::value_at(self.column, self.row));
+        value.flatten().map_or(Json::Null, |value| value_json::render(&value))
     }
 
     fn to_text(&self, format_value: fn(&TypedValue) -> String) -> String {
-        let value = self
-            .has_value()
-            .then(|| column::value_at(self.column, self.row));
-        value
-            .flatten()
-            .map_or_else(|| "-".to_owned(), |value| format_value(&value))
+        let value = self.has_value().then(|| column::value_at(self.column, self.row));
+        value.flatten().map_or_else(|| "-".to_owned(), |value| format_value(&value))
     }
 
     fn format_status(&self) -> String {
@@ -102,14 +90,10 @@ pub fn format_values(
     let mut lines = Vec::new();
     for column in &response.columns {
         for printed_value in values_of_column(response, column) {
-            let key = if column.shared {
-                shared.clone()
-            } else {
-                format_keys(rows, printed_value.row)
-            };
-            let time = printed_value
-                .event_time
-                .map_or_else(|| "-".to_owned(), value_text::format_micros);
+            let key =
+                if column.shared { shared.clone() } else { format_keys(rows, printed_value.row) };
+            let time =
+                printed_value.event_time.map_or_else(|| "-".to_owned(), value_text::format_micros);
             lines.push((
                 column.shared,
                 printed_value.row,
@@ -157,10 +141,7 @@ fn format_metadata(response: &LookupResponse) -> String {
 
 fn format_keys(columns: &[KeyColumn], row: usize) -> String {
     let texts = columns.iter().map(|column| {
-        let value = key_column::column_texts(column)
-            .into_iter()
-            .nth(row)
-            .unwrap_or_default();
+        let value = key_column::column_texts(column).into_iter().nth(row).unwrap_or_default();
         format!("{}={value}", column.name)
     });
     texts.collect::<Vec<_>>().join(" ")
@@ -169,32 +150,22 @@ fn format_keys(columns: &[KeyColumn], row: usize) -> String {
 /// The body of the response to `POST /v1/lookup`.
 #[must_use]
 pub fn format_json(response: &LookupResponse) -> Json {
-    let features: Vec<Json> = response
-        .columns
-        .iter()
-        .map(|column| feature_to_json(response, column))
-        .collect();
+    let features: Vec<Json> =
+        response.columns.iter().map(|column| feature_to_json(response, column)).collect();
     let origins: Map<String, Json> = response
         .staleness
         .iter()
         .map(|staleness| {
             (
                 staleness.origin.clone(),
-                staleness
-                    .micros
-                    .map(format_seconds)
-                    .map_or(Json::Null, Json::from),
+                staleness.micros.map(format_seconds).map_or(Json::Null, Json::from),
             )
         })
         .collect();
-    let all_staleness: Option<Vec<u64>> = response
-        .staleness
-        .iter()
-        .map(|staleness| staleness.micros)
-        .collect();
-    let worst = all_staleness
-        .and_then(|all_micros| all_micros.into_iter().max())
-        .map(format_seconds);
+    let all_staleness: Option<Vec<u64>> =
+        response.staleness.iter().map(|staleness| staleness.micros).collect();
+    let worst =
+        all_staleness.and_then(|all_micros| all_micros.into_iter().max()).map(format_seconds);
     json!({
         "rows": response.row_count,
         "features": features,
@@ -217,23 +188,15 @@ fn feature_to_json(response: &LookupResponse, column: &Column) -> Json {
     if column.shared {
         feature.insert("shared".to_owned(), true.into());
     }
-    feature.insert(
-        "values".to_owned(),
-        values.iter().map(PrintedValue::to_json).collect(),
-    );
-    feature.insert(
-        "statuses".to_owned(),
-        values.iter().map(|value| value.status).collect(),
-    );
+    feature.insert("values".to_owned(), values.iter().map(PrintedValue::to_json).collect());
+    feature.insert("statuses".to_owned(), values.iter().map(|value| value.status).collect());
     let defaulted = values.iter().filter(|value| value.defaulted);
     let defaulted: Vec<usize> = defaulted.map(|value| value.row).collect();
     if !defaulted.is_empty() {
         feature.insert("defaulted".to_owned(), defaulted.into());
     }
     if column.times != 0 {
-        let times = values
-            .iter()
-            .map(|value| value.event_time.map(value_text::format_micros));
+        let times = values.iter().map(|value| value.event_time.map(value_text::format_micros));
         feature.insert("event_times".to_owned(), times.collect());
     }
     feature.into()
@@ -269,21 +232,13 @@ mod tests {
         LookupResponse {
             columns: vec![orders, views],
             statuses: vec![Bytes::from_static(&[1, 5, 3 + 16])],
-            times: vec![Times {
-                micros: vec![1_000_000, 0, 0],
-            }],
+            times: vec![Times { micros: vec![1_000_000, 0, 0] }],
             row_count: 3,
             region: "eu".to_owned(),
             revision: 42,
             staleness: vec![
-                OriginStaleness {
-                    origin: "eu".to_owned(),
-                    micros: Some(8_000),
-                },
-                OriginStaleness {
-                    origin: "us".to_owned(),
-                    micros: None,
-                },
+                OriginStaleness { origin: "eu".to_owned(), micros: Some(8_000) },
+                OriginStaleness { origin: "us".to_owned(), micros: None },
             ],
             token: Bytes::from_static(b"\xff\x00"),
             fetched_from: vec!["us".to_owned()],
@@ -322,40 +277,14 @@ mod tests {
             strings: ["85123A", "71053", "84406B"].map(str::to_owned).to_vec(),
             ..Default::default()
         }];
-        let text = format_table(
-            &lookup_response(),
-            &shared,
-            &rows,
-            false,
-            table_text::format,
-        );
+        let text = format_table(&lookup_response(), &shared, &rows, false, table_text::format);
         let words = |line: usize| {
-            text.lines()
-                .nth(line)
-                .unwrap()
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ")
+            text.lines().nth(line).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(
-            words(1),
-            "customer_id=17850 customer_activity:orders_30d 4 PRESENT"
-        );
-        assert_eq!(
-            words(3),
-            "stock_code=71053 item_popularity:views_10m - UNAVAILABLE"
-        );
-        assert_eq!(
-            words(4),
-            "stock_code=84406B item_popularity:views_10m 7 NOT_FOUND, default"
-        );
-        assert!(
-            text.contains("region eu, fetched from us, revision"),
-            "{text}"
-        );
-        assert!(
-            text.contains("staleness eu 0.008s, us unknown, staleness excludes ap"),
-            "{text}"
-        );
+        assert_eq!(words(1), "customer_id=17850 customer_activity:orders_30d 4 PRESENT");
+        assert_eq!(words(3), "stock_code=71053 item_popularity:views_10m - UNAVAILABLE");
+        assert_eq!(words(4), "stock_code=84406B item_popularity:views_10m 7 NOT_FOUND, default");
+        assert!(text.contains("region eu, fetched from us, revision"), "{text}");
+        assert!(text.contains("staleness eu 0.008s, us unknown, staleness excludes ap"), "{text}");
     }
 }

@@ -29,11 +29,9 @@ impl WriteSummary {
         self.superseded += response.superseded;
         self.superseded_by_us = self.superseded_by_us.max(response.superseded_by_us);
         self.expired += response.expired;
-        self.unknown
-            .extend(response.unknown.iter().map(|row| number_of(*row)));
+        self.unknown.extend(response.unknown.iter().map(|row| number_of(*row)));
         let rejected = response.rejected.into_iter();
-        self.rejected
-            .extend(rejected.map(|rejected| (number_of(rejected.row), rejected)));
+        self.rejected.extend(rejected.map(|rejected| (number_of(rejected.row), rejected)));
         self.region = response.region;
         self.forwarded_to.extend(response.forwarded_to);
         self.copies = response.copies;
@@ -96,10 +94,7 @@ impl WriteSummary {
             text.push_str(&format!("\nforwarded to {}", regions.join(", ")));
         }
         if !self.token.is_empty() {
-            text.push_str(&format!(
-                "\ntoken {}",
-                value_text::encode_bytes(&self.token)
-            ));
+            text.push_str(&format!("\ntoken {}", value_text::encode_bytes(&self.token)));
         }
         text
     }
@@ -113,10 +108,7 @@ impl WriteSummary {
             } else {
                 format!(", {}", rejected.field)
             };
-            format!(
-                "row {number}{field}: {} [{}]",
-                rejected.message, rejected.reason
-            )
+            format!("row {number}{field}: {} [{}]", rejected.message, rejected.reason)
         });
         let unknown = self.unknown.iter();
         let unknown =

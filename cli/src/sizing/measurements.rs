@@ -29,10 +29,7 @@ mod tests {
         for (name, seconds) in [
             ("Atoll, gRPC", lookup_seconds(50.0)),
             ("Atoll, 1 + 500 rows", lookup_seconds(500.0)),
-            (
-                "Atoll, a gateway and 3 nodes",
-                lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR,
-            ),
+            ("Atoll, a gateway and 3 nodes", lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR),
             ("Atoll, durable write, each row", UPSERT_SECONDS),
         ] {
             let start = format!("| {name} ");
@@ -41,9 +38,6 @@ mod tests {
             let micros: f64 = micros.trim().parse().unwrap();
             assert!((seconds * 1e6 - micros).abs() < 0.01, "{name}: {micros}");
         }
-        assert!(
-            lookup_seconds(0.0) > 30e-6,
-            "a lookup of one row is not free"
-        );
+        assert!(lookup_seconds(0.0) > 30e-6, "a lookup of one row is not free");
     }
 }

@@ -69,10 +69,7 @@ fn small_cluster_has_one_node_per_replica_plus_one_spare() {
         regions: 1.0,
         ..load()
     };
-    let machine = MachineSpec {
-        cores: Some(4.0),
-        ..MachineSpec::default()
-    };
+    let machine = MachineSpec { cores: Some(4.0), ..MachineSpec::default() };
     let needs = estimate_requirements(&small, &machine).unwrap();
     assert_eq!(amount(&needs, "nodes"), 3.0);
     assert_eq!(amount(&needs, "region_network"), 0.0);
@@ -80,15 +77,7 @@ fn small_cluster_has_one_node_per_replica_plus_one_spare() {
 
 #[test]
 fn machine_without_capacity_for_rows_is_refused() {
-    let machine = MachineSpec {
-        memory_bytes: Some(GIB),
-        ..MachineSpec::default()
-    };
-    let reason = estimate_requirements(&load(), &machine)
-        .unwrap_err()
-        .to_string();
-    assert_eq!(
-        reason,
-        "each node needs 1.1 GiB of memory besides its rows; give it more"
-    );
+    let machine = MachineSpec { memory_bytes: Some(GIB), ..MachineSpec::default() };
+    let reason = estimate_requirements(&load(), &machine).unwrap_err().to_string();
+    assert_eq!(reason, "each node needs 1.1 GiB of memory besides its rows; give it more");
 }

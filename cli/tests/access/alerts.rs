@@ -15,10 +15,7 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
         return;
     }
     let mut nodes = SecuredTestNodes::new();
-    let options = SecuredNodeOptions {
-        is_voter: true,
-        ..SecuredNodeOptions::default()
-    };
+    let options = SecuredNodeOptions { is_voter: true, ..SecuredNodeOptions::default() };
     let node = nodes.add_node("eu-1", &options);
     let token = nodes.init_cluster(node);
     let scrape = || {
@@ -27,15 +24,7 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
     };
     let before = scrape();
     // A wrong token, and a token without permission for the project.
-    let reader = [
-        "token",
-        "create",
-        "--role",
-        "reader",
-        "--project",
-        "bank",
-        "-q",
-    ];
+    let reader = ["token", "create", "--role", "reader", "--project", "bank", "-q"];
     let reader = nodes.atoll(node, node, &token, &reader).expect_success();
     for (token, reason) in [("forged", "UNAUTHENTICATED"), (reader.trim(), "FORBIDDEN")] {
         let body = r#"{ "project": "shop", "features": ["state:a"], "rows": { "id": [1] } }"#;
@@ -43,20 +32,14 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
         assert!(response.contains(reason), "{response}");
         let line = wait_for("the refused call in the log", || {
             let log = nodes.read_log(node);
-            let mut lines = log
-                .lines()
-                .filter(|line| line.contains("a call was refused"));
+            let mut lines = log.lines().filter(|line| line.contains("a call was refused"));
             lines.find(|line| line.contains(reason)).map(str::to_owned)
         });
         assert!(line.contains("method=\"lookup\""), "{line}");
         assert!(!line.contains(token), "{line}");
     }
     let after = scrape();
-    let refusals = Situation {
-        before: &before,
-        after: &after,
-        minutes: 20,
-    };
+    let refusals = Situation { before: &before, after: &after, minutes: 20 };
     let firing = firing_alerts(&[refusals]);
     assert!(firing.contains("AtollRefusedAccess"), "{firing:?}");
     // The certificate is valid for 30 days. The alert fires after 24 days without a renewal.
@@ -66,11 +49,7 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
     let old_expiry = (remaining_days - 24.0) * DAY_SECONDS;
     let old = new.clone().with(EXPIRY, old_expiry);
     for (certificate, is_alert_expected) in [(&new, false), (&old, true)] {
-        let idle = Situation {
-            before: certificate,
-            after: certificate,
-            minutes: 90,
-        };
+        let idle = Situation { before: certificate, after: certificate, minutes: 90 };
         let firing = firing_alerts(&[idle]);
         let is_firing = firing.contains("AtollCertificateExpires");
         assert_eq!(is_firing, is_alert_expected, "{firing:?}");

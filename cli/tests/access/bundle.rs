@@ -36,9 +36,7 @@ fn secrets(nodes: &SecuredTestNodes, node_indexes: &[usize], tokens: &[&str]) ->
             let text = fs::read_to_string(file.unwrap().path()).unwrap();
             // Short lines and certificates are public or plain words, so they may appear in the
             // bundle.
-            let lines = text
-                .lines()
-                .filter(|line| line.len() >= 40 && !line.contains("CERT"));
+            let lines = text.lines().filter(|line| line.len() >= 40 && !line.contains("CERT"));
             secret_lines.extend(lines.map(str::to_owned));
         }
     }
@@ -49,41 +47,26 @@ fn secrets(nodes: &SecuredTestNodes, node_indexes: &[usize], tokens: &[&str]) ->
 #[test]
 fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     let mut nodes = SecuredTestNodes::new();
-    let options = SecuredNodeOptions {
-        is_voter: true,
-        ..SecuredNodeOptions::default()
-    };
+    let options = SecuredNodeOptions { is_voter: true, ..SecuredNodeOptions::default() };
     let first_node = nodes.add_node("eu-0", &options);
     let root = nodes.init_cluster(first_node);
     let seeds = [nodes.port(first_node)];
     let token = nodes.create_join_token(first_node, &root);
     let second_node = nodes.add_node(
         "eu-1",
-        &SecuredNodeOptions {
-            seeds: &seeds,
-            token: Some(&token),
-            ..SecuredNodeOptions::default()
-        },
+        &SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..SecuredNodeOptions::default() },
     );
     nodes.wait_until_fully_replicated(first_node, &root);
     let definitions = nodes.write_file("definitions.yaml", DEFINITIONS);
     let apply_arguments = ["apply", "--yes", definitions.to_str().unwrap()];
-    nodes
-        .atoll(first_node, first_node, &root, &apply_arguments)
-        .expect_success();
+    nodes.atoll(first_node, first_node, &root, &apply_arguments).expect_success();
     let row = format!("{{\"id\": \"{KEY}\", \"a\": \"{VALUE}\"}}\n");
     let rows = nodes.write_file("rows.jsonl", &row);
     let write_arguments = ["write", "--project", "lab", "--view", "state", "--file"];
     wait_for("the row to be written", || {
-        let arguments: Vec<&str> = write_arguments
-            .into_iter()
-            .chain([rows.to_str().unwrap()])
-            .collect();
-        (nodes
-            .atoll(second_node, first_node, &root, &arguments)
-            .status
-            == Some(0))
-        .then_some(())
+        let arguments: Vec<&str> =
+            write_arguments.into_iter().chain([rows.to_str().unwrap()]).collect();
+        (nodes.atoll(second_node, first_node, &root, &arguments).status == Some(0)).then_some(())
     });
 
     let bundle = nodes.write_file("bundle", "").with_extension("tar.gz");
@@ -106,11 +89,7 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
             assert!(text.contains(words), "no {words} in {node}/{name}: {text}");
         }
     }
-    for secret in secrets(
-        &nodes,
-        &[first_node, second_node],
-        &[&root, &token, KEY, VALUE],
-    ) {
+    for secret in secrets(&nodes, &[first_node, second_node], &[&root, &token, KEY, VALUE]) {
         for (name, text) in &files {
             assert!(!text.contains(&secret), "{name} has {secret}");
         }
@@ -130,9 +109,6 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     );
     output.expect_success();
     let files = unpack(&second_bundle);
-    assert!(
-        files["eu-1/silent.txt"].contains("no gateway answers"),
-        "{files:?}"
-    );
+    assert!(files["eu-1/silent.txt"].contains("no gateway answers"), "{files:?}");
     assert!(files["eu-0/status.json"].contains("eu-1"));
 }

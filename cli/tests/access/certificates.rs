@@ -26,12 +26,7 @@ fn now_millis() -> u64 {
 }
 
 fn voter<'a>(seeds: &'a [u16], token: Option<&'a str>) -> SecuredNodeOptions<'a> {
-    SecuredNodeOptions {
-        seeds,
-        token,
-        is_voter: true,
-        ..SecuredNodeOptions::default()
-    }
+    SecuredNodeOptions { seeds, token, is_voter: true, ..SecuredNodeOptions::default() }
 }
 
 /// Starts a node and creates a secured cluster at it. Returns the node and the cluster's first
@@ -70,9 +65,7 @@ fn sign_credentials_at(
         names: vec!["localhost".into(), "127.0.0.1".into()],
     };
     let cluster = read_credentials(nodes, authority_node).cluster;
-    authority
-        .issue_credentials(cluster, &request, signed_at_millis)
-        .unwrap()
+    authority.issue_credentials(cluster, &request, signed_at_millis).unwrap()
 }
 
 fn read_node_id(nodes: &SecuredTestNodes, node: usize) -> NodeId {
@@ -104,10 +97,7 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
     // lost.
     for other in others {
         wait_for("the authority's key at another voter", || {
-            nodes
-                .secret_path(other, "authority.key")
-                .exists()
-                .then_some(())
+            nodes.secret_path(other, "authority.key").exists().then_some(())
         });
     }
     for file in fs::read_dir(nodes.secret_path(others[0], ".")).unwrap() {
@@ -149,9 +139,7 @@ fn forge_token(token: &str) -> String {
 fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], admin_token: &str) {
     let definitions = nodes.write_file("definitions.yaml", DEFINITIONS);
     let apply = ["apply", "--yes", definitions.to_str().unwrap()];
-    nodes
-        .atoll(first, first, admin_token, &apply)
-        .expect_success();
+    nodes.atoll(first, first, admin_token, &apply).expect_success();
     let rows: String = (0..40)
         .map(|id| {
             format!(
@@ -185,12 +173,8 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
     let ids: Vec<String> = (0..40).map(|id| id.to_string()).collect();
     let rows = format!("id={}", ids.join(","));
     wait_for("the third node to know the view", || {
-        let output = nodes.atoll(
-            third,
-            first,
-            admin_token,
-            &["registry", "list", "--project", "lab"],
-        );
+        let output =
+            nodes.atoll(third, first, admin_token, &["registry", "list", "--project", "lab"]);
         output.stdout.contains("state").then_some(())
     });
     let get = [
@@ -206,12 +190,9 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
         "--output",
         "json",
     ];
-    let response: Json = serde_json::from_str(
-        &nodes
-            .atoll(third, first, admin_token, &get)
-            .expect_success(),
-    )
-    .unwrap();
+    let response: Json =
+        serde_json::from_str(&nodes.atoll(third, first, admin_token, &get).expect_success())
+            .unwrap();
     let values = response["features"][0]["values"].as_array().unwrap();
     let expected: Vec<i64> = (0..40).map(|id| id * 2).collect();
     let values: Vec<i64> = values.iter().map(|value| value.as_i64().unwrap()).collect();
@@ -228,16 +209,13 @@ fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_toke
     // The connection breaks at different points in different attempts; the message is always the
     // same.
     for _ in 0..10 {
-        let command = atoll()
-            .args(["status", "--token", admin_token, "--gateway", &gateway])
-            .output();
+        let command =
+            atoll().args(["status", "--token", admin_token, "--gateway", &gateway]).output();
         let words = format!("the gateway uses TLS; write its address as https://{gateway}");
         CommandOutput::from(command.unwrap()).expect_failure(1, &["no gateway answers", &words]);
     }
     // Over TLS the gateway still requires a valid token.
-    nodes
-        .atoll(node, node, "atoll_0000000000000000_00", &["status"])
-        .expect_failure(1, &["token"]);
+    nodes.atoll(node, node, "atoll_0000000000000000_00", &["status"]).expect_failure(1, &["token"]);
     // Nodes also refuse plain-text commands at the peer address, so `atoll init` cannot make a
     // secured cluster an open one.
     let cluster = nodes.write_file(
@@ -245,10 +223,7 @@ fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_toke
         "[cluster]\nname = \"lab\"\nsecure = false\n[[region]]\nname = \"eu\"\n",
     );
     let peer_address = format!("127.0.0.1:{}", port + 2);
-    let command = atoll()
-        .args(["init", "--at", &peer_address, "--config"])
-        .arg(cluster)
-        .output();
+    let command = atoll().args(["init", "--at", &peer_address, "--config"]).arg(cluster).output();
     CommandOutput::from(command.unwrap()).expect_failure(1, &["a secure cluster"]);
 }
 
@@ -258,16 +233,11 @@ fn init_can_be_repeated_but_creates_no_cluster_beside_a_secure_one() {
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
     let repeated = nodes.init(first).expect_success();
     assert!(repeated.contains("nothing was changed"), "{repeated}");
-    assert_eq!(
-        nodes.read_secret(first, "first-admin-token").trim(),
-        admin_token
-    );
+    assert_eq!(nodes.read_secret(first, "first-admin-token").trim(), admin_token);
     // This is a node whose volume was emptied, and that never had a join token.
     let empty = nodes.add_node("eu-1", &voter(&[nodes.port(first)], None));
     nodes.wait_for_not_ready_reason(empty, "belongs to a secure cluster");
-    nodes
-        .init(empty)
-        .expect_failure(1, &["its seed", "a secure cluster", "join_token_file"]);
+    nodes.init(empty).expect_failure(1, &["its seed", "a secure cluster", "join_token_file"]);
     assert!(!nodes.data_path(empty, "cluster-id").exists());
     let log = nodes.read_log(empty);
     assert!(log.contains("no seed lets this node join yet"), "{log}");
@@ -281,13 +251,8 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     let second = nodes.add_node("eu-1", &voter(&[nodes.port(first)], Some(&join_token)));
     nodes.write_settings(first, &voter(&[nodes.port(second)], None));
     nodes.wait_until_fully_replicated(second, &admin_token);
-    let secrets = [
-        "authority.key",
-        "authority.pem",
-        "identity.json",
-        "node.key",
-    ]
-    .map(|name| (name, nodes.read_secret(first, name)));
+    let secrets = ["authority.key", "authority.pem", "identity.json", "node.key"]
+        .map(|name| (name, nodes.read_secret(first, name)));
     let id = read_node_id(&nodes, first).to_string();
     let run = |nodes: &SecuredTestNodes, arguments: &[&str]| {
         nodes.atoll(second, second, &admin_token, arguments)
@@ -308,9 +273,7 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     let join_token = nodes.create_join_token(first, &admin_token);
     nodes.add_node("eu-2", &voter(&[nodes.port(second)], Some(&join_token)));
     wait_for("the key at another voter", || key.exists().then_some(()));
-    wait_for("the second drain", || {
-        (run(&nodes, &drain).status == Some(0)).then_some(())
-    });
+    wait_for("the second drain", || (run(&nodes, &drain).status == Some(0)).then_some(()));
     wait_for("the removal", || {
         (run(&nodes, &["node", "remove", "eu-0"]).status == Some(0)).then_some(())
     });
@@ -321,9 +284,7 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     assert!(!nodes.data_path(first, "secrets").exists());
     wait_for("the registry to record the removal for all regions", || {
         let history = run(&nodes, &["registry", "history"]).stdout;
-        history
-            .contains(&format!("node {id} was removed"))
-            .then_some(())
+        history.contains(&format!("node {id} was removed")).then_some(())
     });
 
     // A supervisor starts it again.
@@ -343,10 +304,7 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     assert_eq!(nodes.exit_code(first), Some(0), "{log}");
     assert!(!nodes.data_path(first, "secrets").exists());
     let members = run(&nodes, &["node", "list"]).expect_success();
-    assert!(
-        members.contains("eu-1") && !members.contains(&id),
-        "{members}"
-    );
+    assert!(members.contains("eu-1") && !members.contains(&id), "{members}");
 }
 
 #[test]
@@ -373,18 +331,13 @@ fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     let seeds = [nodes.port(first)];
     for node in all {
         let seeds = if node == first { &[][..] } else { &seeds };
-        let options = SecuredNodeOptions {
-            http_host: Some("moved.example"),
-            ..voter(seeds, None)
-        };
+        let options = SecuredNodeOptions { http_host: Some("moved.example"), ..voter(seeds, None) };
         nodes.write_settings(node, &options);
         nodes.start_process(node);
     }
     for node in all {
         // Before the region has a leader, a node reports the replicas that it has stored.
-        wait_for("the node to be ready", || {
-            nodes.get(node, "/readyz", &admin_token)
-        });
+        wait_for("the node to be ready", || nodes.get(node, "/readyz", &admin_token));
         nodes.wait_until_fully_replicated(node, &admin_token);
     }
     write_and_read(&nodes, all, &admin_token);
@@ -423,18 +376,12 @@ fn certificate_of_another_cluster_or_outside_its_validity_is_refused() {
     assert!(reason.contains("Alert"), "{reason}");
     let foreign = read_credentials(&nodes, their_node).certificate;
     let reason = connect(&foreign, &nodes.read_secret(their_node, "node.key"));
-    assert!(
-        reason.contains("UnknownCA") || reason.contains("DecryptError"),
-        "{reason}"
-    );
+    assert!(reason.contains("UnknownCA") || reason.contains("DecryptError"), "{reason}");
     // A member of the other cluster is restarted with a seed of this cluster.
     let token = nodes.create_join_token(their_node, &their_admin_token);
     let seeds = [nodes.port(their_node)];
-    let moved_node = SecuredNodeOptions {
-        seeds: &seeds,
-        token: Some(&token),
-        ..SecuredNodeOptions::default()
-    };
+    let moved_node =
+        SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..SecuredNodeOptions::default() };
     let moved_node = nodes.add_node("stray", &moved_node);
     wait_for("the node to join the other cluster", || {
         let authority = nodes.read_secret(their_node, "authority.pem");
@@ -443,27 +390,20 @@ fn certificate_of_another_cluster_or_outside_its_validity_is_refused() {
     });
     nodes.kill(moved_node);
     let seeds = [nodes.port(our_node)];
-    let options = SecuredNodeOptions {
-        seeds: &seeds,
-        ..SecuredNodeOptions::default()
-    };
+    let options = SecuredNodeOptions { seeds: &seeds, ..SecuredNodeOptions::default() };
     nodes.write_settings(moved_node, &options);
     nodes.start_process(moved_node);
     let authority = nodes.read_secret(their_node, "authority.pem");
-    wait_for(
-        "the node to report that the seed is of another cluster",
-        || {
-            let (_, body) = get_over_tls(nodes.port(moved_node) + 1, "/readyz", &authority)?;
-            body.contains("to another cluster").then_some(())
-        },
-    );
+    wait_for("the node to report that the seed is of another cluster", || {
+        let (_, body) = get_over_tls(nodes.port(moved_node) + 1, "/readyz", &authority)?;
+        body.contains("to another cluster").then_some(())
+    });
     // A node with a join token of the other cluster does not send it to a seed of this cluster.
     let token = nodes.create_join_token(their_node, &their_admin_token);
     let misdirected = nodes.add_node("lost", &voter(&seeds, Some(&token)));
     nodes.wait_for_not_ready_reason(misdirected, "to another cluster");
-    let tokens = nodes
-        .atoll(our_node, our_node, &our_admin_token, &["token", "list"])
-        .expect_success();
+    let tokens =
+        nodes.atoll(our_node, our_node, &our_admin_token, &["token", "list"]).expect_success();
     assert!(!tokens.contains("used by"), "{tokens}");
 }
 
@@ -473,11 +413,8 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
     let token = nodes.create_join_token(first, &admin_token);
     let seeds = [nodes.port(first)];
-    let options = |token| SecuredNodeOptions {
-        seeds: &seeds,
-        token,
-        ..SecuredNodeOptions::default()
-    };
+    let options =
+        |token| SecuredNodeOptions { seeds: &seeds, token, ..SecuredNodeOptions::default() };
     let second = nodes.add_node("eu-1", &options(Some(&token)));
     nodes.wait_until_fully_replicated(second, &admin_token);
     let authority = nodes.read_secret(first, "authority.pem");
@@ -486,26 +423,16 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
         let old_certificate = read_gateway_certificate(nodes.port(node), &authority).unwrap();
         // A node renews its certificate when less than a third of the lifetime remains, so it
         // renews one that seems to be signed long ago.
-        write_credentials(
-            &nodes,
-            node,
-            &NodeCredentials {
-                signed_at_millis: 0,
-                ..before.clone()
-            },
-        );
+        write_credentials(&nodes, node, &NodeCredentials { signed_at_millis: 0, ..before.clone() });
         wait_for("the certificate to be renewed", || {
             let renewed = read_credentials(&nodes, node);
             (renewed.certificate != before.certificate && renewed.signed_at_millis > 0)
                 .then_some(())
         });
-        wait_for(
-            "the gateway to present the new certificate to clients",
-            || {
-                let certificate = read_gateway_certificate(nodes.port(node), &authority)?;
-                (certificate != old_certificate).then_some(())
-            },
-        );
+        wait_for("the gateway to present the new certificate to clients", || {
+            let certificate = read_gateway_certificate(nodes.port(node), &authority)?;
+            (certificate != old_certificate).then_some(())
+        });
         assert_eq!(read_credentials(&nodes, node).authority, before.authority);
     }
     nodes.wait_until_fully_replicated(second, &admin_token);
@@ -545,11 +472,7 @@ fn join_token_does_not_give_the_identity_of_an_existing_member() {
     let impostor = nodes.add_node("impostor", &voter(&[], None));
     nodes.wait_for_not_ready_reason(impostor, "no cluster yet");
     nodes.kill(impostor);
-    fs::write(
-        nodes.data_path(impostor, "node-id"),
-        first_node_id.to_string(),
-    )
-    .unwrap();
+    fs::write(nodes.data_path(impostor, "node-id"), first_node_id.to_string()).unwrap();
     nodes.write_settings(impostor, &voter(&seeds, Some(&token)));
     nodes.start_process(impostor);
     nodes.wait_for_not_ready_reason(impostor, "is already a member");

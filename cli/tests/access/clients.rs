@@ -17,11 +17,7 @@ impl OperatorAuthority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        Self {
-            name,
-            params,
-            key: KeyPair::generate().unwrap(),
-        }
+        Self { name, params, key: KeyPair::generate().unwrap() }
     }
 
     fn certificate(&self) -> String {
@@ -43,20 +39,15 @@ impl OperatorAuthority {
         let certificate = params.signed_by(&key, &issuer).unwrap().pem();
         let name = format!("{}-{expiry_year}", self.name);
         let certificate = nodes.write_file(&format!("{name}.pem"), &certificate);
-        (
-            certificate,
-            nodes.write_file(&format!("{name}.key"), &key.serialize_pem()),
-        )
+        (certificate, nodes.write_file(&format!("{name}.key"), &key.serialize_pem()))
     }
 }
 
 #[test]
 fn gateway_with_client_ca_requires_client_certificates() {
     let mut nodes = SecuredTestNodes::new();
-    let (trusted_authority, other_authority) = (
-        OperatorAuthority::new("operator"),
-        OperatorAuthority::new("stranger"),
-    );
+    let (trusted_authority, other_authority) =
+        (OperatorAuthority::new("operator"), OperatorAuthority::new("stranger"));
     let authority = nodes.write_file("clients.pem", &trusted_authority.certificate());
     let options = SecuredNodeOptions {
         tls: &format!("client_ca_file = {authority:?}"),
@@ -85,15 +76,11 @@ fn gateway_with_client_ca_requires_client_certificates() {
     });
     let without_certificate = list_tokens(&admin_token, None);
     without_certificate.expect_failure(1, &["no gateway answers", "CertificateRequired"]);
-    let expired = list_tokens(
-        &admin_token,
-        Some(trusted_authority.create_client_files(&nodes, 2021)),
-    );
+    let expired =
+        list_tokens(&admin_token, Some(trusted_authority.create_client_files(&nodes, 2021)));
     expired.expect_failure(1, &["no gateway answers", "CertificateExpired"]);
-    let foreign = list_tokens(
-        &admin_token,
-        Some(other_authority.create_client_files(&nodes, 2090)),
-    );
+    let foreign =
+        list_tokens(&admin_token, Some(other_authority.create_client_files(&nodes, 2090)));
     foreign.expect_failure(1, &["no gateway answers", "UnknownCA"]);
     // A valid certificate does not replace a token.
     let without_valid_token = list_tokens(

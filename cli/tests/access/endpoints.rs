@@ -42,22 +42,14 @@ fn set_quota_request(project: &str) -> v1::SetQuotaRequest {
 
 fn create_reader_request(project: &str) -> v1::CreateTokenRequest {
     v1::CreateTokenRequest {
-        grants: vec![v1::Grant {
-            role: "reader".into(),
-            project: project.into(),
-        }],
+        grants: vec![v1::Grant { role: "reader".into(), project: project.into() }],
         ..Default::default()
     }
 }
 
 /// Methods that back up and restore the whole cluster.
-const BACKUP_METHODS: [&str; 5] = [
-    "BackUpRegistry",
-    "BackUpPart",
-    "BeginRestore",
-    "RestoreRows",
-    "ReportRestoreProgress",
-];
+const BACKUP_METHODS: [&str; 5] =
+    ["BackUpRegistry", "BackUpPart", "BeginRestore", "RestoreRows", "ReportRestoreProgress"];
 
 /// Returns the body of a gRPC request that names the project. The request may fail after the access
 /// check.
@@ -67,44 +59,30 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
     let body = match method {
         // The project is the first field of each of these requests.
         "Lookup" | "Write" | "WriteStream" | "Delete" | "Explain" | "ListSources"
-        | "OperateSource" | "PeekSource" => v1::LookupRequest {
-            project: project_name(),
-            ..Default::default()
+        | "OperateSource" | "PeekSource" => {
+            v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
-        .encode_to_vec(),
         "Erase" => erase_request(project).encode_to_vec(),
-        "Plan" | "Apply" => v1::ApplyRequest {
-            files: definitions(project),
-            ..Default::default()
+        "Plan" | "Apply" => {
+            v1::ApplyRequest { files: definitions(project), ..Default::default() }.encode_to_vec()
         }
-        .encode_to_vec(),
-        "Get" => v1::GetRequest {
-            project: project_name(),
-            name: "state".into(),
-            ..Default::default()
+        "Get" => {
+            v1::GetRequest { project: project_name(), name: "state".into(), ..Default::default() }
+                .encode_to_vec()
         }
-        .encode_to_vec(),
-        "List" => v1::ListRequest {
-            project: project_name(),
-            ..Default::default()
+        "List" => v1::ListRequest { project: project_name(), ..Default::default() }.encode_to_vec(),
+        "Scan" => {
+            v1::ScanRequest { project: project_name(), view: "state".into(), ..Default::default() }
+                .encode_to_vec()
         }
-        .encode_to_vec(),
-        "Scan" => v1::ScanRequest {
-            project: project_name(),
-            view: "state".into(),
-            ..Default::default()
-        }
-        .encode_to_vec(),
         "CreateToken" => create_reader_request(project).encode_to_vec(),
         // `EndpointTest::call` fills in the id of a token of the project.
         "RevokeToken" => Vec::new(),
         "SetQuota" => set_quota_request(project).encode_to_vec(),
         "ListTokens" => return (ProjectScope::AllVisible, Vec::new()),
-        "Rollback" | "PlanRollback" => v1::RollbackRequest {
-            revision: 1,
-            ..Default::default()
+        "Rollback" | "PlanRollback" => {
+            v1::RollbackRequest { revision: 1, ..Default::default() }.encode_to_vec()
         }
-        .encode_to_vec(),
         "Watch"
         | "History"
         | "Recover"
@@ -130,19 +108,12 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
 }
 
 fn erase_request(project: &str) -> v1::EraseRequest {
-    v1::EraseRequest {
-        project: project.to_owned(),
-        entity: "thing".into(),
-        ..Default::default()
-    }
+    v1::EraseRequest { project: project.to_owned(), entity: "thing".into(), ..Default::default() }
 }
 
 /// Returns the path and body of an HTTP request that names the project.
 fn http_body(endpoint: &Endpoint, project: &str) -> (ProjectScope, String, String) {
-    let path = endpoint
-        .path
-        .replace("{project}", project)
-        .replace("{name}", "state");
+    let path = endpoint.path.replace("{project}", project).replace("{name}", "state");
     let body_with_project = || serde_json::json!({ "project": project });
     let mut scope = ProjectScope::Project;
     let body = match endpoint.path {
@@ -238,10 +209,7 @@ impl CallerTokens {
         let mut tokens = BTreeMap::new();
         for (role, _) in ROLES {
             for project in [CALLERS_PROJECT, OTHER_PROJECT, ""] {
-                tokens.insert(
-                    (role, project),
-                    node.create_valid_token(role, project).await,
-                );
+                tokens.insert((role, project), node.create_valid_token(role, project).await);
             }
         }
         let (revoked, id) = node.create_token("admin", "", None).await.unwrap();
@@ -250,12 +218,7 @@ impl CallerTokens {
         let valid = &tokens[&("admin", "")];
         let last_digit = if valid.ends_with('A') { "E" } else { "A" };
         let forged = format!("{}{last_digit}", &valid[..valid.len() - 1]);
-        Self {
-            tokens,
-            expired,
-            revoked,
-            forged,
-        }
+        Self { tokens, expired, revoked, forged }
     }
 
     fn token(&self, role: &'static str, project: &'static str) -> Option<&str> {
@@ -283,16 +246,8 @@ impl EndpointTest<'_> {
         }
         let (_, mut body) = grpc_body(endpoint.path, project);
         if endpoint.path.ends_with("/RevokeToken") {
-            let (_, id) = self
-                .node
-                .create_token("reader", project, None)
-                .await
-                .unwrap();
-            body = v1::RevokeTokenRequest {
-                id,
-                ..Default::default()
-            }
-            .encode_to_vec();
+            let (_, id) = self.node.create_token("reader", project, None).await.unwrap();
+            body = v1::RevokeTokenRequest { id, ..Default::default() }.encode_to_vec();
         }
         raw_calls::call_grpc(&self.node.channel, endpoint.path, token, &body).await
     }
@@ -307,15 +262,10 @@ impl EndpointTest<'_> {
 
     async fn assert_refused(&self, caller: &str, token: Option<&str>, project: &str, reason: &str) {
         let outcome = self.call(token, project).await;
-        let call = format!(
-            "{} {} as {caller}: {outcome:?}",
-            self.endpoint.method, self.endpoint.path
-        );
+        let call =
+            format!("{} {} as {caller}: {outcome:?}", self.endpoint.method, self.endpoint.path);
         assert_eq!(outcome.reason(), reason, "{call}");
-        assert!(
-            outcome.0.unwrap().1.len() > 10,
-            "the message must say what to do: {call}"
-        );
+        assert!(outcome.0.unwrap().1.len() > 10, "the message must say what to do: {call}");
     }
 
     async fn assert_accepted(&self, caller: &str, token: Option<&str>, project: &str) {
@@ -331,23 +281,17 @@ impl EndpointTest<'_> {
 
     async fn check(&self, callers: &CallerTokens) {
         if self.endpoint.requirement == AccessRequirement::Open {
-            return self
-                .assert_accepted("anonymous caller", None, CALLERS_PROJECT)
-                .await;
+            return self.assert_accepted("anonymous caller", None, CALLERS_PROJECT).await;
         }
         let unauthenticated = [
             ("anonymous caller", None),
-            (
-                "caller with an expired token",
-                Some(callers.expired.as_str()),
-            ),
+            ("caller with an expired token", Some(callers.expired.as_str())),
             ("caller with a revoked token", Some(&callers.revoked)),
             ("caller with a forged token", Some(&callers.forged)),
             ("caller with a malformed token", Some("letmein")),
         ];
         for (caller, token) in unauthenticated {
-            self.assert_refused(caller, token, CALLERS_PROJECT, "UNAUTHENTICATED")
-                .await;
+            self.assert_refused(caller, token, CALLERS_PROJECT, "UNAUTHENTICATED").await;
         }
         for (role, permissions) in ROLES {
             match self.endpoint.requirement {
@@ -357,16 +301,13 @@ impl EndpointTest<'_> {
                         .await;
                 }
                 AccessRequirement::InProject(permission) => {
-                    self.check_project(role, permissions.contains(&permission), callers)
-                        .await;
+                    self.check_project(role, permissions.contains(&permission), callers).await;
                 }
                 AccessRequirement::InCluster(permission) => {
                     let caller = format!("{role} of one project");
                     let token = callers.token(role, CALLERS_PROJECT);
-                    self.assert_refused(&caller, token, CALLERS_PROJECT, "FORBIDDEN")
-                        .await;
-                    self.check_role(role, permissions.contains(&permission), callers, "")
-                        .await;
+                    self.assert_refused(&caller, token, CALLERS_PROJECT, "FORBIDDEN").await;
+                    self.check_role(role, permissions.contains(&permission), callers, "").await;
                 }
             }
         }
@@ -378,18 +319,12 @@ impl EndpointTest<'_> {
         has_permission: bool,
         callers: &CallerTokens,
     ) {
-        self.check_role(role, has_permission, callers, CALLERS_PROJECT)
-            .await;
+        self.check_role(role, has_permission, callers, CALLERS_PROJECT).await;
         self.check_role(role, has_permission, callers, "").await;
         if self.project_scope() == ProjectScope::Project {
             let token = callers.token(role, OTHER_PROJECT);
-            self.assert_refused(
-                "caller of another project",
-                token,
-                CALLERS_PROJECT,
-                "FORBIDDEN",
-            )
-            .await;
+            self.assert_refused("caller of another project", token, CALLERS_PROJECT, "FORBIDDEN")
+                .await;
         }
     }
 
@@ -400,15 +335,11 @@ impl EndpointTest<'_> {
         callers: &CallerTokens,
         project: &'static str,
     ) {
-        let (caller, token) = (
-            format!("{role} of {project:?}"),
-            callers.token(role, project),
-        );
+        let (caller, token) = (format!("{role} of {project:?}"), callers.token(role, project));
         if has_permission {
             self.assert_accepted(&caller, token, CALLERS_PROJECT).await;
         } else {
-            self.assert_refused(&caller, token, CALLERS_PROJECT, "FORBIDDEN")
-                .await;
+            self.assert_refused(&caller, token, CALLERS_PROJECT, "FORBIDDEN").await;
         }
     }
 }
@@ -429,11 +360,7 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     let mut expected_records = 0;
     for (endpoint, is_http) in tested_endpoints {
         expected_records += u32::from(endpoint.audit_logging == AuditLogging::Record);
-        let test = EndpointTest {
-            node: &node,
-            endpoint,
-            is_http,
-        };
+        let test = EndpointTest { node: &node, endpoint, is_http };
         test.check(&callers).await;
     }
     // Each entry of the audit log names the caller, the request and the outcome. No entry contains
@@ -441,11 +368,7 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     let request =
         super::secured_node::with_token(v1::AuditLogRequest { limit: 1_000 }, &node.admin_token);
     let log = node.admin().audit_log(request).await.unwrap().into_inner();
-    for endpoint in grpc_endpoints()
-        .iter()
-        .copied()
-        .chain(gateway::http::endpoints())
-    {
+    for endpoint in grpc_endpoints().iter().copied().chain(gateway::http::endpoints()) {
         if endpoint.audit_logging == AuditLogging::Record {
             expected_records -= 1;
             let call = format!("{} {}", endpoint.method, endpoint.path);
@@ -463,11 +386,7 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     assert_eq!(expected_records, 0);
     let text = format!("{:?}", log.entries);
     let secrets = callers.tokens.values();
-    assert!(
-        secrets
-            .into_iter()
-            .all(|secret| !text.contains(secret.as_str()))
-    );
+    assert!(secrets.into_iter().all(|secret| !text.contains(secret.as_str())));
     drop(callers);
     node.node.stop().await;
 }

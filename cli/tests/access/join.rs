@@ -11,10 +11,7 @@ use transport::components::Components;
 use wire::v1::{self, admin_service_client::AdminServiceClient};
 
 async fn create_join_token(node: &SecuredNode) -> String {
-    let request = v1::CreateTokenRequest {
-        join: true,
-        ..Default::default()
-    };
+    let request = v1::CreateTokenRequest { join: true, ..Default::default() };
     let request = with_token(request, &node.admin_token);
     let response = node.admin().create_token(request).await.unwrap();
     response.into_inner().token
@@ -66,9 +63,7 @@ async fn join_token_admits_one_node() {
     let secured_node = SecuredNode::start().await;
     let token = create_join_token(&secured_node).await;
     let (dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let joined = start(second_node_config(&secured_node, dir.path(), Some(&token)))
-        .await
-        .unwrap();
+    let joined = start(second_node_config(&secured_node, dir.path(), Some(&token))).await.unwrap();
     // Gossip messages are authenticated. The nodes can only see each other as reachable if the tags
     // of their messages are valid.
     let channel = Endpoint::from_shared(format!("http://{}", joined.grpc)).unwrap();
@@ -76,10 +71,7 @@ async fn join_token_admits_one_node() {
     let both_reachable = async {
         loop {
             let request = with_token(v1::StatusRequest {}, &secured_node.admin_token);
-            let nodes = admin
-                .status(request)
-                .await
-                .map(|status| status.into_inner().nodes);
+            let nodes = admin.status(request).await.map(|status| status.into_inner().nodes);
             let nodes = nodes.unwrap_or_default();
             if nodes.iter().filter(|node| node.reachable).count() == 2 {
                 return;
@@ -115,12 +107,7 @@ async fn node_without_valid_token_does_not_join_and_reports_why() {
     )
     .await;
     let dir = tempfile::tempdir().unwrap();
-    let node = start(second_node_config(
-        &secured_node,
-        dir.path(),
-        Some("atoll_x"),
-    ))
-    .await;
+    let node = start(second_node_config(&secured_node, dir.path(), Some("atoll_x"))).await;
     let reason = node.err().unwrap().to_string();
     assert!(reason.contains("it is not a join token"), "{reason}");
     secured_node.node.stop().await;
@@ -135,23 +122,14 @@ async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     node_config.listen.grpc = ([0, 0, 0, 0], port).into();
     let components = Components::for_this_machine;
     let start = |settings, config| node::start_single(settings, config, components());
-    let reason = start(node_config.clone(), cluster_config.clone())
-        .await
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(
-        reason.contains("listen.grpc") && reason.contains("[tls]"),
-        "{reason}"
-    );
+    let reason =
+        start(node_config.clone(), cluster_config.clone()).await.err().unwrap().to_string();
+    assert!(reason.contains("listen.grpc") && reason.contains("[tls]"), "{reason}");
     // If clients use TLS, the cluster must be secured too.
     node_config.tls = Some(node::config::TlsSection::default());
     cluster_config.cluster.secure = Some(false);
-    let reason = start(node_config.clone(), cluster_config.clone())
-        .await
-        .err()
-        .unwrap()
-        .to_string();
+    let reason =
+        start(node_config.clone(), cluster_config.clone()).await.err().unwrap().to_string();
     assert!(reason.contains("cluster.secure = true"), "{reason}");
     // Without the setting, the cluster is secured, and its authority signs the certificate that
     // clients see.
@@ -162,26 +140,18 @@ async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     let authority = std::fs::read_to_string(secrets.join("authority.pem")).unwrap();
     let token = std::fs::read_to_string(secrets.join("first-admin-token")).unwrap();
     let connect = client::gateway_client::GatewayClient::with_tls;
-    let trust_only = |authority| TlsOptions {
-        authorities: Some(authority),
-        client_certificate: None,
-    };
+    let trust_only =
+        |authority| TlsOptions { authorities: Some(authority), client_certificate: None };
     let gateways = connect(&[gateway], Some(token.trim()), &trust_only(authority)).unwrap();
     let timeout = Duration::from_secs(20);
-    let tokens = gateways
-        .list_tokens(v1::ListTokensRequest {}, timeout)
-        .await
-        .unwrap();
+    let tokens = gateways.list_tokens(v1::ListTokensRequest {}, timeout).await.unwrap();
     assert_eq!(tokens.tokens.len(), 1);
     // A client that trusts another authority rejects the gateway's certificate.
     let other_cluster = SecuredNode::start().await;
     let other_authority = other_cluster.read_authority_certificate();
     let gateway = format!("https://localhost:{port}").parse().unwrap();
     let gateways = connect(&[gateway], Some(token.trim()), &trust_only(other_authority)).unwrap();
-    let error = gateways
-        .list_tokens(v1::ListTokensRequest {}, timeout)
-        .await
-        .unwrap_err();
+    let error = gateways.list_tokens(v1::ListTokensRequest {}, timeout).await.unwrap_err();
     assert!(error.to_string().contains("no gateway answers"), "{error}");
     other_cluster.node.stop().await;
     node.stop().await;
@@ -189,11 +159,6 @@ async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     for file in std::fs::read_dir(&secrets).unwrap() {
         use std::os::unix::fs::PermissionsExt;
         let file = file.unwrap();
-        assert_eq!(
-            file.metadata().unwrap().permissions().mode() & 0o077,
-            0,
-            "{:?}",
-            file.path()
-        );
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0, "{:?}", file.path());
     }
 }

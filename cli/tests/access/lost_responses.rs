@@ -49,10 +49,7 @@ impl LossyProxy {
                 });
             }
         });
-        Self {
-            address,
-            responses_before_loss,
-        }
+        Self { address, responses_before_loss }
     }
 }
 
@@ -108,14 +105,11 @@ impl AdminCommands {
     fn list(&self, arguments: &[&str]) -> Vec<Json> {
         let text = self.run_with_loss_after(-1, arguments).expect_success();
         let lines = text.lines();
-        lines
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
+        lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn read_newest_change(&self) -> Json {
-        self.list(&["registry", "history", "--limit", "1"])
-            .remove(0)
+        self.list(&["registry", "history", "--limit", "1"]).remove(0)
     }
 
     /// Loses the response of each command, and checks the command's result and that its change was
@@ -124,13 +118,7 @@ impl AdminCommands {
         let created = self
             .run_with_loss_after(
                 0,
-                &[
-                    "token",
-                    "create",
-                    "--role=admin",
-                    "--project=shop",
-                    "--name=ci",
-                ],
+                &["token", "create", "--role=admin", "--project=shop", "--name=ci"],
             )
             .expect_success();
         let created: Json = serde_json::from_str(&created).unwrap();
@@ -151,9 +139,8 @@ impl AdminCommands {
 
         // The first response is the plan.
         let first_revision = self.read_newest_revision_of_definitions();
-        let applied = self
-            .run_with_loss_after(1, &["apply", "--yes", definitions])
-            .expect_success();
+        let applied =
+            self.run_with_loss_after(1, &["apply", "--yes", definitions]).expect_success();
         let applied: Json = serde_json::from_str(&applied).unwrap();
         assert_eq!(applied["changes"][0]["object"], "view state@1");
         let newest_change = self.read_newest_change();
@@ -166,16 +153,13 @@ impl AdminCommands {
         let newest_change = self.read_newest_change();
         assert_eq!(newest_change["revision"], rolled_back["revision"]);
 
-        self.run_with_loss_after(0, &["token", "revoke", id])
-            .expect_success();
+        self.run_with_loss_after(0, &["token", "revoke", id]).expect_success();
         assert!(tokens().is_empty());
     }
 
     fn read_newest_revision_of_definitions(&self) -> String {
         let objects = self.list(&["registry", "list", "--project", "shop"]);
-        let revisions = objects
-            .iter()
-            .map(|object| object["changed_revision"].as_u64().unwrap());
+        let revisions = objects.iter().map(|object| object["changed_revision"].as_u64().unwrap());
         revisions.max().unwrap().to_string()
     }
 }
@@ -192,11 +176,7 @@ async fn change_is_made_once_if_its_response_is_lost() {
         for is_same_gateway in [false, true] {
             let proxy = LossyProxy::start(gateway);
             let commands = AdminCommands {
-                second_gateway: if is_same_gateway {
-                    proxy.address
-                } else {
-                    gateway
-                },
+                second_gateway: if is_same_gateway { proxy.address } else { gateway },
                 proxy,
                 token: token.clone(),
             };

@@ -87,10 +87,7 @@ pub fn call_http(
         "FORBIDDEN" => Some(403),
         _ => None,
     };
-    assert!(
-        expected_status.is_none_or(|expected| expected == status),
-        "{response}"
-    );
+    assert!(expected_status.is_none_or(|expected| expected == status), "{response}");
     CallOutcome(Some((text("reason"), text("message"))))
 }
 

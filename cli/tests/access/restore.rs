@@ -13,10 +13,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
 
 /// Starts a node that has no cluster.
 fn add_empty_node(nodes: &mut SecuredTestNodes, name: &str) -> usize {
-    let options = SecuredNodeOptions {
-        is_voter: true,
-        ..SecuredNodeOptions::default()
-    };
+    let options = SecuredNodeOptions { is_voter: true, ..SecuredNodeOptions::default() };
     let node = nodes.add_node(name, &options);
     nodes.wait_for_not_ready_reason(node, "no cluster yet");
     node
@@ -26,14 +23,7 @@ fn add_empty_node(nodes: &mut SecuredTestNodes, name: &str) -> usize {
 fn restore_at(nodes: &SecuredTestNodes, node: usize, backup: &str) -> CommandOutput {
     let peer_address = format!("127.0.0.1:{}", nodes.port(node) + 2);
     let mut command = atoll();
-    command.args([
-        "restore",
-        "--from",
-        backup,
-        "--at",
-        &peer_address,
-        "--config",
-    ]);
+    command.args(["restore", "--from", backup, "--at", &peer_address, "--config"]);
     command.arg(nodes.write_file("cluster.toml", CLUSTER));
     command.output().unwrap().into()
 }
@@ -74,9 +64,7 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
         &write,
         &["backup", "--to", &backup],
     ] {
-        nodes
-            .atoll(source, source, &token, arguments)
-            .expect_success();
+        nodes.atoll(source, source, &token, arguments).expect_success();
     }
     nodes.kill(source);
 
@@ -86,19 +74,14 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     check_restored(&nodes, node);
 
     // The definitions cannot be read at first, so the restore stops after it has created the cluster.
-    let mut files = fs::read_dir(&backup)
-        .unwrap()
-        .map(|file| file.unwrap().path());
+    let mut files = fs::read_dir(&backup).unwrap().map(|file| file.unwrap().path());
     let is_registry = |file: &Path| file.to_str().unwrap().contains("/registry-");
     let registry = files.find(|file| is_registry(file)).unwrap();
     let moved = registry.with_file_name("moved");
     fs::rename(&registry, &moved).unwrap();
     let node = add_empty_node(&mut nodes, "interrupted");
     let interrupted = restore_at(&nodes, node, &backup);
-    interrupted.expect_failure(
-        1,
-        &["is missing", "continue on the new cluster's first node"],
-    );
+    interrupted.expect_failure(1, &["is missing", "continue on the new cluster's first node"]);
     wait_for("the empty cluster to refuse traffic", || {
         let (status, reason) = read_readiness(&nodes, node)?;
         assert_eq!(status, 503, "{reason}");
@@ -109,10 +92,7 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     let (_, command) = interrupted.stderr.trim().split_once("node with: ").unwrap();
     let atoll = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
     let path = format!("{}:{}", atoll.display(), std::env::var("PATH").unwrap());
-    let output = Command::new("sh")
-        .args(["-c", command])
-        .env("PATH", path)
-        .output();
+    let output = Command::new("sh").args(["-c", command]).env("PATH", path).output();
     CommandOutput::from(output.unwrap()).expect_success();
     check_restored(&nodes, node);
 }

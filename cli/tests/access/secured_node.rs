@@ -43,10 +43,7 @@ impl SecuredNode {
         let token_file = dir.path().join("data/secrets/first-admin-token");
         let secured_node = Self {
             channel: endpoint.connect().await.unwrap(),
-            admin_token: std::fs::read_to_string(token_file)
-                .unwrap()
-                .trim()
-                .to_owned(),
+            admin_token: std::fs::read_to_string(token_file).unwrap().trim().to_owned(),
             node,
             dir,
         };
@@ -61,20 +58,11 @@ impl SecuredNode {
     }
 
     async fn apply_definitions(&self) {
-        let file = v1::DefinitionFile {
-            name: "shop.yaml".into(),
-            text: DEFINITIONS.into(),
-        };
-        let request = v1::ApplyRequest {
-            files: vec![file],
-            ..Default::default()
-        };
+        let file = v1::DefinitionFile { name: "shop.yaml".into(), text: DEFINITIONS.into() };
+        let request = v1::ApplyRequest { files: vec![file], ..Default::default() };
         let mut client =
             v1::registry_service_client::RegistryServiceClient::new(self.channel.clone());
-        client
-            .apply(with_token(request, &self.admin_token))
-            .await
-            .unwrap();
+        client.apply(with_token(request, &self.admin_token)).await.unwrap();
     }
 
     pub fn admin(&self) -> AdminServiceClient<Channel> {
@@ -95,10 +83,7 @@ impl SecuredNode {
     ) -> Result<(String, String), Status> {
         let request = v1::CreateTokenRequest {
             name: format!("{role} of {project}"),
-            grants: vec![v1::Grant {
-                role: role.into(),
-                project: project.into(),
-            }],
+            grants: vec![v1::Grant { role: role.into(), project: project.into() }],
             valid_for_seconds,
             ..Default::default()
         };
@@ -108,10 +93,7 @@ impl SecuredNode {
     }
 
     pub async fn revoke_token(&self, id: &str) -> Result<(), Status> {
-        let request = v1::RevokeTokenRequest {
-            id: id.into(),
-            ..Default::default()
-        };
+        let request = v1::RevokeTokenRequest { id: id.into(), ..Default::default() };
         let request = with_token(request, &self.admin_token);
         self.admin().revoke_token(request).await.map(drop)
     }

@@ -65,10 +65,7 @@ pub struct SecuredTestNodes {
 
 impl SecuredTestNodes {
     pub fn new() -> Self {
-        Self {
-            nodes: Vec::new(),
-            dir: tempfile::tempdir().unwrap(),
-        }
+        Self { nodes: Vec::new(), dir: tempfile::tempdir().unwrap() }
     }
 
     /// Writes a file into the test's folder.
@@ -96,15 +93,12 @@ impl SecuredTestNodes {
 
     /// Writes a node's settings file.
     pub fn write_settings(&self, node: usize, options: &SecuredNodeOptions<'_>) {
-        let SecuredTestNode {
-            name, port, dir, ..
-        } = &self.nodes[node];
+        let SecuredTestNode { name, port, dir, .. } = &self.nodes[node];
         let seeds: Vec<String> = options.seeds.iter().map(|seed| address(seed + 2)).collect();
         let listen = ["grpc", "http", "peer", "link", "gossip"];
         let listen = listen.iter().zip(*port..);
-        let listen: Vec<String> = listen
-            .map(|(listener, port)| format!("{listener} = {}", address(port)))
-            .collect();
+        let listen: Vec<String> =
+            listen.map(|(listener, port)| format!("{listener} = {}", address(port))).collect();
         let token = options.token.map_or_else(String::new, |token| {
             let file = dir.join("join");
             fs::write(&file, token).unwrap();
@@ -183,21 +177,15 @@ impl SecuredTestNodes {
     pub fn init(&self, node: usize) -> CommandOutput {
         let cluster = self.write_file("cluster.toml", CLUSTER);
         let peer_address = format!("127.0.0.1:{}", self.port(node) + 2);
-        let command = atoll()
-            .args(["init", "--at", &peer_address, "--config"])
-            .arg(&cluster)
-            .output();
+        let command =
+            atoll().args(["init", "--at", &peer_address, "--config"]).arg(&cluster).output();
         command.unwrap().into()
     }
 
     /// Creates a cluster at a node and returns the cluster's first token.
     pub fn init_cluster(&self, node: usize) -> String {
-        wait_for("the cluster to be created", || {
-            (self.init(node).status == Some(0)).then_some(())
-        });
-        self.read_secret(node, "first-admin-token")
-            .trim()
-            .to_owned()
+        wait_for("the cluster to be created", || (self.init(node).status == Some(0)).then_some(()));
+        self.read_secret(node, "first-admin-token").trim().to_owned()
     }
 
     /// Runs a command against a node over TLS. The command trusts the authority certificate that
@@ -213,10 +201,7 @@ impl SecuredTestNodes {
         command
             .args(["--token", token])
             .args(arguments)
-            .args([
-                "--gateway",
-                &format!("https://127.0.0.1:{}", self.port(node)),
-            ])
+            .args(["--gateway", &format!("https://127.0.0.1:{}", self.port(node))])
             .arg("--ca-file")
             .arg(self.secret_path(authority_node, "authority.pem"));
         command.output().unwrap().into()
@@ -310,9 +295,7 @@ type Tls = StreamOwned<ClientConnection, TcpStream>;
 
 fn connect_tls(config: ClientConfig, name: &str, port: u16) -> Option<Tls> {
     let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
-    stream
-        .set_read_timeout(Some(Duration::from_secs(20)))
-        .unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let connection = ClientConnection::new(Arc::new(config), name).unwrap();
     Some(StreamOwned::new(connection, stream))

@@ -21,11 +21,7 @@ impl StartAttempt {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports());
         let listen = ["grpc", "http", "peer", "link", "gossip"];
         let listen = listen.iter().zip(port..).map(|(listener, port)| {
-            let host = if public.contains(listener) {
-                host
-            } else {
-                "127.0.0.1"
-            };
+            let host = if public.contains(listener) { host } else { "127.0.0.1" };
             format!("{listener} = \"{host}:{port}\"\n")
         });
         let listen: String = listen.collect();
@@ -60,10 +56,8 @@ impl StartAttempt {
     }
 
     fn assert_refused(&self, words: &[&str]) {
-        let serve = atoll()
-            .args(["serve", "--config"])
-            .arg(self.dir.path().join("node.toml"))
-            .output();
+        let serve =
+            atoll().args(["serve", "--config"]).arg(self.dir.path().join("node.toml")).output();
         CommandOutput::from(serve.unwrap()).expect_failure(1, words);
     }
 
@@ -99,21 +93,11 @@ fn public_peer_address_requires_a_secured_cluster() {
     let refusal = attempt.init("secure = false");
     refusal.expect_failure(
         1,
-        &[
-            "listen.peer is 0.0.0.0:",
-            "cluster.secure = true",
-            "listen.allow_insecure = true",
-        ],
+        &["listen.peer is 0.0.0.0:", "cluster.secure = true", "listen.allow_insecure = true"],
     );
     let output = attempt.init("").expect_success();
     assert!(output.contains("secrets/first-admin-token"), "{output}");
-    assert!(
-        attempt
-            .dir
-            .path()
-            .join("data/secrets/authority.key")
-            .exists()
-    );
+    assert!(attempt.dir.path().join("data/secrets/authority.key").exists());
 }
 
 #[test]
@@ -134,12 +118,6 @@ fn unsecured_cluster_requires_certificate_files_for_tls() {
     let attempt = StartAttempt::new("127.0.0.1", &[], "[tls]\n");
     let _node = attempt.start_node();
     let output = attempt.init("secure = false");
-    output.expect_failure(
-        1,
-        &[
-            "[tls] names no files",
-            "tls.certificate_file and tls.key_file",
-        ],
-    );
+    output.expect_failure(1, &["[tls] names no files", "tls.certificate_file and tls.key_file"]);
     attempt.init("secure = true").expect_success();
 }

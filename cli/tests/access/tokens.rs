@@ -15,10 +15,7 @@ async fn create_token(
     project: &str,
 ) -> Result<(), Status> {
     let request = v1::CreateTokenRequest {
-        grants: vec![v1::Grant {
-            role: role.into(),
-            project: project.into(),
-        }],
+        grants: vec![v1::Grant { role: role.into(), project: project.into() }],
         join: role == "join",
         ..Default::default()
     };
@@ -26,68 +23,34 @@ async fn create_token(
     if request.join {
         request.grants.clear();
     }
-    node.admin()
-        .create_token(with_token(request, caller_token))
-        .await
-        .map(drop)
+    node.admin().create_token(with_token(request, caller_token)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn administrator_cannot_grant_more_than_its_own_permissions() {
     let node = SecuredNode::start().await;
     let shop_admin = node.create_valid_token("admin", "shop").await;
-    assert!(
-        create_token(&node, &shop_admin, "writer", "shop")
-            .await
-            .is_ok()
-    );
-    for (role, project) in [
-        ("reader", ""),
-        ("reader", "bank"),
-        ("admin", ""),
-        ("join", ""),
-    ] {
-        let refusal = create_token(&node, &shop_admin, role, project)
-            .await
-            .unwrap_err();
+    assert!(create_token(&node, &shop_admin, "writer", "shop").await.is_ok());
+    for (role, project) in [("reader", ""), ("reader", "bank"), ("admin", ""), ("join", "")] {
+        let refusal = create_token(&node, &shop_admin, role, project).await.unwrap_err();
         assert_eq!(refusal.code(), Code::PermissionDenied, "{role} {project}");
     }
-    assert!(
-        create_token(&node, &node.admin_token, "join", "")
-            .await
-            .is_ok()
-    );
+    assert!(create_token(&node, &node.admin_token, "join", "").await.is_ok());
     let list_tokens = |caller_token: String| {
         let mut admin = node.admin();
         async move {
             let request = with_token(v1::ListTokensRequest {}, &caller_token);
-            admin
-                .list_tokens(request)
-                .await
-                .unwrap()
-                .into_inner()
-                .tokens
+            admin.list_tokens(request).await.unwrap().into_inner().tokens
         }
     };
     let shop_tokens = list_tokens(shop_admin.clone()).await;
-    assert!(
-        shop_tokens
-            .iter()
-            .all(|token| token.grants[0].project == "shop"),
-        "{shop_tokens:?}"
-    );
+    assert!(shop_tokens.iter().all(|token| token.grants[0].project == "shop"), "{shop_tokens:?}");
     let all_tokens = list_tokens(node.admin_token.clone()).await;
     assert!(all_tokens.len() > shop_tokens.len());
     // The last token that administers the cluster cannot be revoked.
-    let first_token = all_tokens
-        .iter()
-        .find(|token| token.name == "first administrator")
-        .unwrap();
+    let first_token = all_tokens.iter().find(|token| token.name == "first administrator").unwrap();
     let refusal = node.revoke_token(&first_token.id).await.unwrap_err();
-    assert!(
-        refusal.message().contains("last token that administers"),
-        "{refusal}"
-    );
+    assert!(refusal.message().contains("last token that administers"), "{refusal}");
     node.node.stop().await;
 }
 
@@ -96,10 +59,7 @@ async fn write_stream_ends_when_its_token_is_revoked() {
     let node = SecuredNode::start().await;
     let (writer, id) = node.create_token("writer", "shop", None).await.unwrap();
     let (batches, stream) = mpsc::channel(4);
-    let batch = || v1::WriteRequest {
-        project: "shop".into(),
-        ..Default::default()
-    };
+    let batch = || v1::WriteRequest { project: "shop".into(), ..Default::default() };
     batches.send(batch()).await.unwrap();
     let mut client = FeatureServiceClient::new(node.channel.clone());
     let request = with_token(ReceiverStream::new(stream), &writer);

@@ -64,10 +64,7 @@ impl Drop for Machines {
                 let log = fs::read_to_string(self.file(machine, "log")).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 let last = lines.len().saturating_sub(20);
-                eprintln!(
-                    "the log of {machine} ends with\n{}",
-                    lines[last..].join("\n")
-                );
+                eprintln!("the log of {machine} ends with\n{}", lines[last..].join("\n"));
             }
         }
     }
@@ -81,21 +78,13 @@ impl Machines {
         fs::create_dir_all(&scripts).unwrap();
         fs::create_dir_all(dir.path().join("work")).unwrap();
         symlink(env!("CARGO_BIN_EXE_atoll"), scripts.join("atoll")).unwrap();
-        for (name, text) in [
-            ("ssh", SSH),
-            ("scp", SCP),
-            ("sudo", SUDO),
-            ("systemctl", SYSTEMCTL),
-        ] {
+        for (name, text) in [("ssh", SSH), ("scp", SCP), ("sudo", SUDO), ("systemctl", SYSTEMCTL)] {
             let script = scripts.join(name);
             fs::write(&script, text).unwrap();
             fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let ports = names.iter().map(|name| ((*name).to_owned(), free_ports()));
-        let machines = Self {
-            dir,
-            ports: ports.collect(),
-        };
+        let machines = Self { dir, ports: ports.collect() };
         for name in names {
             machines.write_settings(name);
         }

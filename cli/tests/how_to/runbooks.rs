@@ -25,11 +25,7 @@ const NOT_RUN: [(&str, &str, &str); 7] = [
         "atoll restore --from s3://bucket/shop/2026-11-25\n",
         "it needs a new cluster: `single_node/backup.rs`",
     ),
-    (
-        "back-up-and-restore",
-        "--at 10.0.1.11",
-        "it needs a new cluster: `access/restore.rs`",
-    ),
+    ("back-up-and-restore", "--at 10.0.1.11", "it needs a new cluster: `access/restore.rs`"),
     (
         "back-up-and-restore",
         "atoll --gateway https://10.0.1.11:6570",
@@ -88,18 +84,16 @@ impl Runbook {
             let counts = ["shards_under_replicated", "shards_without_primary"];
             counts.iter().all(|count| status[*count] == 0).then_some(())
         };
-        self.machines
-            .wait_for_json(&self.gateways, "status", is_complete);
+        self.machines.wait_for_json(&self.gateways, "status", is_complete);
     }
 
     /// Waits until the node with this name serves, and returns its id.
     fn wait_until_serving(&self, name: &str) -> String {
-        self.machines
-            .wait_for_json(&self.gateways, "node list", |nodes| {
-                let is_serving = |node: &&Json| node["name"] == name && node["state"] == "serving";
-                let node = nodes.iter().find(is_serving)?;
-                node["id"].as_str().map(str::to_owned)
-            })
+        self.machines.wait_for_json(&self.gateways, "node list", |nodes| {
+            let is_serving = |node: &&Json| node["name"] == name && node["state"] == "serving";
+            let node = nodes.iter().find(is_serving)?;
+            node["id"].as_str().map(str::to_owned)
+        })
     }
 
     /// Gives a machine a join token and starts its node.
@@ -144,17 +138,12 @@ fn create_cluster(runbook: &mut Runbook) {
     let waiting = || {
         let check = "ssh eu-1 atoll health --config /etc/atoll/node.toml";
         let output = runbook.machines.run(&runbook.gateways, check);
-        output
-            .stderr
-            .contains("no seed lets this node join yet")
-            .then_some(())
+        output.stderr.contains("no seed lets this node join yet").then_some(())
     };
     wait_for("the node to wait for a cluster", waiting);
     runbook.run_block("create-a-cluster", "atoll init --config cluster.toml", &[]);
     for secret in ["first-admin-token", "authority.pem"] {
-        let file = runbook
-            .machines
-            .file("eu-1", &format!("data/secrets/{secret}"));
+        let file = runbook.machines.file("eu-1", &format!("data/secrets/{secret}"));
         fs::copy(file, work.join(secret)).unwrap();
     }
     wait_for("the node to accept commands", || {
@@ -168,10 +157,7 @@ fn create_cluster(runbook: &mut Runbook) {
     // New nodes become voters a moment after they have joined. Until then, the status warns.
     // With two regions, one warning stays.
     let has_only_lasting_warning = |status: &str| {
-        let warnings: Vec<&str> = status
-            .lines()
-            .filter(|line| line.starts_with('!'))
-            .collect();
+        let warnings: Vec<&str> = status.lines().filter(|line| line.starts_with('!')).collect();
         matches!(warnings[..], [warning] if warning.starts_with("! global: region eu has 2 of 3 voters"))
     };
     wait_for("a status without other warnings", || {
@@ -179,10 +165,7 @@ fn create_cluster(runbook: &mut Runbook) {
         has_only_lasting_warning(&output.expect_success()).then_some(())
     });
     let status = runbook.run_block("create-a-cluster", "atoll status\n", &[]);
-    assert!(
-        status.contains("losing any 1 node loses no acknowledged data"),
-        "{status}"
-    );
+    assert!(status.contains("losing any 1 node loses no acknowledged data"), "{status}");
     assert!(has_only_lasting_warning(&status), "{status}");
     runbook.run(&format!("atoll apply {ROOT}/examples/shop --yes"));
 }
@@ -191,19 +174,11 @@ fn manage_tokens(runbook: &mut Runbook) {
     let gateway = runbook.machines.gateways(&["eu-1"]);
     let address = [("https://eu-1.internal:6570", &*gateway)];
     runbook.run_block("access-control", "--name \"stream job\"", &address);
-    let id = runbook
-        .machines
-        .wait_for_json(&runbook.gateways, "token list", |tokens| {
-            let token = tokens
-                .iter()
-                .find(|token| token["name"] == "model server")?;
-            token["id"].as_str().map(str::to_owned)
-        });
-    runbook.run_block(
-        "access-control",
-        "atoll token revoke",
-        &[("3f0c9a51d2e4b687", &id)],
-    );
+    let id = runbook.machines.wait_for_json(&runbook.gateways, "token list", |tokens| {
+        let token = tokens.iter().find(|token| token["name"] == "model server")?;
+        token["id"].as_str().map(str::to_owned)
+    });
+    runbook.run_block("access-control", "atoll token revoke", &[("3f0c9a51d2e4b687", &id)]);
 }
 
 fn operate_cluster(runbook: &mut Runbook) {
@@ -235,13 +210,11 @@ fn replace_nodes(runbook: &mut Runbook) {
     let old = runbook.wait_until_serving("eu-2");
     runbook.run("ssh eu-2 sudo systemctl stop atoll");
     fs::remove_dir_all(runbook.machines.file("eu-2", "data")).unwrap();
-    runbook
-        .machines
-        .wait_for_json(&runbook.gateways, "node list", |nodes| {
-            let mut nodes = nodes.iter();
-            let is_lost = nodes.any(|node| node["id"] == *old && node["state"] == "unreachable");
-            is_lost.then_some(())
-        });
+    runbook.machines.wait_for_json(&runbook.gateways, "node list", |nodes| {
+        let mut nodes = nodes.iter();
+        let is_lost = nodes.any(|node| node["id"] == *old && node["state"] == "unreachable");
+        is_lost.then_some(())
+    });
     runbook.wait_until_fully_replicated();
     let old_id = [("6edceb7f640aee07", &*old)];
     runbook.run_block("add-or-replace-a-node", "scp join-token", &old_id);
@@ -252,11 +225,7 @@ fn operate_regions(runbook: &mut Runbook) {
     runbook.run_block("regions", "atoll region list", &[]);
     runbook.run_block("add-or-remove-a-region", "atoll region add ap", &[]);
     let confirmation = [("--accept-loss", "--accept-loss --cluster shop-prod")];
-    runbook.run_block(
-        "add-or-remove-a-region",
-        "decommission ap --accept-loss",
-        &confirmation,
-    );
+    runbook.run_block("add-or-remove-a-region", "decommission ap --accept-loss", &confirmation);
     runbook.gateways = runbook.machines.gateways(&["us-1"]);
     runbook.run_block("add-or-remove-a-region", "atoll region drain eu", &[]);
     let removal = "atoll region decommission eu";

@@ -13,11 +13,7 @@ views: [{ name: counts, entity: thing, from: { source: counts }, features: [{ na
 /// Digits that zstd compresses to less than the default limit of a topic, and lz4 does not.
 fn random_digits() -> String {
     let numbers = iter::successors(Some(1_u64), |number| {
-        Some(
-            number
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1),
-        )
+        Some(number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
     });
     let digits = numbers.map(|number| char::from(b'0' + ((number >> 33) % 10) as u8));
     digits.take(1_900_000).collect()
@@ -58,13 +54,7 @@ fn letter_is_sent_once_across_kills_and_again_for_a_replay_or_a_new_topic() {
     expect_letter(3, true);
     expect_letter(4, false);
 
-    let replay = [
-        "ingest",
-        "replay",
-        "counts",
-        "--from",
-        "2020-01-01T00:00:00Z",
-    ];
+    let replay = ["ingest", "replay", "counts", "--from", "2020-01-01T00:00:00Z"];
     node.atoll(&replay).expect_success();
     (0..5).for_each(|offset| expect_letter(offset, offset == 3));
 

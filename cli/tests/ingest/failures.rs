@@ -91,9 +91,7 @@ fn cause_faults(cluster: &mut SingleRegionCluster, broker: &KafkaBroker) {
 /// The last record of each key that can be used.
 fn last_records(count: i64) -> Vec<i64> {
     let last = |id| {
-        let mut numbers = (0..=(count - 1 - id) / KEYS)
-            .rev()
-            .map(|round| round * KEYS + id);
+        let mut numbers = (0..=(count - 1 - id) / KEYS).rev().map(|round| round * KEYS + id);
         numbers.find(|number| !is_refused(*number))
     };
     (0..KEYS).map(|id| last(id).unwrap()).collect()
@@ -143,10 +141,7 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
         if value.contains(LAST) {
             open_partitions -= 1;
         } else {
-            assert!(
-                missing.remove(&value),
-                "{value} is valid, or was sent twice"
-            );
+            assert!(missing.remove(&value), "{value} is valid, or was sent twice");
         }
     }
     assert_eq!(missing, BTreeSet::new());

@@ -56,17 +56,12 @@ type RowKey = (String, Vec<i64>);
 fn flink_command(folder: &Path, broker: &KafkaBroker, statements: &str, end: &str) -> Command {
     let text = [include_str!("flink/queries.sql"), statements].join("\n");
     let file = folder.join(format!("{end}.sql"));
-    fs::write(
-        &file,
-        text.replace("$BROKERS", &broker.address())
-            .replace("$END", end),
-    )
-    .unwrap();
+    fs::write(&file, text.replace("$BROKERS", &broker.address()).replace("$END", end)).unwrap();
     let mut command = Command::new(SCRIPT);
-    command.arg("run").arg(file).env(
-        "JAVA_TOOL_OPTIONS",
-        format!("-Djava.io.tmpdir={}", folder.display()),
-    );
+    command
+        .arg("run")
+        .arg(file)
+        .env("JAVA_TOOL_OPTIONS", format!("-Djava.io.tmpdir={}", folder.display()));
     command
 }
 
@@ -93,12 +88,7 @@ fn read_rows(cluster: &SingleRegionCluster, node: usize) -> BTreeMap<RowKey, Opt
             let values = match columns[0]["statuses"][index].as_str().unwrap() {
                 "UNAVAILABLE" => continue,
                 "NOT_FOUND" => None,
-                _ => Some(
-                    columns
-                        .iter()
-                        .map(|column| column["values"][index].clone())
-                        .collect(),
-                ),
+                _ => Some(columns.iter().map(|column| column["values"][index].clone()).collect()),
             };
             rows.insert((view.to_owned(), key.clone()), values);
         }
@@ -139,8 +129,7 @@ impl Shop {
         // Most users get their first tier long after their first order, and every third one never does.
         let user = self.order_count / 20 * 11 % USERS;
         if user % 3 != 0 {
-            self.tiers
-                .send([(0, json!({ "user_id": user, "tier": self.order_count }))]);
+            self.tiers.send([(0, json!({ "user_id": user, "tier": self.order_count }))]);
         }
     }
 
@@ -164,21 +153,14 @@ impl Shop {
         let (start, last_order) = (Instant::now(), self.order_count + count);
         let mut is_current = false;
         while !is_current {
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "order {last_order} did not arrive"
-            );
+            assert!(start.elapsed() < TIMEOUT, "order {last_order} did not arrive");
             if self.order_count < last_order {
                 self.send_orders();
             }
             is_current = self.order_count >= last_order;
             for node in nodes {
-                let row = self
-                    .read(cluster, *node)
-                    .remove(&("joined".to_owned(), vec![1]));
-                is_current &= row
-                    .flatten()
-                    .is_some_and(|row| row[0] == self.first_user_cents);
+                let row = self.read(cluster, *node).remove(&("joined".to_owned(), vec![1]));
+                is_current &= row.flatten().is_some_and(|row| row[0] == self.first_user_cents);
             }
         }
     }
@@ -189,22 +171,12 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
     let Some(broker) = KafkaBroker::start("flink") else {
         return;
     };
-    assert!(
-        Command::new(SCRIPT)
-            .arg("install")
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(Command::new(SCRIPT).arg("install").status().unwrap().success());
     let folder = tempfile::tempdir().unwrap();
     let [orders, tiers, ..] = ["orders", "tiers", "joined", "ranked", "regulars"]
         .map(|name| UserTopic::create(&broker, name, PARTITIONS));
-    let mut job = flink_command(
-        folder.path(),
-        &broker,
-        include_str!("flink/stream.sql"),
-        "unbounded",
-    );
+    let mut job =
+        flink_command(folder.path(), &broker, include_str!("flink/stream.sql"), "unbounded");
     let mut shop = Shop {
         orders,
         tiers,
@@ -225,10 +197,7 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
     shop.run(&cluster, &[0, 1, 2], USERS);
     let is_live = |(view, key): &RowKey| view != "regulars" || key[0] % FRAUD_EVERY != 0;
     shop.live_rows = read_rows(&cluster, 0).into_keys().filter(is_live).collect();
-    assert_eq!(
-        shop.live_rows.len() as i64,
-        2 * USERS - USERS / FRAUD_EVERY + 3 * SHOPS
-    );
+    assert_eq!(shop.live_rows.len() as i64, 2 * USERS - USERS / FRAUD_EVERY + 3 * SHOPS);
     shop.run(&cluster, &[0, 1, 2], 1_200);
     (0..10).for_each(|_| shop.send_orders());
     cluster.kill(1);
@@ -237,38 +206,24 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
     shop.has_fraud = true;
     shop.run(&cluster, &[0, 1, 2], 1_200);
 
-    let output = flink_command(
-        folder.path(),
-        &broker,
-        include_str!("flink/batch.sql"),
-        "latest-offset",
-    )
-    .output()
-    .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let mut expected: BTreeMap<_, _> = (0..USERS)
-        .map(|id| (("regulars".to_owned(), vec![id]), None))
-        .collect();
+    let output =
+        flink_command(folder.path(), &broker, include_str!("flink/batch.sql"), "latest-offset")
+            .output()
+            .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut expected: BTreeMap<_, _> =
+        (0..USERS).map(|id| (("regulars".to_owned(), vec![id]), None)).collect();
     for line in String::from_utf8(output.stdout).unwrap().lines() {
         let (view, key, values): (String, Vec<i64>, Json) = serde_json::from_str(line).unwrap();
         expected.insert((view, key), Some(values));
     }
     assert_eq!(expected.values().flatten().count(), shop.live_rows.len());
     for node in SingleRegionCluster::nodes() {
-        wait_for("Flink's own result", || {
-            (shop.read(&cluster, node) == expected).then_some(())
-        });
+        wait_for("Flink's own result", || (shop.read(&cluster, node) == expected).then_some(()));
     }
     for source in ["joined", "regulars"] {
         let status = cluster.run_command(0, &["ingest", "status", source]);
         assert!(status["deleted"] != 0 && status["refused"] == 0, "{status}");
     }
-    eprintln!(
-        "{} orders, {} reads of live rows",
-        shop.order_count, shop.live_read_count
-    );
+    eprintln!("{} orders, {} reads of live rows", shop.order_count, shop.live_read_count);
 }

@@ -19,10 +19,7 @@ use test_harness::{
     topic::UserTopic,
 };
 
-const SCRIPT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../deploy/dev/schema_registry.sh"
-);
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dev/schema_registry.sh");
 const API: &str = "/apis/ccompat/v6";
 /// What Confluent's serializers wrote, and the schemas that they registered.
 pub const RECORDING: &str = include_str!("../../../ingest/tests/records/confluent.jsonl");
@@ -44,9 +41,7 @@ fn start_registry(port: u16) -> Option<ChildProcess> {
         return None;
     }
     let mut command = Command::new(SCRIPT);
-    command
-        .args(["start", &port.to_string()])
-        .stdout(Stdio::null());
+    command.args(["start", &port.to_string()]).stdout(Stdio::null());
     let registry = ChildProcess::spawn(&mut command);
     wait_for("the schema registry", || {
         http::get(port, &format!("{API}/subjects")).filter(|(status, _)| *status == 200)
@@ -56,16 +51,10 @@ fn start_registry(port: u16) -> Option<ChildProcess> {
 
 /// Registers the recorded schema of a format, and returns the recorded record with the schema's id.
 fn register(port: u16, format: &str) -> Vec<u8> {
-    let mut lines = RECORDING
-        .lines()
-        .map(|line| serde_json::from_str::<Json>(line).unwrap());
-    let record = lines
-        .find(|line| line["name"] == format!("{format} by prefix"))
-        .unwrap();
+    let mut lines = RECORDING.lines().map(|line| serde_json::from_str::<Json>(line).unwrap());
+    let record = lines.find(|line| line["name"] == format!("{format} by prefix")).unwrap();
     let subject = format!("{format}-value");
-    let schema = &lines
-        .find(|line| line["schema"]["subject"] == subject)
-        .unwrap()["schema"];
+    let schema = &lines.find(|line| line["schema"]["subject"] == subject).unwrap()["schema"];
     let body = json!({ "schema": schema["schema"], "schemaType": schema["schemaType"] });
     with_schema_id(&record["value"], register_schema(port, &subject, &body))
 }
@@ -92,14 +81,8 @@ pub fn start_node(broker: &KafkaBroker, registry_port: u16) -> SingleNode {
 /// Gives a node the broker and the schema registry, both under the name `lab`.
 pub fn with_brokers(mut command: Command, broker: &KafkaBroker, registry_port: u16) -> Command {
     command
-        .env(
-            "ATOLL_KAFKA__LAB__BROKERS",
-            format!("[\"{}\"]", broker.address()),
-        )
-        .env(
-            "ATOLL_SCHEMA_REGISTRY__LAB__URL",
-            format!("http://127.0.0.1:{registry_port}{API}"),
-        );
+        .env("ATOLL_KAFKA__LAB__BROKERS", format!("[\"{}\"]", broker.address()))
+        .env("ATOLL_SCHEMA_REGISTRY__LAB__URL", format!("http://127.0.0.1:{registry_port}{API}"));
     command
 }
 
@@ -116,9 +99,7 @@ pub fn wait_for_values(node: &SingleNode, view: &str, id: u64, expected: &Json) 
     wait_for(&format!("row {id} of {view} to have {expected}"), || {
         let row = node.row(view, id);
         let mut values = expected.as_object().unwrap().iter();
-        values
-            .all(|(feature, value)| row[feature][0] == *value)
-            .then_some(())
+        values.all(|(feature, value)| row[feature][0] == *value).then_some(())
     });
 }
 
@@ -159,12 +140,8 @@ fn records_of_confluent_serializers_arrive_exactly_and_wait_for_their_registry()
     else {
         return;
     };
-    let records = FORMATS.map(|format| {
-        (
-            UserTopic::create(&broker, format, 1),
-            register(port, format),
-        )
-    });
+    let records =
+        FORMATS.map(|format| (UserTopic::create(&broker, format, 1), register(port, format)));
     let node = start_node(&broker, port);
     check_plan_against_the_schema(&node);
     for format in FORMATS {
@@ -231,8 +208,7 @@ fn plan_warns_of_an_unknown_topic_and_of_event_times_in_another_unit() {
              from: {{ source: counts, event_time: {{ field: at, unit: {unit} }}, features: {{ again: totl }} }} }}]"
         );
         let file = node.write_file("counts.yaml", &definitions);
-        node.atoll(&["plan", file.to_str().unwrap()])
-            .expect_success()
+        node.atoll(&["plan", file.to_str().unwrap()]).expect_success()
     };
     let output = plan("s");
     let cause = "cannot be described: Broker: Unknown topic or partition";
@@ -273,11 +249,8 @@ fn several_sources_are_applied_while_their_brokers_are_down() {
         command.env("ATOLL_KAFKA__LAB__BROKERS", "[\"127.0.0.1:1\"]");
         command
     });
-    let list = |entry: &str| {
-        ["a", "b", "c", "d"]
-            .map(|name| entry.replace("NAME", name))
-            .join(", ")
-    };
+    let list =
+        |entry: &str| ["a", "b", "c", "d"].map(|name| entry.replace("NAME", name)).join(", ");
     node.apply(&format!(
         "{ENTITY}sources: [{}]\nviews: [{}]",
         list("{ name: NAME, topic: NAME, brokers: lab }"),

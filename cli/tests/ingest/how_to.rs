@@ -7,19 +7,14 @@ use test_harness::{
     broker::KafkaBroker, process::wait_for, single_node::SingleNode, topic::UserTopic,
 };
 
-const PAGE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../docs/how-to/read-kafka-topics.md"
-);
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-kafka-topics.md");
 
 /// The blocks of a page in one language, in their order.
 pub fn blocks(page: &str, language: &str) -> Vec<String> {
     let page = fs::read_to_string(page).unwrap();
     let begin = format!("```{language}\n");
     let blocks = page.split(&begin).skip(1);
-    blocks
-        .map(|block| block.split("```").next().unwrap().to_owned())
-        .collect()
+    blocks.map(|block| block.split("```").next().unwrap().to_owned()).collect()
 }
 
 /// Runs a block as a person does who has the `atoll` command in the `PATH`.
@@ -81,10 +76,7 @@ fn page_about_kafka_topics_is_right() {
     for (name, value) in expected {
         assert_eq!(dead_letters.headers[name], value, "{dead_letters:?}");
     }
-    assert_eq!(
-        dead_letters.headers["atoll-view"],
-        "shop/customer_activity@1"
-    );
+    assert_eq!(dead_letters.headers["atoll-view"], "shop/customer_activity@1");
     let status = wait_for("the refusal in the status", || {
         let status = run(&node, "atoll ingest status");
         let line = "last refused record of activity, partition 0, offset 0 on ";
@@ -101,10 +93,7 @@ fn page_about_kafka_topics_is_right() {
         let status = run(&node, "atoll ingest status --output json");
         status.contains("\"state\":\"stopped\"").then_some(())
     });
-    let resumed = run(
-        &node,
-        &resume.replace("activity", "activity --skip-invalid"),
-    );
+    let resumed = run(&node, &resume.replace("activity", "activity --skip-invalid"));
     assert!(resumed.contains("activity"), "{resumed}");
     assert_eq!(topic.dead_letters("activity", 101).len(), 101);
     let operated = run(&node, operate);

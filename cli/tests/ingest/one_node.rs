@@ -41,9 +41,8 @@ fn record(number: i64) -> (i32, Json) {
 /// Waits until each key has the value of its last record before `end`.
 fn wait_for_last_records(node: &SingleNode, end: i64) {
     let ids: Vec<u64> = (0..KEYS as u64).collect();
-    let expected: Vec<i64> = (0..KEYS)
-        .map(|id| end - 1 - (end - 1 - id).rem_euclid(KEYS))
-        .collect();
+    let expected: Vec<i64> =
+        (0..KEYS).map(|id| end - 1 - (end - 1 - id).rem_euclid(KEYS)).collect();
     wait_for("the values of the last records", || {
         let rows = node.rows("counts", &ids);
         let column = |feature: &str| -> Vec<i64> {
@@ -70,9 +69,7 @@ fn check_lag_of_a_pause(node: &SingleNode, topic: &UserTopic, end: i64) {
     node.atoll(&["ingest", "pause", "counts"]).expect_success();
     assert_eq!(status(node)["state"], "paused");
     topic.send([record(end)]);
-    wait_for("the lag of the paused source", || {
-        (scrape(node).value(0, LAG) > 0.0).then_some(())
-    });
+    wait_for("the lag of the paused source", || (scrape(node).value(0, LAG) > 0.0).then_some(()));
     assert_eq!(status(node)["lag_records"], 1);
     wait_for_last_records(node, end);
     node.atoll(&["ingest", "resume", "counts"]).expect_success();
@@ -90,11 +87,7 @@ fn check_alerts(node: &SingleNode, topic: &UserTopic) {
         let refused = "atoll_ingest_records_total{source=\"counts\",result=\"refused\"}";
         (after.value(0, refused) > 0.0).then_some(after)
     });
-    let firing = firing_alerts(&[Situation {
-        before: &before,
-        after: &after,
-        minutes: 20,
-    }]);
+    let firing = firing_alerts(&[Situation { before: &before, after: &after, minutes: 20 }]);
     for alert in ["AtollIngestLag", "AtollIngestRefused"] {
         assert!(firing.contains(alert), "{alert} does not fire: {firing:?}");
     }
@@ -106,10 +99,7 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
         return;
     };
     let with_brokers = |mut command: Command| {
-        command.env(
-            "ATOLL_KAFKA__LAB__BROKERS",
-            format!("[\"{}\"]", broker.address()),
-        );
+        command.env("ATOLL_KAFKA__LAB__BROKERS", format!("[\"{}\"]", broker.address()));
         command
     };
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);

@@ -15,10 +15,8 @@ use test_harness::{
 };
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingest/recorded");
-const PAGE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../docs/how-to/read-from-stream-processors.md"
-);
+const PAGE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-from-stream-processors.md");
 
 /// The topics that need nothing but their records.
 const PLAIN_TOPICS: [&str; 13] = [
@@ -54,10 +52,7 @@ impl ProcessorTopic {
         Self {
             topic: UserTopic::create(broker, name, 1),
             name: name.replace('-', "_"),
-            records: records
-                .lines()
-                .map(|line| serde_json::from_str(line).unwrap())
-                .collect(),
+            records: records.lines().map(|line| serde_json::from_str(line).unwrap()).collect(),
             folder,
         }
     }
@@ -67,9 +62,7 @@ impl ProcessorTopic {
     }
 
     pub fn send(&self) {
-        self.records
-            .iter()
-            .for_each(|record| self.topic.send_recorded(record));
+        self.records.iter().for_each(|record| self.topic.send_recorded(record));
     }
 
     /// Applies its definitions, and returns the output.
@@ -137,26 +130,15 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
         topic.check(&node);
     }
 
-    let join = topics
-        .iter()
-        .find(|it| it.name == "flink_left_join")
-        .unwrap();
+    let join = topics.iter().find(|it| it.name == "flink_left_join").unwrap();
     let count_records = || {
         let status = read_status(&node, &join.name);
         assert_eq!(status["refused"], 0, "{status}");
         status["written"].as_i64().unwrap() + status["deleted"].as_i64().unwrap()
     };
-    node.atoll(&[
-        "ingest",
-        "replay",
-        &join.name,
-        "--from",
-        "2026-01-01T00:00:00Z",
-    ])
-    .expect_success();
-    wait_for("the replay", || {
-        (count_records() == 2 * join.records.len() as i64).then_some(())
-    });
+    node.atoll(&["ingest", "replay", &join.name, "--from", "2026-01-01T00:00:00Z"])
+        .expect_success();
+    wait_for("the replay", || (count_records() == 2 * join.records.len() as i64).then_some(()));
     join.check(&node);
 }
 
@@ -168,12 +150,8 @@ fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
     let node = start_node(&broker, 1);
     let flink = ProcessorTopic::create(&broker, "flink-exactly-once");
     flink.apply(&node);
-    let records_of = |end: &'static str| {
-        flink
-            .records
-            .iter()
-            .filter(move |it| it["transaction"] == end)
-    };
+    let records_of =
+        |end: &'static str| flink.records.iter().filter(move |it| it["transaction"] == end);
     flink.topic.begin_transaction(records_of("commit")).commit();
     let open = flink.topic.begin_transaction(records_of("abort"));
     let wait_for_lag = |records: u64| {
@@ -189,9 +167,7 @@ fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
     wait_for_lag(0);
     // Each transaction ends with a marker.
     flink.check_at(&node, 7);
-    let output = node
-        .atoll(&["ingest", "peek", &flink.name, "--limit", "2"])
-        .expect_success();
+    let output = node.atoll(&["ingest", "peek", &flink.name, "--limit", "2"]).expect_success();
     assert!(output.contains("u2"), "{output}");
 }
 
@@ -215,9 +191,7 @@ fn plan_warns_of_records_whose_order_the_view_would_get_wrong() {
             "{ENTITY}sources: [{{ name: best, topic: best, brokers: lab }}]\n\
              views: [{{ name: best, entity: thing, from: {{ source: best{event_time} }}, features: [{{ name: cents, type: int64 }}] }}]"
         ));
-        let output = node
-            .atoll(&["plan", file.to_str().unwrap()])
-            .expect_success();
+        let output = node.atoll(&["plan", file.to_str().unwrap()]).expect_success();
         assert_eq!(output.contains("older event time"), has_warning, "{output}");
     }
 }
@@ -242,9 +216,7 @@ fn kafka_key_that_was_not_the_join_key_is_still_known_after_restarts() {
     send("1", Some(json!({ "id": 2, "cents": 5 })));
     wait_for_values(&node, "orders", 2, &json!({ "cents": 5 }));
     for _ in 0..2 {
-        wait_for("the reader", || {
-            (read_status(&node, "orders")["lag_records"] == 0).then_some(())
-        });
+        wait_for("the reader", || (read_status(&node, "orders")["lag_records"] == 0).then_some(()));
         node.terminate();
         node.restart_with(|command| with_brokers(command, &broker, 1));
     }

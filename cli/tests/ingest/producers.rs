@@ -39,15 +39,9 @@ struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     fn start(broker: &'a KafkaBroker, recording: &str) -> Self {
-        let lines = recording
-            .lines()
-            .map(|line| serde_json::from_str(line).unwrap());
+        let lines = recording.lines().map(|line| serde_json::from_str(line).unwrap());
         let (schemas, records) = lines.partition(|line: &Json| line["schema"].is_object());
-        Self {
-            broker,
-            node: start_node(broker, serve_schemas(schemas)),
-            records,
-        }
+        Self { broker, node: start_node(broker, serve_schemas(schemas)), records }
     }
 
     /// Creates a topic, and a view with the same name that it feeds.
@@ -62,10 +56,7 @@ impl<'a> Replay<'a> {
     }
 
     fn find(&self, name: &str) -> &Json {
-        self.records
-            .iter()
-            .find(|record| record["name"] == name)
-            .unwrap()
+        self.records.iter().find(|record| record["name"] == name).unwrap()
     }
 
     fn wait_until_deleted(&self, view: &str, id: u64) {
@@ -124,10 +115,7 @@ fn check_debezium(broker: &KafkaBroker) {
     for format in ["json", "avro"] {
         let view = format!("items_{format}");
         let topic = replay.define(&view, ITEM_FEATURES, "keys: { id: id }");
-        let mut records = replay
-            .records
-            .iter()
-            .filter(|record| record["format"] == format);
+        let mut records = replay.records.iter().filter(|record| record["format"] == format);
         let mut send_through = |name: &str| {
             for record in records.by_ref() {
                 topic.send_recorded(record);
@@ -144,12 +132,7 @@ fn check_debezium(broker: &KafkaBroker) {
         updated["note"] = Json::Null;
         wait_for_values(&replay.node, &view, 1, &updated);
         send_through("insert by key change");
-        wait_for_values(
-            &replay.node,
-            &view,
-            4,
-            &json!({ "name": "nulls", "ratio": null }),
-        );
+        wait_for_values(&replay.node, &view, 4, &json!({ "name": "nulls", "ratio": null }));
         send_through("tombstone with full identity");
         for id in [1, 3, 4] {
             replay.wait_until_deleted(&view, id);

@@ -43,16 +43,13 @@ fn wait_for_round(cluster: &MultiRegionCluster, region: usize, round: i64) {
     let ids: Vec<i64> = (0..KEYS).collect();
     let expected: Json = ids.iter().map(|id| round * KEYS + id).collect();
     let body = json!({ "project": "lab", "features": ["counts:*"], "rows": { "id": ids } });
-    wait_for(
-        &format!("round {round} in region {}", REGIONS[region]),
-        || {
-            let (_, response) = cluster.try_post(region, "/v1/lookup", &body)?;
-            let [last, total] = response["features"].as_array()?.as_slice() else {
-                panic!("{response}");
-            };
-            (last["values"] == expected && total["values"] == expected).then_some(())
-        },
-    );
+    wait_for(&format!("round {round} in region {}", REGIONS[region]), || {
+        let (_, response) = cluster.try_post(region, "/v1/lookup", &body)?;
+        let [last, total] = response["features"].as_array()?.as_slice() else {
+            panic!("{response}");
+        };
+        (last["values"] == expected && total["values"] == expected).then_some(())
+    });
 }
 
 fn read_in(cluster: &MultiRegionCluster, region: usize) {

@@ -28,9 +28,7 @@ fn create_certificates(folder: &Path) -> (PathBuf, PathBuf) {
     let mut authority_params = CertificateParams::new(Vec::new()).unwrap();
     // If the authority and the broker's certificate had the same name, clients would treat the
     // broker's certificate as self-signed.
-    authority_params
-        .distinguished_name
-        .push(DnType::CommonName, "authority");
+    authority_params.distinguished_name.push(DnType::CommonName, "authority");
     authority_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority_certificate = authority_params.self_signed(&authority_key).unwrap();
     let issuer = Issuer::new(authority_params, &authority_key);
@@ -95,9 +93,7 @@ fn records_are_delivered_over_a_broker_with_tls_and_password() {
         let topic = topic_config(name);
         ensure_topic(&topic, &brokers).unwrap();
         let mut writer = KafkaWriter::open(&brokers, &topic.name).unwrap();
-        writer
-            .send(LogPartition(1), RecordTag(7), &encode_number(7))
-            .unwrap();
+        writer.send(LogPartition(1), RecordTag(7), &encode_number(7)).unwrap();
         let mut delivered = BTreeSet::new();
         wait_until("the record to be delivered", || {
             collect_delivery_reports(&mut writer, &mut delivered);
@@ -111,37 +107,19 @@ fn records_are_delivered_over_a_broker_with_tls_and_password() {
     let (other_authority, _) = create_certificates(other_folder.path());
     let refused = [
         (
-            broker_config(
-                &broker,
-                &authority_file,
-                SaslMechanism::ScramSha512,
-                "another",
-            ),
+            broker_config(&broker, &authority_file, SaslMechanism::ScramSha512, "another"),
             "invalid credentials",
         ),
         (
-            broker_config(
-                &broker,
-                &other_authority,
-                SaslMechanism::ScramSha512,
-                PASSWORD,
-            ),
+            broker_config(&broker, &other_authority, SaslMechanism::ScramSha512, PASSWORD),
             "certificate verify failed",
         ),
-        (
-            BrokerConfig::plaintext(broker.address()),
-            "brokers are down",
-        ),
+        (BrokerConfig::plaintext(broker.address()), "brokers are down"),
     ];
     for (brokers, reason) in refused {
-        let error = ensure_topic(&topic_config("refused"), &brokers)
-            .unwrap_err()
-            .to_string();
+        let error = ensure_topic(&topic_config("refused"), &brokers).unwrap_err().to_string();
         println!("{error}");
-        assert!(
-            error.contains(reason) && !error.contains(PASSWORD),
-            "{error}"
-        );
+        assert!(error.contains(reason) && !error.contains(PASSWORD), "{error}");
     }
 }
 
@@ -186,9 +164,7 @@ views:
 ",
         topic.name
     ));
-    wait_for("the row", || {
-        (node.row("right", 1)["n"][0] == 7).then_some(())
-    });
+    wait_for("the row", || (node.row("right", 1)["n"][0] == 7).then_some(()));
     let status = wait_for("a problem of the source", || {
         let status = node.atoll(&["ingest", "status", "wrong"]).expect_success();
         status.contains("\n! wrong on ").then_some(status)

@@ -36,28 +36,18 @@ const RESIDENCY: ResidencyId = ResidencyId(1);
 const PARTITIONS: u16 = 2;
 
 fn stream_position(sequence: u64) -> StreamPosition {
-    StreamPosition {
-        incarnation: Incarnation(1),
-        sequence: Sequence(sequence),
-    }
+    StreamPosition { incarnation: Incarnation(1), sequence: Sequence(sequence) }
 }
 
 fn wall_millis() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_millis() as u64
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
 fn create_entry(sequence: u64) -> LogEntry {
     let header = EntryHeader {
         shard: SHARD,
         origin: RegionId(1),
-        kind: if sequence == 1 {
-            EntryKind::Start
-        } else {
-            EntryKind::Rows
-        },
+        kind: if sequence == 1 { EntryKind::Start } else { EntryKind::Rows },
         epoch: Epoch(1),
         previous_epoch: Epoch(1),
         position: Position(sequence),
@@ -122,47 +112,26 @@ impl StreamSender {
         self.session += 1;
         self.writer = Some(KafkaWriter::open(&self.brokers, &self.topic).unwrap());
         let session = self.session;
-        self.step(OutboxEvent::Opened {
-            session,
-            from: None,
-        });
+        self.step(OutboxEvent::Opened { session, from: None });
     }
 
     pub fn send_closed_timestamp(&mut self) {
         let (position, sent_at) = (stream_position(self.written_count()), self.clock());
         let hlc = Hlc::from_millis(wall_millis());
-        self.step(OutboxEvent::Closed {
-            position,
-            hlc,
-            sent_at,
-        });
+        self.step(OutboxEvent::Closed { position, hlc, sent_at });
         let (position, hlc, sent_at) = self.outbox.newest_closed_timestamp();
         assert_eq!(position, stream_position(self.written_count()));
-        let timestamp = OutgoingClosedTimestamp {
-            shard: SHARD,
-            residency: RESIDENCY,
-            position,
-            hlc,
-            sent_at,
-        };
+        let timestamp =
+            OutgoingClosedTimestamp { shard: SHARD, residency: RESIDENCY, position, hlc, sent_at };
         // A heartbeat that reports the receiver's clock.
         let receiver_heartbeat =
             HeartbeatProtocol::new(CLUSTER, RegionId(2), NodeId(2), ProcessRunId(2))
                 .next_heartbeat(MonotonicMicros(900_000_000), [], []);
         let now = self.clock();
         self.heartbeats.receive_heartbeat(&receiver_heartbeat, now);
-        let heartbeat = self
-            .heartbeats
-            .next_heartbeat(now, [timestamp], [])
-            .encode();
+        let heartbeat = self.heartbeats.next_heartbeat(now, [timestamp], []).encode();
         let writer = self.writer.as_mut().unwrap();
-        writer
-            .send(
-                LogPartition::for_shard(SHARD, PARTITIONS),
-                RecordTag(0),
-                &heartbeat,
-            )
-            .unwrap();
+        writer.send(LogPartition::for_shard(SHARD, PARTITIONS), RecordTag(0), &heartbeat).unwrap();
     }
 
     fn clock(&self) -> MonotonicMicros {
@@ -218,12 +187,7 @@ impl StreamSender {
         let record = encode_entry(CLUSTER, &view).unwrap();
         let sequence = entry.header().sequence.0;
         let partition = LogPartition::for_shard(SHARD, PARTITIONS);
-        match self
-            .writer
-            .as_mut()
-            .unwrap()
-            .send(partition, RecordTag(sequence as usize), &record)
-        {
+        match self.writer.as_mut().unwrap().send(partition, RecordTag(sequence as usize), &record) {
             Ok(()) => None,
             Err(RecordSendError::Full) => Some(stream_position(sequence)),
             Err(error) => panic!("{error}"),
@@ -232,10 +196,7 @@ impl StreamSender {
 }
 
 const fn stream_start() -> StreamPosition {
-    StreamPosition {
-        incarnation: Incarnation(0),
-        sequence: Sequence(0),
-    }
+    StreamPosition { incarnation: Incarnation(0), sequence: Sequence(0) }
 }
 
 pub struct StreamReceiver {
@@ -271,28 +232,16 @@ impl StreamReceiver {
 
     /// Returns the number of applied entries. Checks that no entry is missing or was applied twice.
     pub fn applied_count(&self) -> u64 {
-        assert!(
-            self.apply_counts.values().all(|times| *times == 1),
-            "an entry was applied twice"
-        );
-        let last_sequence = self
-            .apply_counts
-            .last_key_value()
-            .map_or(0, |(last, _)| *last);
-        assert_eq!(
-            last_sequence,
-            self.apply_counts.len() as u64,
-            "an entry is missing"
-        );
+        assert!(self.apply_counts.values().all(|times| *times == 1), "an entry was applied twice");
+        let last_sequence = self.apply_counts.last_key_value().map_or(0, |(last, _)| *last);
+        assert_eq!(last_sequence, self.apply_counts.len() as u64, "an entry is missing");
         last_sequence
     }
 
     pub fn poll(&mut self) {
         for event in self.reader.poll(Duration::from_millis(20)) {
             match event {
-                LogReadEvent::Record {
-                    position, record, ..
-                } => self.receive(position, &record),
+                LogReadEvent::Record { position, record, .. } => self.receive(position, &record),
                 LogReadEvent::PositionUnavailable(_) => self.step(LinkEvent::PositionUnavailable),
                 LogReadEvent::Warning(_) => {}
             }
@@ -304,20 +253,13 @@ impl StreamReceiver {
         match decode(record).unwrap() {
             LinkRecord::Entry(entry) => {
                 let block_reason = None;
-                self.step(LinkEvent::Entry {
-                    entry,
-                    position,
-                    block_reason,
-                });
+                self.step(LinkEvent::Entry { entry, position, block_reason });
             }
             LinkRecord::Heartbeat(heartbeat) => {
                 let closed_timestamps: Vec<_> =
                     self.heartbeats.closed_timestamps(&heartbeat).collect();
                 for (_, closed_timestamp) in closed_timestamps {
-                    self.step(LinkEvent::ClosedTimestamp {
-                        timestamp: closed_timestamp,
-                        position,
-                    });
+                    self.step(LinkEvent::ClosedTimestamp { timestamp: closed_timestamp, position });
                 }
             }
         }
@@ -345,15 +287,10 @@ impl StreamReceiver {
     }
 
     fn read(&mut self, from: ReadStart) {
-        self.reader
-            .read(LogPartition::for_shard(SHARD, PARTITIONS), from)
-            .unwrap();
+        self.reader.read(LogPartition::for_shard(SHARD, PARTITIONS), from).unwrap();
     }
 }
 
 fn step_time() -> StepTime {
-    StepTime {
-        monotonic: MonotonicMicros(1_000_000_000),
-        wall_millis: wall_millis(),
-    }
+    StepTime { monotonic: MonotonicMicros(1_000_000_000), wall_millis: wall_millis() }
 }

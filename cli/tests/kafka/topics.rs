@@ -35,33 +35,23 @@ impl OtherUser {
             .set("segment.ms", "7000000");
         let topics = [topic];
         let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(30)));
-        let results = self
-            .runtime
-            .block_on(self.admin.create_topics(&topics, &options));
+        let results = self.runtime.block_on(self.admin.create_topics(&topics, &options));
         results.unwrap().remove(0).unwrap();
         // The broker lists a partition before it has opened its log. Each attempt has its own client,
         // so that it cannot depend on metadata from before the topic existed.
         wait_for("the offsets of the new topic", || {
             let producer: BaseProducer = self.config.create().unwrap();
-            let offsets = producer
-                .client()
-                .fetch_watermarks(name, 0, Duration::from_secs(5));
-            offsets
-                .inspect_err(|error| println!("{name}: {error}"))
-                .ok()
+            let offsets = producer.client().fetch_watermarks(name, 0, Duration::from_secs(5));
+            offsets.inspect_err(|error| println!("{name}: {error}")).ok()
         });
     }
 
     fn topic_settings(&self, name: &str) -> BTreeMap<String, String> {
         let resources = [ResourceSpecifier::Topic(name)];
         let options = AdminOptions::new();
-        let results = self
-            .runtime
-            .block_on(self.admin.describe_configs(&resources, &options));
+        let results = self.runtime.block_on(self.admin.describe_configs(&resources, &options));
         let entries = results.unwrap().remove(0).unwrap().entries.into_iter();
-        entries
-            .filter_map(|entry| Some((entry.name, entry.value?)))
-            .collect()
+        entries.filter_map(|entry| Some((entry.name, entry.value?))).collect()
     }
 
     fn write_record(&self, topic: &str) {
@@ -85,10 +75,7 @@ pub fn check_repairs(broker: &KafkaBroker) {
         delivered.len() == 1
     });
     // Partitions beyond the configured ones stay empty.
-    let with_fewer_partitions = TopicConfig {
-        partitions: 1,
-        ..looked_up
-    };
+    let with_fewer_partitions = TopicConfig { partitions: 1, ..looked_up };
     ensure_topic(&with_fewer_partitions, &brokers).unwrap();
 
     let other_user = OtherUser::new(broker);
@@ -96,11 +83,8 @@ pub fn check_repairs(broker: &KafkaBroker) {
     other_user.create_compacted_topic(&compacted.name);
     ensure_topic(&compacted, &brokers).unwrap();
     let settings = other_user.topic_settings(&compacted.name);
-    let expected = [
-        ("cleanup.policy", "delete"),
-        ("retention.ms", "3600000"),
-        ("segment.ms", "7000000"),
-    ];
+    let expected =
+        [("cleanup.policy", "delete"), ("retention.ms", "3600000"), ("segment.ms", "7000000")];
     for (key, value) in expected {
         assert_eq!(settings[key], value, "{key}");
     }

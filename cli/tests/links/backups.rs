@@ -41,16 +41,10 @@ pub fn check_backup_and_restore(
         let (status, _) = cluster.apply(0, LOCAL_VIEW_DEFINITIONS);
         (status == 200).then_some(())
     });
-    let rows: Vec<Json> = (0..ids)
-        .map(|id| json!({ "id": id, "x": id + 1 }))
-        .collect();
+    let rows: Vec<Json> = (0..ids).map(|id| json!({ "id": id, "x": id + 1 })).collect();
     let body = json!({ "project": "home", "view": "secrets", "rows": rows, "deadline": "30s" });
     let (status, response) = cluster.post(0, "/v1/write", &body);
-    assert_eq!(
-        (status, &response["accepted"]),
-        (200, &json!(ids)),
-        "{response}"
-    );
+    assert_eq!((status, &response["accepted"]), (200, &json!(ids)), "{response}");
 
     let folder = tempfile::tempdir().unwrap();
     let (backup, settings) = (folder.path().join("backup"), folder.path().join("one.toml"));
@@ -60,19 +54,10 @@ pub fn check_backup_and_restore(
         output.contains("secrets").then_some(())
     });
     // Region `c` does not store the view `secrets`, so its gateway reads the rows from region `a`.
-    run_command(&[
-        "backup",
-        "--to",
-        backup,
-        "--gateway",
-        &cluster.grpc_address(2),
-    ]);
+    run_command(&["backup", "--to", backup, "--gateway", &cluster.grpc_address(2)]);
     fs::write(&settings, ONE_REGION).unwrap();
     let node = UnjoinedNode::start("a");
-    let (gateway, peer_address) = (
-        format!("127.0.0.1:{}", node.grpc_port()),
-        node.peer_address(),
-    );
+    let (gateway, peer_address) = (format!("127.0.0.1:{}", node.grpc_port()), node.peer_address());
     let restore = [
         "restore",
         "--from",
@@ -91,11 +76,7 @@ pub fn check_backup_and_restore(
         let body = json!({ "project": project, "features": [feature], "rows": { "id": id_list } });
         let (_, response) = http::post(node.http_port(), "/v1/lookup", &body.to_string()).unwrap();
         let expected: Vec<Json> = (0..ids).map(expected).collect();
-        assert_eq!(
-            response["features"][0]["values"],
-            json!(expected),
-            "{feature}"
-        );
+        assert_eq!(response["features"][0]["values"], json!(expected), "{feature}");
     };
     for (feature, expected) in features {
         check_values("lab", feature, expected);

@@ -59,9 +59,7 @@ fn regions_have_the_same_rows_after_kills_under_load() {
     let (stop, accepted_writes) = (AtomicBool::new(false), AtomicU64::new(0));
     let wait_for_writes = |count: u64| {
         let target = accepted_writes.load(Ordering::Relaxed) + count;
-        wait_for("writes", || {
-            (accepted_writes.load(Ordering::Relaxed) >= target).then_some(())
-        });
+        wait_for("writes", || (accepted_writes.load(Ordering::Relaxed) >= target).then_some(()));
     };
     // In each phase all regions write while one fault happens.
     for phase in 0..3 {

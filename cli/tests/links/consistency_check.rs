@@ -33,16 +33,9 @@ fn rows_missing_on_one_disk_are_found_and_restored() {
     for first_id in (0..ROWS).step_by(ROWS_PER_WRITE as usize) {
         let row = |id: i64| json!({ "a": id, "b": format!("{id:0TEXT_BYTES$}") });
         let batch = build_rows(first_id..first_id + ROWS_PER_WRITE, row);
-        write_rows(
-            &cluster,
-            (first_id / ROWS_PER_WRITE) as usize % REGIONS.len(),
-            "state",
-            batch,
-        );
+        write_rows(&cluster, (first_id / ROWS_PER_WRITE) as usize % REGIONS.len(), "state", batch);
     }
-    wait_for("all regions to be equal", || {
-        cluster.verify(0).0.then_some(())
-    });
+    wait_for("all regions to be equal", || cluster.verify(0).0.then_some(()));
     let hint_file = oldest_hint_file(&cluster);
     cluster.kill(REGION_B, 0);
     fs::remove_file(hint_file.with_extension("log")).unwrap();
@@ -59,14 +52,10 @@ fn rows_missing_on_one_disk_are_found_and_restored() {
     let output = wait_for("a consistency check of all replicas", || {
         // The restarted node is compared only when it is in sync again.
         let (_, output) = cluster.verify(0);
-        output
-            .contains("of state@1 differed between replicas")
-            .then_some(output)
+        output.contains("of state@1 differed between replicas").then_some(output)
     });
     println!("{output}");
-    wait_for("all missing rows to be restored", || {
-        cluster.verify(0).0.then_some(())
-    });
+    wait_for("all missing rows to be restored", || cluster.verify(0).0.then_some(()));
     let (is_equal, output) = cluster.run(REGION_B, &["verify", "--full"]);
     assert!(is_equal, "{output}");
 }

@@ -53,23 +53,14 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
         let response = cluster.post(0, "/v1/write", &visits).1;
         (response["accepted"] == 60).then_some(())
     });
-    write_rows(
-        &cluster,
-        1,
-        "notes",
-        build_rows(0..60, |id| json!({ "text": id.to_string() })),
-    );
+    write_rows(&cluster, 1, "notes", build_rows(0..60, |id| json!({ "text": id.to_string() })));
     wait_for_values(&cluster, "notes:text", |id| json!(id.to_string()));
     wait_for_values(&cluster, "visits:a", |id| json!(id));
     cluster.kill_region(2);
     let keys: Vec<Json> = DELETED_IDS.map(|id| json!({ "id": id })).collect();
     let delete = json!({ "project": "lab", "view": "visits", "keys": keys });
     let (status, response) = cluster.post(0, "/v1/delete", &delete);
-    assert_eq!(
-        (status, &response["accepted"]),
-        (200, &json!(20)),
-        "{response}"
-    );
+    assert_eq!((status, &response["accepted"]), (200, &json!(20)), "{response}");
     // The global group may have no leader yet, because the leader may have been in the stopped
     // region.
     let first_output = wait_for("an erasure to start", || {
@@ -100,19 +91,9 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
         (count_tombstones(&cluster, &[0, 1, 2])? == 6 * 2).then_some(())
     });
     let is_deleted = |id: i64| DELETED_IDS.contains(&id) || id == ERASED_ID;
-    wait_for_values(&cluster, "visits:a", |id| {
-        if is_deleted(id) {
-            Json::Null
-        } else {
-            json!(id)
-        }
-    });
+    wait_for_values(&cluster, "visits:a", |id| if is_deleted(id) { Json::Null } else { json!(id) });
     wait_for_values(&cluster, "notes:text", |id| {
-        if id == ERASED_ID {
-            Json::Null
-        } else {
-            json!(id.to_string())
-        }
+        if id == ERASED_ID { Json::Null } else { json!(id.to_string()) }
     });
 }
 
@@ -134,9 +115,7 @@ pub fn check_old_records_restore_no_rows(cluster: &MultiRegionCluster, broker: &
     wait_for_values(cluster, "visits:a", expected);
     let topic = topic_name("lab", REGIONS[0], None);
     let old_records = foreign_records::read_entries(broker, &topic);
-    let initial_count = wait_for("all nodes' metrics", || {
-        count_tombstones(cluster, &ALL_REGIONS)
-    });
+    let initial_count = wait_for("all nodes' metrics", || count_tombstones(cluster, &ALL_REGIONS));
     let keys: Vec<Json> = DELETED_IDS.map(|id| json!({ "id": id })).collect();
     let delete = json!({ "project": "lab", "view": "visits", "keys": keys });
     assert_eq!(cluster.post(0, "/v1/delete", &delete).0, 200);

@@ -31,18 +31,13 @@ const SEQUENCE_OFFSET: usize = 40;
 pub fn read_entries(broker: &KafkaBroker, topic: &str) -> Vec<(LogPartition, ShardId, Bytes)> {
     let mut reader = KafkaReader::open(&BrokerConfig::plaintext(broker.address()), topic).unwrap();
     for partition in 0..PARTITIONS {
-        reader
-            .read(LogPartition(partition), ReadStart::Beginning)
-            .unwrap();
+        reader.read(LogPartition(partition), ReadStart::Beginning).unwrap();
     }
     let mut entries = Vec::new();
     wait_for("the end of the topic", || {
         let previous_count = entries.len();
         for event in reader.poll(Duration::from_secs(2)) {
-            let LogReadEvent::Record {
-                partition, record, ..
-            } = event
-            else {
+            let LogReadEvent::Record { partition, record, .. } = event else {
                 continue;
             };
             if let Ok(LinkRecord::Entry(entry)) = decode(&record) {
@@ -65,9 +60,7 @@ fn modify_record(record: &Bytes, change: impl FnOnce(&mut [u8])) -> Bytes {
 
 pub fn send_record(writer: &mut KafkaWriter, partition: LogPartition, record: &Bytes) {
     writer.send(partition, RecordTag(0), record).unwrap();
-    wait_for("the broker to accept a record", || {
-        writer.take_delivery_reports().into_iter().next()
-    });
+    wait_for("the broker to accept a record", || writer.take_delivery_reports().into_iter().next());
 }
 
 /// Writes foreign records into the topic of region `a`, and checks that other regions skip them or
@@ -75,16 +68,11 @@ pub fn send_record(writer: &mut KafkaWriter, partition: LogPartition, record: &B
 pub fn check_foreign_records(cluster: &MultiRegionCluster, broker: &KafkaBroker) {
     let topic = topic_name("lab", REGIONS[0], None);
     let last_entries = read_entries(broker, &topic).into_iter();
-    let last_entries: BTreeMap<ShardId, (LogPartition, Bytes)> = last_entries
-        .map(|(partition, shard, record)| (shard, (partition, record)))
-        .collect();
+    let last_entries: BTreeMap<ShardId, (LogPartition, Bytes)> =
+        last_entries.map(|(partition, shard, record)| (shard, (partition, record))).collect();
     let mut writer = KafkaWriter::open(&BrokerConfig::plaintext(broker.address()), &topic).unwrap();
     for partition in 0..PARTITIONS {
-        send_record(
-            &mut writer,
-            LogPartition(partition),
-            &Bytes::from_static(b"no record at all"),
-        );
+        send_record(&mut writer, LogPartition(partition), &Bytes::from_static(b"no record at all"));
     }
     // The sequences of the other cluster's entries are far higher than those of this stream.
     for (partition, record) in last_entries.values() {

@@ -28,10 +28,7 @@ fn write_until_stopped(
     let mut accepted = 0;
     while !stop.load(Ordering::Relaxed) {
         let next = last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        let rows = build_rows(
-            0..IDS,
-            |_| json!({ "a": next, "event_time": event_time(next) }),
-        );
+        let rows = build_rows(0..IDS, |_| json!({ "a": next, "event_time": event_time(next) }));
         let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "10s" });
         match cluster.try_post(region, "/v1/write", &body) {
             Some((200, response)) if response["accepted"] == IDS => accepted = next,
@@ -45,10 +42,7 @@ fn write_until_stopped(
 /// Returns the event time of a number. A higher number has a later event time.
 fn event_time(number: i64) -> String {
     let (minute, second) = (number / 60 % 60, number % 60);
-    format!(
-        "2026-11-20T{:02}:{minute:02}:{second:02}Z",
-        13 + number / 3_600
-    )
+    format!("2026-11-20T{:02}:{minute:02}:{second:02}Z", 13 + number / 3_600)
 }
 
 /// Runs `action` while [`write_until_stopped`] writes through a region's gateway. Returns the last
@@ -80,10 +74,7 @@ fn run_command(cluster: &MultiRegionCluster, region: usize, arguments: &[&str]) 
     wait_for(&format!("{arguments:?}"), || {
         let (has_succeeded, output) = cluster.run(region, arguments);
         println!("{output}");
-        assert!(
-            has_succeeded || output.contains("NO_GLOBAL_QUORUM"),
-            "{output}"
-        );
+        assert!(has_succeeded || output.contains("NO_GLOBAL_QUORUM"), "{output}");
         has_succeeded.then_some(())
     });
 }
@@ -92,9 +83,7 @@ fn run_command(cluster: &MultiRegionCluster, region: usize, arguments: &[&str]) 
 /// of the refused write, so newer values are possible.
 fn has_value(cluster: &MultiRegionCluster, region: usize, value: i64) -> bool {
     let found_values = read_values(cluster, region, "state:a");
-    found_values
-        .iter()
-        .all(|found_value| found_value.as_i64() >= Some(value))
+    found_values.iter().all(|found_value| found_value.as_i64() >= Some(value))
 }
 
 fn wait_for_value(cluster: &MultiRegionCluster, region: usize, value: i64) {
@@ -134,12 +123,7 @@ fn check_evacuation(cluster: &mut MultiRegionCluster, last_number: &AtomicI64) {
     let response = cluster.post(1, "/v1/write", &body).1;
     assert_eq!(response["accepted"], 1, "{response}");
     assert!(response["region"] != "b", "{response}");
-    assert!(
-        cluster
-            .run(0, &["status"])
-            .1
-            .contains("region b is evacuated: new racks")
-    );
+    assert!(cluster.run(0, &["status"]).1.contains("region b is evacuated: new racks"));
     cluster.kill_region(1);
     let accepted_without_b = write_during(cluster, 0, last_number, || ());
     cluster.restart_region(1);
@@ -176,10 +160,7 @@ fn evacuation_addition_and_loss_of_regions_keep_acknowledged_writes() {
             &cluster,
             region,
             "state",
-            build_rows(
-                0..IDS,
-                |id| json!({ "b": id.to_string(), "event_time": NOON }),
-            ),
+            build_rows(0..IDS, |id| json!({ "b": id.to_string(), "event_time": NOON })),
         );
     }
     check_evacuation(&mut cluster, &last_number);
@@ -189,19 +170,9 @@ fn evacuation_addition_and_loss_of_regions_keep_acknowledged_writes() {
     write_during(&cluster, 2, &last_number, || ());
     cluster.kill_region(2);
     let (has_succeeded, output) = cluster.run(0, &["region", "decommission", "c"]);
-    assert!(
-        !has_succeeded && output.contains("--accept-loss"),
-        "{output}"
-    );
-    let decommission = [
-        "region",
-        "decommission",
-        "c",
-        "--accept-loss",
-        "--cluster",
-        "lab",
-        TIMEOUT,
-    ];
+    assert!(!has_succeeded && output.contains("--accept-loss"), "{output}");
+    let decommission =
+        ["region", "decommission", "c", "--accept-loss", "--cluster", "lab", TIMEOUT];
     run_command(&cluster, 0, &decommission);
     let accepted = write_during(&cluster, new_region, &last_number, || ());
     wait_for_value(&cluster, 1, accepted);

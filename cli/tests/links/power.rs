@@ -27,14 +27,10 @@ fn zero_log_end(cluster: &MultiRegionCluster, node: usize) -> usize {
     logs.sort();
     let newest = logs.pop().expect("a store has a log");
     let bytes = fs::read(&newest).unwrap();
-    let end = bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last_index| last_index + 1);
+    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last_index| last_index + 1);
     let start = end.saturating_sub(UNSYNCED_BYTES);
     let file = File::options().write(true).open(&newest).unwrap();
-    file.write_all_at(&vec![0; end - start], start as u64)
-        .unwrap();
+    file.write_all_at(&vec![0; end - start], start as u64).unwrap();
     end - start
 }
 
@@ -42,10 +38,8 @@ fn zero_log_end(cluster: &MultiRegionCluster, node: usize) -> usize {
 /// the other regions still accept its new entries.
 #[test]
 fn region_restores_unsynced_rows_from_other_regions_after_power_loss() {
-    let options = TestNodeOptions {
-        store: "durability = \"replicated\"",
-        ..TestNodeOptions::default()
-    };
+    let options =
+        TestNodeOptions { store: "durability = \"replicated\"", ..TestNodeOptions::default() };
     let mut cluster = MultiRegionCluster::start_with_options(&direct_settings(), options);
     define_common_views(&cluster);
     let row = |round: i64| move |id: i64| json!({ "a": round * 1_000 + id, "b": format!("{round}/{id:0200}") });

@@ -93,16 +93,8 @@ fn wait_for_value(
 fn check_view_of_one_region(cluster: &MultiRegionCluster) {
     for view in ["refused", "fetched"] {
         let response = write_value(cluster, 0, view, "a", &json!(MARKER));
-        let routing = (
-            &response["region"],
-            &response["forwarded_to"],
-            &response["confirmed"],
-        );
-        assert_eq!(
-            routing,
-            (&json!("b"), &json!(["b"]), &json!(["b"])),
-            "{response}"
-        );
+        let routing = (&response["region"], &response["forwarded_to"], &response["confirmed"]);
+        assert_eq!(routing, (&json!("b"), &json!(["b"]), &json!(["b"])), "{response}");
         wait_for_value(cluster, 1, &format!("{view}:a"), &json!(MARKER));
     }
     let (status, response) = lookup(cluster, 0, "refused:a", "10s");
@@ -114,11 +106,7 @@ fn check_view_of_one_region(cluster: &MultiRegionCluster) {
     let response = wait_for_value(cluster, 0, "fetched:a", &json!(MARKER));
     assert_eq!(response["region"], "b", "{response}");
     for region in [0, 2] {
-        assert!(
-            !cluster.files_contain(region, MARKER),
-            "region {}",
-            REGIONS[region]
-        );
+        assert!(!cluster.files_contain(region, MARKER), "region {}", REGIONS[region]);
     }
     assert!(cluster.files_contain(1, MARKER));
 }
@@ -132,9 +120,7 @@ fn check_cached_view(cluster: &MultiRegionCluster) {
     let lookup_with_options = |options: Json| {
         let ids: Vec<i64> = (0..IDS).collect();
         let mut body = json!({ "project": "lab", "features": ["kept:n"], "rows": { "id": ids } });
-        body.as_object_mut()
-            .unwrap()
-            .extend(options.as_object().unwrap().clone());
+        body.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
         let (status, response) = cluster.post(0, "/v1/lookup", &body);
         assert_eq!(status, 200, "{response}");
         response
@@ -146,10 +132,7 @@ fn check_cached_view(cluster: &MultiRegionCluster) {
     let current = lookup_with_options(json!({ "token": response["token"] }));
     assert_eq!(current["features"][0]["values"], all_values(2), "{current}");
     // The lookup with the token replaced the cached rows.
-    assert_eq!(
-        lookup_with_options(json!({}))["features"][0]["values"],
-        all_values(2)
-    );
+    assert_eq!(lookup_with_options(json!({}))["features"][0]["values"], all_values(2));
 }
 
 /// Returns `count` rows for `atoll write` that set the feature `n` of the ids.
@@ -164,16 +147,7 @@ fn json_lines(count: i64, n: i64) -> String {
 fn check_write_command_survives_loss_of_its_region(cluster: &mut MultiRegionCluster) {
     let gateways = [cluster.grpc_address(0), cluster.grpc_address(1)].join(",");
     let mut command = atoll();
-    command.args([
-        "write",
-        "--project",
-        "lab",
-        "--view",
-        "counts",
-        "-",
-        "--gateway",
-        &gateways,
-    ]);
+    command.args(["write", "--project", "lab", "--view", "counts", "-", "--gateway", &gateways]);
     let mut process = command.stdin(Stdio::piped()).spawn().unwrap();
     let mut input = process.stdin.take().unwrap();
     // These are more rows than fit into one request, so the first request is sent at once.

@@ -28,25 +28,12 @@ fn newest_snapshots(objects: &Path, region: &str) -> Vec<Option<u64>> {
         entries.map(|entry| entry.path()).collect()
     };
     let clusters = list_entries(objects.join("snapshots"));
-    let shards = clusters
-        .iter()
-        .flat_map(|path| list_entries(path.join(region)));
+    let shards = clusters.iter().flat_map(|path| list_entries(path.join(region)));
     let start_micros = |path: PathBuf| {
-        let name = path
-            .file_name()?
-            .to_str()?
-            .strip_suffix(".json")?
-            .to_owned();
+        let name = path.file_name()?.to_str()?.strip_suffix(".json")?.to_owned();
         name.parse().ok()
     };
-    shards
-        .map(|shard| {
-            list_entries(shard)
-                .into_iter()
-                .filter_map(start_micros)
-                .max()
-        })
-        .collect()
+    shards.map(|shard| list_entries(shard).into_iter().filter_map(start_micros).max()).collect()
 }
 
 /// Waits until each shard of region `a` has a snapshot that started after this call.
@@ -74,10 +61,7 @@ fn region_restores_snapshots_when_the_log_lacks_records() {
         s3.url("lab"),
         s3.endpoint()
     );
-    let options = TestNodeOptions {
-        store: STORE,
-        environment: s3.environment(),
-    };
+    let options = TestNodeOptions { store: STORE, environment: s3.environment() };
     let mut cluster = MultiRegionCluster::start_with_options(
         &kafka_settings_with(&brokers, &region_settings),
         options,
@@ -95,19 +79,11 @@ fn region_restores_snapshots_when_the_log_lacks_records() {
     std::thread::sleep(Duration::from_secs(4));
     write_rows(&cluster, 0, "state", state_rows(4));
     wait_for_snapshots(&s3.files().join("lab"));
-    write_rows(
-        &cluster,
-        0,
-        "counts",
-        build_rows(0..IDS, |id| json!({ "n": id })),
-    );
+    write_rows(&cluster, 0, "counts", build_rows(0..IDS, |id| json!({ "n": id })));
     cluster.restart_region(2);
     cluster.wait_until_fully_replicated(2);
     wait_for_values(&cluster, "state:a", |id| json!(id * 4));
     wait_for_values(&cluster, "counts:n", |id| json!(id));
     let logs = cluster.logs(2);
-    assert!(
-        logs.contains("copied rows from the region's object store"),
-        "{logs}"
-    );
+    assert!(logs.contains("copied rows from the region's object store"), "{logs}");
 }

@@ -46,10 +46,7 @@ pub fn kafka_settings_with(brokers: &[KafkaBroker], more_lines: &str) -> String 
 
 pub fn direct_settings() -> String {
     let regions = REGIONS.map(|region| format!("[[region]]\nname = \"{region}\"\n"));
-    format!(
-        "[cluster]\nname = \"lab\"\nshards = 8\ntransport = \"direct\"\n{}",
-        regions.concat()
-    )
+    format!("[cluster]\nname = \"lab\"\nshards = 8\ntransport = \"direct\"\n{}", regions.concat())
 }
 
 pub fn start_cluster(settings: &str) -> MultiRegionCluster {
@@ -75,10 +72,7 @@ pub fn apply_definitions(cluster: &MultiRegionCluster, definitions: &str, last_f
         // A primary that does not have the definitions yet rejects rows.
         wait_for("the definitions on all nodes", || {
             let revisions = cluster.metrics(region, "atoll_raft_revision{group=\"global\"}")?;
-            revisions
-                .iter()
-                .all(|found| *found >= revision)
-                .then_some(())
+            revisions.iter().all(|found| *found >= revision).then_some(())
         });
         wait_for("the definitions", || {
             let (status, _) = lookup(cluster, region, last_feature, &json!({}));
@@ -132,10 +126,7 @@ fn lookup(
 pub fn read_values(cluster: &MultiRegionCluster, region: usize, feature: &str) -> Vec<Json> {
     let (status, response) = lookup(cluster, region, feature, &json!({}));
     assert_eq!(status, 200, "{response}");
-    response["features"][0]["values"]
-        .as_array()
-        .unwrap()
-        .clone()
+    response["features"][0]["values"].as_array().unwrap().clone()
 }
 
 /// Waits until all regions return the expected values.
@@ -182,12 +173,7 @@ fn check_streams(cluster: &MultiRegionCluster) {
     for region in 0..REGIONS.len() {
         let first_id = region as i64 * 20;
         let row = |id: i64| json!({ "a": id * 10, "event_time": NOON });
-        write_rows(
-            cluster,
-            region,
-            "state",
-            build_rows(first_id..first_id + 20, row),
-        );
+        write_rows(cluster, region, "state", build_rows(first_id..first_id + 20, row));
     }
     wait_for_values(cluster, "state:a", |id| json!(id * 10));
     let older_rows = build_rows(0..IDS, |_| json!({ "b": "late", "event_time": NOON }));
@@ -204,19 +190,13 @@ fn check_streams(cluster: &MultiRegionCluster) {
     }
     wait_for_values(cluster, "counts:n", |id| json!(id * 111));
     println!("staleness: {:?}", wait_for_staleness(cluster));
-    assert_eq!(
-        write_and_get_confirming_regions(cluster, "all", "30s"),
-        REGIONS
-    );
+    assert_eq!(write_and_get_confirming_regions(cluster, "all", "30s"), REGIONS);
     let confirming_regions = write_and_get_confirming_regions(cluster, "one_other", "30s");
     assert!(
         confirming_regions.len() >= 2 && confirming_regions[0] == "a",
         "{confirming_regions:?}"
     );
-    assert_eq!(
-        write_and_get_confirming_regions(cluster, "region", "30s"),
-        ["a"]
-    );
+    assert_eq!(write_and_get_confirming_regions(cluster, "region", "30s"), ["a"]);
     // With the token of a write in one region, a lookup in another region returns this write or a
     // newer one.
     for round in 0..20 {
@@ -226,10 +206,7 @@ fn check_streams(cluster: &MultiRegionCluster) {
         let (status, response) = lookup(cluster, (round + 1) % 3, "state:a", &options);
         assert_eq!(status, 200, "{response}");
         let values = response["features"][0]["values"].as_array().unwrap();
-        assert!(
-            values.iter().all(|value| value == &json!(round)),
-            "round {round}: {response}"
-        );
+        assert!(values.iter().all(|value| value == &json!(round)), "round {round}: {response}");
     }
 }
 
@@ -252,10 +229,8 @@ fn write_and_get_confirming_regions(
         "{response}"
     );
     let region_names = response["confirmed"].as_array().unwrap();
-    let mut names: Vec<String> = region_names
-        .iter()
-        .map(|name| name.as_str().unwrap().into())
-        .collect();
+    let mut names: Vec<String> =
+        region_names.iter().map(|name| name.as_str().unwrap().into()).collect();
     names.sort();
     names
 }
@@ -273,11 +248,7 @@ fn check_local_rows_stay_in_their_region(cluster: &MultiRegionCluster, brokers: 
         broker_stores(&brokers[0], REPLICATED_TEXT),
         "the search must find rows that were replicated"
     );
-    assert!(
-        !brokers
-            .iter()
-            .any(|broker| broker_stores(broker, LOCAL_TEXT))
-    );
+    assert!(!brokers.iter().any(|broker| broker_stores(broker, LOCAL_TEXT)));
     let regions_with_text = [0, 1, 2].map(|region| cluster.files_contain(region, LOCAL_TEXT));
     assert_eq!(regions_with_text, [true, false, false]);
 }
@@ -354,9 +325,7 @@ fn check_copy_after_log_loss(cluster: &mut MultiRegionCluster, brokers: &[KafkaB
     write_rows(cluster, 1, "state", build_rows(0..10, row));
     cluster.restart_region(2);
     cluster.wait_until_fully_replicated(2);
-    wait_for_values(cluster, "state:a", |id| {
-        json!(if id < 10 { id + 8 } else { id + 7 })
-    });
+    wait_for_values(cluster, "state:a", |id| json!(if id < 10 { id + 8 } else { id + 7 }));
     println!("staleness after a copy: {:?}", wait_for_staleness(cluster));
 }
 
@@ -369,9 +338,7 @@ fn check_recovery_after_disk_loss(cluster: &mut MultiRegionCluster) {
     cluster.accept_loss(0);
     cluster.restart(0, 1);
     cluster.wait_until_fully_replicated(0);
-    wait_for_values(cluster, "state:a", |id| {
-        json!(if id < 30 { -id } else { id })
-    });
+    wait_for_values(cluster, "state:a", |id| json!(if id < 30 { -id } else { id }));
     println!("staleness after a loss: {:?}", wait_for_staleness(cluster));
 }
 
@@ -403,19 +370,11 @@ fn check_replicas(cluster: &MultiRegionCluster) {
         let value_by_region = |cell: &Json| (cell["value_region"].clone(), cell["value"].clone());
         let expected =
             [("a", 5), ("b", 50), ("c", 500)].map(|(region, n)| (json!(region), json!(n)));
-        assert_eq!(
-            regional_values
-                .iter()
-                .map(value_by_region)
-                .collect::<Vec<_>>(),
-            expected
-        );
+        assert_eq!(regional_values.iter().map(value_by_region).collect::<Vec<_>>(), expected);
     }
     let replicas_with_row = explain_replicas("kept_in_a").into_iter();
     let replicas_with_row = replicas_with_row.filter(|replica| replica["cells"] != json!([]));
-    let regions: Vec<Json> = replicas_with_row
-        .map(|replica| replica["region"].clone())
-        .collect();
+    let regions: Vec<Json> = replicas_with_row.map(|replica| replica["region"].clone()).collect();
     assert_eq!(regions, ["a", "a"]);
 }
 
@@ -443,10 +402,7 @@ fn replication_over_kafka_recovers_from_lost_brokers_and_records() {
     brokers[0].kill().unwrap();
     // The write cannot reach other regions. It is durable in this region, and the response lists
     // only this region as confirmed.
-    assert_eq!(
-        write_and_get_confirming_regions(&cluster, "one_other", "8s"),
-        ["a"]
-    );
+    assert_eq!(write_and_get_confirming_regions(&cluster, "one_other", "8s"), ["a"]);
     let row = |id: i64| json!({ "a": id, "event_time": "2026-11-20T14:00:00Z" });
     write_rows(&cluster, 0, "state", build_rows(0..IDS, row));
     check_failover_to_a_fresher_region(&cluster);
@@ -459,19 +415,11 @@ fn replication_over_kafka_recovers_from_lost_brokers_and_records() {
         let message = "the log of this region cannot be opened for writing";
         cluster.logs(0).contains(message).then_some(())
     });
-    wait_for_blocked_replication(
-        &cluster,
-        0,
-        "to b, c",
-        "log_unavailable",
-        "Connection refused",
-    );
+    wait_for_blocked_replication(&cluster, 0, "to b, c", "log_unavailable", "Connection refused");
     wait_for_blocked_replication(&cluster, 1, "from a", "disconnected", "Connection refused");
     write_after_primary_kill(&mut cluster);
     brokers[0].restart().unwrap();
-    wait_for_values(&cluster, "state:a", |id| {
-        json!(if id < 30 { -id } else { id })
-    });
+    wait_for_values(&cluster, "state:a", |id| json!(if id < 30 { -id } else { id }));
     check_copy_after_log_loss(&mut cluster, &brokers);
     foreign_records::check_foreign_records(&cluster, &brokers[0]);
     drop(cluster);

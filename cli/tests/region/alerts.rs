@@ -68,10 +68,7 @@ impl AlertTest {
     fn check(&mut self, situations: &[Situation<'_>], alerts: &[&str]) {
         let firing = firing_alerts(situations);
         for alert in alerts {
-            assert!(
-                firing.contains(*alert),
-                "{alert} does not fire, but {firing:?}"
-            );
+            assert!(firing.contains(*alert), "{alert} does not fire, but {firing:?}");
             self.tested.insert((*alert).to_owned());
         }
     }
@@ -79,11 +76,7 @@ impl AlertTest {
 
 /// The cluster goes on for this long as it did between the two scrapes.
 fn repeated<'a>(before: &'a Scrape, after: &'a Scrape, minutes: usize) -> Situation<'a> {
-    Situation {
-        before,
-        after,
-        minutes,
-    }
+    Situation { before, after, minutes }
 }
 
 /// The cluster stays for this long as it was in the scrape.
@@ -134,8 +127,7 @@ fn check_healthy_cluster(test: &AlertTest) {
     let before = test.scrape();
     for node in SingleRegionCluster::nodes() {
         test.cluster.post(node, "/v1/write", &write_body("20s"));
-        test.cluster
-            .post(node, "/v1/lookup", &lookup_body(&json!({})));
+        test.cluster.post(node, "/v1/lookup", &lookup_body(&json!({})));
         wait_for("a status without warnings", || {
             let status = test.cluster.run_command(node, &["status"]);
             (status["warnings"] == json!([])).then_some(())
@@ -166,10 +158,7 @@ fn check_calls(test: &mut AlertTest) {
     let cluster = &test.cluster;
     let body = lookup_body(&json!({ "max_staleness": "0s", "deadline": "1s" }));
     let (status, response) = cluster.try_post(0, "/v1/lookup", &body).unwrap();
-    assert_eq!(
-        (status, &response["error"]["reason"]),
-        (409, &json!("STALE"))
-    );
+    assert_eq!((status, &response["error"]["reason"]), (409, &json!("STALE")));
 
     let options = json!({ "max_staleness": "0s", "on_stale": "serve", "deadline": "1s" });
     cluster.post(0, "/v1/lookup", &lookup_body(&options));
@@ -181,18 +170,10 @@ fn check_calls(test: &mut AlertTest) {
     let written = write_with_event_time(cluster, "short_lived", &two_hours_ago.to_string());
     let options = json!({ "features": ["short_lived:a"], "token": written["token"] });
     let response = cluster.post(0, "/v1/lookup", &lookup_body(&options));
-    assert_eq!(
-        response["features"][0]["statuses"][0], "OUTSIDE_MAX_AGE",
-        "{response}"
-    );
+    assert_eq!(response["features"][0]["statuses"][0], "OUTSIDE_MAX_AGE", "{response}");
 
     let after = test.scrape();
-    let alerts = [
-        "AtollStale",
-        "AtollLookupsSlow",
-        "AtollRowsRejected",
-        "AtollValuesExpired",
-    ];
+    let alerts = ["AtollStale", "AtollLookupsSlow", "AtollRowsRejected", "AtollValuesExpired"];
     test.check(&[repeated(&before, &after, MINUTES_OF_EXPIRY)], &alerts);
 }
 
@@ -222,41 +203,21 @@ fn check_values(test: &mut AlertTest) {
     let values = [
         ("AtollInternalErrors", internal_errors.as_str(), 1.0),
         ("AtollOverloaded", overloads.as_str(), 9.0),
-        (
-            "AtollBelowMinInSync",
-            "atoll_write_rejections_total{reason=\"UNDER_REPLICATED\"}",
-            1.0,
-        ),
-        (
-            "AtollCatchUpSlow",
-            "atoll_catch_up_bytes_total{way=\"snapshot\"}",
-            gib,
-        ),
+        ("AtollBelowMinInSync", "atoll_write_rejections_total{reason=\"UNDER_REPLICATED\"}", 1.0),
+        ("AtollCatchUpSlow", "atoll_catch_up_bytes_total{way=\"snapshot\"}", gib),
         ("AtollResponsesUnread", "atoll_pending_response_bytes", gib),
         ("AtollDescriptorsLow", "process_open_fds", open_files),
         ("AtollDiskFilling", "atoll_store_free_bytes", 0.0),
         ("AtollIndexFilling", "atoll_store_index_bytes", index_bytes),
-        (
-            "AtollStoreCorruption",
-            "atoll_store_corrupt_rows_total",
-            1.0,
-        ),
-        (
-            "AtollRepairsFail",
-            "atoll_store_repairs_total{result=\"failed\"}",
-            1.0,
-        ),
+        ("AtollStoreCorruption", "atoll_store_corrupt_rows_total", 1.0),
+        ("AtollRepairsFail", "atoll_store_repairs_total{result=\"failed\"}", 1.0),
         ("AtollReplicasDiffered", "atoll_divergent_rows_total", 1.0),
         ("AtollClockOffset", CLOCK_OFFSET, 0.3),
         ("AtollClockWrong", "atoll_clock_wrong", 1.0),
     ];
     for (_, series, value) in values {
         let is_counter = series.contains("_total");
-        let base = if is_counter {
-            before.value(0, series)
-        } else {
-            0.0
-        };
+        let base = if is_counter { before.value(0, series) } else { 0.0 };
         before = before.with(series, base);
         after = after.with(series, base + value);
     }

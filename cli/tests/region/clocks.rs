@@ -9,10 +9,7 @@ fn count_primaries(cluster: &SingleRegionCluster, gateway: usize, node: usize) -
     let name = format!("eu-{node}");
     let shards = cluster.shards(gateway);
     assert!(!shards.is_empty());
-    shards
-        .iter()
-        .filter(|shard| shard["primary"] == *name)
-        .count()
+    shards.iter().filter(|shard| shard["primary"] == *name).count()
 }
 
 /// Writes the same rows through each gateway, and checks that the last write wins everywhere.
@@ -20,10 +17,7 @@ fn write_and_read_back(cluster: &SingleRegionCluster, round: i64) {
     let ids: Vec<i64> = (0..24).collect();
     for gateway in SingleRegionCluster::nodes() {
         let value = 10 * round + i64::try_from(gateway).unwrap();
-        let rows: Json = ids
-            .iter()
-            .map(|id| json!({ "id": id, "a": value }))
-            .collect();
+        let rows: Json = ids.iter().map(|id| json!({ "id": id, "a": value })).collect();
         let token = cluster.write_rows(gateway, "state", &rows);
         for reader in SingleRegionCluster::nodes() {
             let response = cluster.lookup(reader, &ids, &token);
@@ -46,24 +40,16 @@ fn node_with_a_wrong_clock_is_no_primary_and_returns_when_the_clock_is_right() {
             let (status, body) = http::get(cluster.http_port(1), "/readyz")?;
             (status == 503 && body.contains("the clock of this node")).then_some(body)
         });
-        assert!(
-            reason.contains("s ahead of") || reason.contains("s behind"),
-            "{reason}"
-        );
+        assert!(reason.contains("s ahead of") || reason.contains("s behind"), "{reason}");
         wait_for("the metric of the alert `AtollClockWrong`", || {
             let (_, metrics) = http::get(cluster.http_port(1), "/metrics")?;
             metrics.contains("\natoll_clock_wrong 1\n").then_some(())
         });
-        wait_for("other primaries", || {
-            (count_primaries(&cluster, 0, 1) == 0).then_some(())
-        });
+        wait_for("other primaries", || (count_primaries(&cluster, 0, 1) == 0).then_some(()));
         write_and_read_back(&cluster, round);
         wait_for("the warning of another node", || {
             let status = cluster.run_command(0, &["status"]);
-            status["warnings"]
-                .to_string()
-                .contains("the clock of eu-1")
-                .then_some(())
+            status["warnings"].to_string().contains("the clock of eu-1").then_some(())
         });
         cluster.set_clock(1, 0);
         cluster.wait_until_fully_replicated();

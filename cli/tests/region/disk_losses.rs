@@ -39,15 +39,12 @@ fn is_caught_up(cluster: &SingleRegionCluster) -> bool {
     let is_shard_caught_up = |shard: &Json| {
         let replicas = shard["replicas"].as_array().unwrap();
         // Read replicas do not count, because writes do not wait for them.
-        let in_sync_candidates = replicas
-            .iter()
-            .filter(|replica| replica["role"] != "read_replica");
+        let in_sync_candidates =
+            replicas.iter().filter(|replica| replica["role"] != "read_replica");
         let replicas: Vec<&Json> = in_sync_candidates.collect();
         let committed = shard["committed"].as_u64();
-        let names: BTreeSet<&str> = replicas
-            .iter()
-            .filter_map(|replica| replica["node"].as_str())
-            .collect();
+        let names: BTreeSet<&str> =
+            replicas.iter().filter_map(|replica| replica["node"].as_str()).collect();
         committed.is_some()
             && names.len() == 2
             && replicas.len() == 2
@@ -60,9 +57,7 @@ fn is_caught_up(cluster: &SingleRegionCluster) -> bool {
 
 fn has_in_sync_replica(cluster: &SingleRegionCluster, name: &str) -> bool {
     let shards = cluster.shards(0);
-    let mut replicas = shards
-        .iter()
-        .flat_map(|shard| shard["replicas"].as_array().unwrap());
+    let mut replicas = shards.iter().flat_map(|shard| shard["replicas"].as_array().unwrap());
     replicas.any(|replica| replica["node"] == name && replica["in_sync"] == true)
 }
 
@@ -80,9 +75,7 @@ fn node_with_lost_store_becomes_a_new_replica_without_data_loss() {
     cluster.kill(2);
     fs::remove_dir_all(&store).unwrap();
     cluster.restart(2);
-    wait_for("the node to create a new store", || {
-        store.join("ID").exists().then_some(())
-    });
+    wait_for("the node to create a new store", || store.join("ID").exists().then_some(()));
     assert_ne!(
         read_store_id(),
         old_id,
@@ -90,13 +83,8 @@ fn node_with_lost_store_becomes_a_new_replica_without_data_loss() {
     );
     check_rows(&cluster, 0, &ids, 1, &first_token);
     let second_token = cluster.write_rows(1, "state", &state_rows(&ids, 2));
-    wait_for("two caught-up replicas of each shard", || {
-        is_caught_up(&cluster).then_some(())
-    });
-    assert!(
-        has_in_sync_replica(&cluster, "eu-2"),
-        "node eu-2 must have in-sync replicas again"
-    );
+    wait_for("two caught-up replicas of each shard", || is_caught_up(&cluster).then_some(()));
+    assert!(has_in_sync_replica(&cluster, "eu-2"), "node eu-2 must have in-sync replicas again");
     for reader in SingleRegionCluster::nodes() {
         check_rows(&cluster, reader, &ids, 2, &second_token);
     }
@@ -110,9 +98,7 @@ fn find_in_segments(store: &Path, needle: &[u8]) -> Vec<(PathBuf, u64)> {
     let mut occurrences = Vec::new();
     for file in fs::read_dir(store).unwrap() {
         let path = file.unwrap().path();
-        let is_segment = path
-            .extension()
-            .is_some_and(|kind| kind == "log" || kind == "base");
+        let is_segment = path.extension().is_some_and(|kind| kind == "log" || kind == "base");
         // A compaction may have deleted the file since it was listed.
         let Some(bytes) = is_segment.then(|| fs::read(&path).ok()).flatten() else {
             continue;
@@ -125,12 +111,8 @@ fn find_in_segments(store: &Path, needle: &[u8]) -> Vec<(PathBuf, u64)> {
 }
 
 fn list_snapshot_attachments(store: &Path) -> BTreeSet<PathBuf> {
-    let files = fs::read_dir(store)
-        .unwrap()
-        .map(|file| file.unwrap().path());
-    files
-        .filter(|path| path.extension().is_some_and(|kind| kind == "carried"))
-        .collect()
+    let files = fs::read_dir(store).unwrap().map(|file| file.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|kind| kind == "carried")).collect()
 }
 
 fn read_metric(cluster: &SingleRegionCluster, node: usize, name: &str) -> f64 {
@@ -155,15 +137,12 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
     let is_in_complete_segment = |node: usize| {
         let occurrences =
             find_in_segments(&cluster.data_dir(node).join("store"), needle.as_bytes());
-        let are_hinted = occurrences
-            .iter()
-            .all(|(path, _)| path.with_extension("hint").exists());
+        let are_hinted = occurrences.iter().all(|(path, _)| path.with_extension("hint").exists());
         !occurrences.is_empty() && are_hinted
     };
     let replica_nodes = wait_for("the row to be in complete segments of two nodes", || {
-        let replica_nodes: Vec<usize> = SingleRegionCluster::nodes()
-            .filter(|node| is_in_complete_segment(*node))
-            .collect();
+        let replica_nodes: Vec<usize> =
+            SingleRegionCluster::nodes().filter(|node| is_in_complete_segment(*node)).collect();
         (replica_nodes.len() == 2).then_some(replica_nodes)
     });
     let (corrupt_node, healthy_node) = (replica_nodes[0], replica_nodes[1]);
@@ -175,11 +154,7 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
     }
 
     let expected = (json!(needle), json!("PRESENT"));
-    assert_eq!(
-        lookup_value_and_status(&cluster, corrupt_node),
-        expected,
-        "from the other replica"
-    );
+    assert_eq!(lookup_value_and_status(&cluster, corrupt_node), expected, "from the other replica");
     let repaired_metric = "atoll_store_repairs_total{result=\"repaired\"}";
     wait_for("the row to be repaired", || {
         (read_metric(&cluster, corrupt_node, repaired_metric) >= 1.0).then_some(())
@@ -191,19 +166,12 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
         "the shard must not be copied from a new snapshot"
     );
     cluster.kill(healthy_node);
-    assert_eq!(
-        lookup_value_and_status(&cluster, corrupt_node),
-        expected,
-        "from the repaired row"
-    );
+    assert_eq!(lookup_value_and_status(&cluster, corrupt_node), expected, "from the repaired row");
 }
 
 fn lookup_value_and_status(cluster: &SingleRegionCluster, node: usize) -> (Json, Json) {
     let response = cluster.lookup(node, &[7], &Json::Null);
-    (
-        response["features"][1]["values"][0].clone(),
-        response["features"][1]["statuses"][0].clone(),
-    )
+    (response["features"][1]["values"][0].clone(), response["features"][1]["statuses"][0].clone())
 }
 
 #[test]
@@ -225,21 +193,9 @@ fn accepting_loss_requires_a_majority_of_voters() {
     // The command follows at once, while gossip still reports both nodes as alive.
     cluster.kill(1);
     cluster.kill(2);
-    let arguments = [
-        "recover",
-        "--region",
-        "eu",
-        "--accept-loss",
-        "--cluster",
-        "lab",
-    ];
+    let arguments = ["recover", "--region", "eu", "--accept-loss", "--cluster", "lab"];
     let output = cluster.run_command(0, &arguments).to_string();
-    for words in [
-        "1 of its 3 voters answer",
-        "eu-1",
-        "eu-2",
-        "Nothing was changed",
-    ] {
+    for words in ["1 of its 3 voters answer", "eu-1", "eu-2", "Nothing was changed"] {
         assert!(output.contains(words), "no {words} in {output}");
     }
     // The refused command has no later effect: after a restart, the rows of both nodes are
@@ -248,8 +204,5 @@ fn accepting_loss_requires_a_majority_of_voters() {
     cluster.restart(2);
     cluster.wait_until_fully_replicated();
     let shards = cluster.shards(0);
-    assert!(
-        shards.iter().all(|shard| shard["incarnation"] == 1),
-        "{shards:?}"
-    );
+    assert!(shards.iter().all(|shard| shard["incarnation"] == 1), "{shards:?}");
 }

@@ -35,11 +35,7 @@ fn staleness_is_known_and_no_error_is_logged_after_replicas_have_moved() {
     wait_for("the staleness of every node", || {
         let status = cluster.run_command(0, &["status"]);
         let is_known = |node: &Json| node["staleness_seconds"].is_number();
-        status["nodes"]
-            .as_array()?
-            .iter()
-            .all(is_known)
-            .then_some(())
+        status["nodes"].as_array()?.iter().all(is_known).then_some(())
     });
     for node in SingleRegionCluster::nodes() {
         let log = cluster.read_log(node);

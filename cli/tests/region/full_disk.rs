@@ -63,12 +63,7 @@ impl FullDiskNode {
         let data = data.map_or_else(|| dir.path().join("data"), |data| data.join("data"));
         let port = free_ports();
         let process = start_node(dir.path(), &data, port, max_bytes);
-        let node = Self {
-            process,
-            dir,
-            data,
-            port,
-        };
+        let node = Self { process, dir, data, port };
         node.init_cluster();
         node
     }
@@ -121,10 +116,7 @@ impl FullDiskNode {
             200 => {
                 let rejected = response["rejected"].as_array().unwrap();
                 let is_nearly_full = rejected.iter().all(|row| row["reason"] == "NEARLY_FULL");
-                assert!(
-                    is_nearly_full && response["unknown"] == json!([]),
-                    "{response}"
-                );
+                assert!(is_nearly_full && response["unknown"] == json!([]), "{response}");
                 rejected.is_empty()
             }
             429 => {
@@ -152,35 +144,24 @@ impl FullDiskNode {
         let (status, response) = self.post("/v1/lookup", &body);
         assert_eq!(status, 200, "{response}");
         let statuses = response["features"][0]["statuses"].as_array().unwrap();
-        assert!(
-            statuses.iter().all(|status| status == "PRESENT"),
-            "{statuses:?}"
-        );
+        assert!(statuses.iter().all(|status| status == "PRESENT"), "{statuses:?}");
     }
 
     /// Checks that the accepted rows can be read and that definitions can still be changed.
     fn check_reads_and_definitions(&self, row_count: i64) {
         self.check_reads(row_count);
         let gateway = format!("127.0.0.1:{}", self.port);
-        let definitions = DEFINITIONS.replace(
-            "type: string }",
-            "type: string }, { name: more, type: int64 }",
-        );
+        let definitions =
+            DEFINITIONS.replace("type: string }", "type: string }, { name: more, type: int64 }");
         let file = self.write_file("more.yaml", &definitions);
-        let output = atoll()
-            .args(["apply", "--yes", "--gateway", &gateway])
-            .arg(file)
-            .output()
-            .unwrap();
+        let output =
+            atoll().args(["apply", "--yes", "--gateway", &gateway]).arg(file).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
     fn read_warnings(&self) -> String {
         let gateway = format!("127.0.0.1:{}", self.port);
-        let output = atoll()
-            .args(["status", "--gateway", &gateway])
-            .output()
-            .unwrap();
+        let output = atoll().args(["status", "--gateway", &gateway]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
 }
@@ -191,24 +172,14 @@ fn start_node(dir: &Path, data: &Path, port: u16, max_bytes: u64) -> ChildProces
          roles = [\"node\", \"gateway\", \"voter\"]\ndata_dir = {data:?}\n\
          [store]\nsegment_bytes = \"4MiB\"\nmax_bytes = \"{max_bytes}\"\n[listen]\n"
     );
-    let listen = ["grpc", "http", "peer", "link", "gossip"]
-        .iter()
-        .zip(port..);
-    let listen: String = listen
-        .map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"\n"))
-        .collect();
+    let listen = ["grpc", "http", "peer", "link", "gossip"].iter().zip(port..);
+    let listen: String =
+        listen.map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"\n")).collect();
     let file = dir.join("node.toml");
     fs::write(&file, settings + &listen).unwrap();
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("node.log"));
+    let log = File::options().create(true).append(true).open(dir.join("node.log"));
     let mut command = atoll();
-    command
-        .args(["serve", "--config"])
-        .arg(file)
-        .stdout(Stdio::null())
-        .stderr(log.unwrap());
+    command.args(["serve", "--config"]).arg(file).stdout(Stdio::null()).stderr(log.unwrap());
     ChildProcess::spawn(&mut command)
 }
 
@@ -219,9 +190,7 @@ fn writes_are_refused_near_max_bytes_and_accepted_after_it_is_raised() {
     assert!(row_count > ROWS_PER_WRITE);
     node.check_reads_and_definitions(row_count);
     node.restart(96 * MIB);
-    wait_for("writes to be accepted", || {
-        node.write_batch(row_count).then_some(())
-    });
+    wait_for("writes to be accepted", || node.write_batch(row_count).then_some(()));
     node.check_reads_and_definitions(row_count + ROWS_PER_WRITE);
 }
 
@@ -245,22 +214,13 @@ fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
         .unwrap_or_else(|error| panic!("{error:#}, or skip this test with {WITHOUT_MOUNT}=1"));
     let mut node = FullDiskNode::start(Some(file_system.path()), 100 << 30);
     for batch in 0..4 {
-        assert!(
-            node.write_batch(batch * ROWS_PER_WRITE),
-            "the file system has free space"
-        );
+        assert!(node.write_batch(batch * ROWS_PER_WRITE), "the file system has free space");
     }
     let row_count = 4 * ROWS_PER_WRITE;
     let other_file = fill(&file_system);
-    wait_for("writes to be refused", || {
-        (!node.write_batch(0)).then_some(())
-    });
+    wait_for("writes to be refused", || (!node.write_batch(0)).then_some(()));
     node.check_reads_and_definitions(row_count);
-    wait_for("a warning", || {
-        node.read_warnings()
-            .contains("eu-1 is nearly full")
-            .then_some(())
-    });
+    wait_for("a warning", || node.read_warnings().contains("eu-1 is nearly full").then_some(()));
 
     let file_bytes = other_file.metadata().unwrap().len();
     other_file.set_len(file_bytes - FREE_FOR_START).unwrap();
@@ -269,9 +229,7 @@ fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
     assert!(!node.write_batch(0), "the disk is still nearly full");
 
     other_file.set_len(0).unwrap();
-    wait_for("writes to be accepted", || {
-        node.write_batch(row_count).then_some(())
-    });
+    wait_for("writes to be accepted", || node.write_batch(row_count).then_some(()));
     node.check_reads_and_definitions(row_count + ROWS_PER_WRITE);
     drop(node);
 }
@@ -281,13 +239,10 @@ const ROWS: i64 = 200;
 /// Writes the same rows through node 0, and returns the number of accepted rows. Fails if a row is
 /// refused for another reason than `NEARLY_FULL`.
 fn write_rows(cluster: &SingleRegionCluster, value: i64) -> i64 {
-    let rows: Vec<Json> = (0..ROWS)
-        .map(|id| json!({ "id": id, "a": value, "b": "thing" }))
-        .collect();
+    let rows: Vec<Json> =
+        (0..ROWS).map(|id| json!({ "id": id, "a": value, "b": "thing" })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "20s" });
-    let (status, response) = cluster
-        .try_post(0, "/v1/write", &body)
-        .expect("the gateway responds");
+    let (status, response) = cluster.try_post(0, "/v1/write", &body).expect("the gateway responds");
     if status == 429 {
         assert_eq!(response["error"]["reason"], "NEARLY_FULL", "{response}");
         return 0;
@@ -295,10 +250,7 @@ fn write_rows(cluster: &SingleRegionCluster, value: i64) -> i64 {
     assert_eq!(status, 200, "{response}");
     let rejected = response["rejected"].as_array().unwrap();
     let is_nearly_full = rejected.iter().all(|row| row["reason"] == "NEARLY_FULL");
-    assert!(
-        is_nearly_full && response["unknown"] == json!([]),
-        "{response}"
-    );
+    assert!(is_nearly_full && response["unknown"] == json!([]), "{response}");
     response["accepted"].as_i64().unwrap()
 }
 
@@ -312,9 +264,7 @@ fn primary_refuses_writes_while_its_secondaries_are_full() {
         cluster.restart_with_max_bytes(node, LESS_THAN_RESERVE);
         cluster.wait_until_fully_replicated();
     }
-    wait_for("all writes to be refused", || {
-        (write_rows(&cluster, 2) == 0).then_some(())
-    });
+    wait_for("all writes to be refused", || (write_rows(&cluster, 2) == 0).then_some(()));
     let shards = cluster.shards(0);
     let primaries_on_first_node = shards.iter().filter(|shard| shard["primary"] == "eu-0");
     assert!(
@@ -333,7 +283,5 @@ fn primary_refuses_writes_while_its_secondaries_are_full() {
         cluster.restart(node);
         cluster.wait_until_fully_replicated();
     }
-    wait_for("all writes to be accepted", || {
-        (write_rows(&cluster, 3) == ROWS).then_some(())
-    });
+    wait_for("all writes to be accepted", || (write_rows(&cluster, 3) == ROWS).then_some(()));
 }

@@ -21,10 +21,8 @@ fn read_leadership(cluster: &SingleRegionCluster, node: usize) -> Option<Leaders
     let group = groups.iter().find(|group| group["group"] != "global")?;
     let leader = group["leader"].as_str()?.strip_prefix("eu-")?;
     let has_all_voters = group["voters"].as_array()?.len() == SingleRegionCluster::nodes().count();
-    has_all_voters.then_some(Leadership {
-        leader: leader.parse().ok()?,
-        term: group["term"].as_u64()?,
-    })
+    has_all_voters
+        .then_some(Leadership { leader: leader.parse().ok()?, term: group["term"].as_u64()? })
 }
 
 /// Waits until all of these nodes report the same leadership, and it satisfies a condition.
@@ -42,9 +40,7 @@ fn wait_for_leadership(
 
 fn write_through_all(cluster: &SingleRegionCluster, nodes: &[usize], round: i64) {
     for node in nodes {
-        let rows: Vec<Json> = (0..32)
-            .map(|id| json!({ "id": id, "a": round, "b": "x" }))
-            .collect();
+        let rows: Vec<Json> = (0..32).map(|id| json!({ "id": id, "a": round, "b": "x" })).collect();
         cluster.write_rows(*node, "state", &json!(rows));
     }
 }
@@ -90,7 +86,6 @@ fn group_changes_its_leader_only_when_the_leader_stops() {
     assert!(next.term > initial.term);
     wait_for("the node to hand over its leadership", || {
         let log = cluster.read_log(initial.leader);
-        log.contains("another node leads the metadata group now")
-            .then_some(())
+        log.contains("another node leads the metadata group now").then_some(())
     });
 }

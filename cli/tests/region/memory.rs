@@ -16,9 +16,8 @@ use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 fn restart_each_node_during_writes(cluster: &mut SingleRegionCluster) -> Vec<(Json, Json)> {
     let mut requests = Vec::new();
     for killed_node in SingleRegionCluster::nodes() {
-        let other_nodes: Vec<usize> = SingleRegionCluster::nodes()
-            .filter(|node| *node != killed_node)
-            .collect();
+        let other_nodes: Vec<usize> =
+            SingleRegionCluster::nodes().filter(|node| *node != killed_node).collect();
         let (stop, response_count) = (AtomicBool::new(false), AtomicUsize::new(0));
         requests.extend(thread::scope(|scope| {
             let shared_cluster = &*cluster;
@@ -59,11 +58,7 @@ fn check_written_rows(cluster: &SingleRegionCluster, requests: &[(Json, Json)]) 
         for node in SingleRegionCluster::nodes() {
             let lookup_response = cluster.lookup(node, &ids, &response["token"]);
             let column = &lookup_response["features"][0];
-            assert_eq!(
-                column["statuses"],
-                json!(vec!["PRESENT"; 4]),
-                "{body}: {lookup_response}"
-            );
+            assert_eq!(column["statuses"], json!(vec!["PRESENT"; 4]), "{body}: {lookup_response}");
             let expected: Vec<&Json> = rows.iter().map(|row| &row["a"]).collect();
             assert_eq!(column["values"], json!(expected), "{body}");
         }
@@ -93,9 +88,7 @@ fn replicated_durability_survives_single_kills_and_reports_the_loss_of_all_nodes
     // The cluster has 16 shards, and 4 more for entities with a replica on every node.
     wait_for("the cluster to report the loss", || {
         let output = read_warnings(&cluster);
-        output
-            .contains("20 shards are without a valid in-sync replica")
-            .then_some(())
+        output.contains("20 shards are without a valid in-sync replica").then_some(())
     });
     // The cluster must not report a row as absent, return an old value or accept a write.
     let (status, lookup_response) = cluster
@@ -112,47 +105,25 @@ fn replicated_durability_survives_single_kills_and_reports_the_loss_of_all_nodes
     );
     let mut late_request = create_request(9, 0);
     late_request["deadline"] = json!("2s");
-    let (_, write_response) = cluster
-        .try_post(1, "/v1/write", &late_request)
-        .expect("the gateway responds");
+    let (_, write_response) =
+        cluster.try_post(1, "/v1/write", &late_request).expect("the gateway responds");
     assert_ne!(write_response["accepted"], json!(4), "{write_response}");
 
-    let wrong_arguments = [
-        "recover",
-        "--region",
-        "eu",
-        "--accept-loss",
-        "--cluster",
-        "other",
-    ];
+    let wrong_arguments = ["recover", "--region", "eu", "--accept-loss", "--cluster", "other"];
     let recover_refusal = cluster.run_command(0, &wrong_arguments);
-    assert!(
-        recover_refusal.to_string().contains("nothing was changed"),
-        "{recover_refusal}"
-    );
-    let arguments = [
-        "recover",
-        "--region",
-        "eu",
-        "--accept-loss",
-        "--cluster",
-        "lab",
-    ];
+    assert!(recover_refusal.to_string().contains("nothing was changed"), "{recover_refusal}");
+    let arguments = ["recover", "--region", "eu", "--accept-loss", "--cluster", "lab"];
     let recover_report = cluster.run_command(0, &arguments);
     let recovered_shards = recover_report["shards"].as_array().expect("shards");
     assert!(
         recovered_shards.len() >= 16
-            && recovered_shards
-                .iter()
-                .all(|shard| shard["incarnation"] == 2),
+            && recovered_shards.iter().all(|shard| shard["incarnation"] == 2),
         "{recovered_shards:?}"
     );
     cluster.wait_until_fully_replicated();
     // Only the processes were killed, not the machine, so the longest logs contain all rows.
-    let without_tokens: Vec<(Json, Json)> = requests
-        .into_iter()
-        .map(|(body, _)| (body, json!({ "token": null })))
-        .collect();
+    let without_tokens: Vec<(Json, Json)> =
+        requests.into_iter().map(|(body, _)| (body, json!({ "token": null }))).collect();
     check_written_rows(&cluster, &without_tokens);
     cluster.write_rows(2, "state", &json!([{ "id": 77, "a": 1, "b": "on" }]));
     assert!(!read_warnings(&cluster).contains("without a valid in-sync replica"));

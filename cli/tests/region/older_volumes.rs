@@ -27,12 +27,7 @@ fn wait_for_three_voters(cluster: &SingleRegionCluster) {
         wait_for("three voters in both groups", || {
             let status = cluster.run_command(node, &["status"]);
             let has_three = |group: &Json| group["voters"].as_array().unwrap().len() == 3;
-            status["groups"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .all(has_three)
-                .then_some(())
+            status["groups"].as_array().unwrap().iter().all(has_three).then_some(())
         });
     }
 }
@@ -53,14 +48,9 @@ fn count_present(cluster: &SingleRegionCluster, node: usize) -> Option<i64> {
     };
     let feature = &response["features"][0];
     let is_present = |id: &&i64| {
-        let (status, value) = (
-            &feature["statuses"][**id as usize],
-            &feature["values"][**id as usize],
-        );
-        assert!(
-            value == **id || status == "UNAVAILABLE",
-            "row {id} is {status} at node {node}"
-        );
+        let (status, value) =
+            (&feature["statuses"][**id as usize], &feature["values"][**id as usize]);
+        assert!(value == **id || status == "UNAVAILABLE", "row {id} is {status} at node {node}");
         value == **id
     };
     Some(ids.iter().filter(is_present).count() as i64)
@@ -69,13 +59,9 @@ fn count_present(cluster: &SingleRegionCluster, node: usize) -> Option<i64> {
 #[track_caller]
 fn wait_for_all_rows(cluster: &SingleRegionCluster) {
     wait_for("all rows at all nodes", || {
-        let counts: Vec<_> = SingleRegionCluster::nodes()
-            .map(|node| count_present(cluster, node))
-            .collect();
-        counts
-            .iter()
-            .all(|count| *count == Some(ROWS))
-            .then_some(())
+        let counts: Vec<_> =
+            SingleRegionCluster::nodes().map(|node| count_present(cluster, node)).collect();
+        counts.iter().all(|count| *count == Some(ROWS)).then_some(())
     });
 }
 
@@ -135,10 +121,7 @@ fn volume_from_before_the_cluster_grew_does_not_split_it() {
     cluster.restart(0);
     wait_for("node 0 to notice its older volume", || {
         assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
-        cluster
-            .read_log(0)
-            .contains("when it was the only voter")
-            .then_some(())
+        cluster.read_log(0).contains("when it was the only voter").then_some(())
     });
     cluster.restart(2);
     wait_for_all_rows(&cluster);
@@ -186,9 +169,7 @@ fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
     cluster.restart(1);
     for node in [0, 1] {
         wait_for("the project", || look_up_later(&cluster, node));
-        wait_for("all rows", || {
-            count_present(&cluster, node).filter(|count| *count == ROWS)
-        });
+        wait_for("all rows", || count_present(&cluster, node).filter(|count| *count == ROWS));
     }
 }
 
@@ -209,9 +190,7 @@ fn volume_from_before_the_second_node_joined_costs_no_row_even_if_both_restart()
         }
         cluster.restart(0);
         for node in [0, 1] {
-            wait_for("all rows", || {
-                count_present(&cluster, node).filter(|count| *count == ROWS)
-            });
+            wait_for("all rows", || count_present(&cluster, node).filter(|count| *count == ROWS));
         }
         cluster.wait_until_fully_replicated();
     }
@@ -236,12 +215,7 @@ fn gateway_remembers_the_voters_that_an_older_volume_does_not_name() {
     cluster.restart(0);
     wait_for("node 0 to wait beyond its timeout in both groups", || {
         assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
-        (cluster
-            .read_log(0)
-            .matches("this node waits for them")
-            .count()
-            == 2)
-            .then_some(())
+        (cluster.read_log(0).matches("this node waits for them").count() == 2).then_some(())
     });
     cluster.restart(1);
     cluster.restart(2);
@@ -266,11 +240,7 @@ fn deleted_newest_segment_is_noticed_and_costs_no_row() {
 
     SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
     wait_for_all_rows(&cluster);
-    assert!(
-        cluster
-            .read_log(1)
-            .contains("segment files of the store are missing")
-    );
+    assert!(cluster.read_log(1).contains("segment files of the store are missing"));
     cluster.wait_until_fully_replicated();
     wait_for_all_rows(&cluster);
 }
@@ -285,26 +255,17 @@ fn second_process_on_a_copy_stops_and_the_first_one_continues() {
     let status = wait_for("the copy to stop", || copy.exit_status());
     let log = fs::read_to_string(snapshot.path().join("eu-1.log")).unwrap();
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(
-        log.contains("a copy of the other's data directory"),
-        "{log}"
-    );
+    assert!(log.contains("a copy of the other's data directory"), "{log}");
     assert!(!log.contains("this node is registered"), "{log}");
     let ids: Vec<i64> = (0..ROWS).collect();
-    assert_eq!(
-        cluster.lookup(1, &ids, &token)["features"][0]["values"],
-        json!(ids)
-    );
+    assert_eq!(cluster.lookup(1, &ids, &token)["features"][0]["values"], json!(ids));
 }
 
 /// Runs a command at node 2. Returns the exit status and the output.
 fn run_at_survivor(cluster: &SingleRegionCluster, arguments: &[&str]) -> (Option<i32>, Json) {
     let mut command = atoll();
     command.args(["--output", "json"]).args(arguments);
-    let output = command
-        .args(["--gateway", &cluster.grpc_address(2)])
-        .output()
-        .unwrap();
+    let output = command.args(["--gateway", &cluster.grpc_address(2)]).output().unwrap();
     let printed = serde_json::from_slice(&output.stdout);
     let errors = || String::from_utf8_lossy(&output.stderr).into();
     (output.status.code(), printed.unwrap_or_else(|_| errors()))
@@ -341,10 +302,7 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     let kept = wait_for("the survivor's rows", || {
         count_present(&cluster, 2).filter(|count| *count > ROWS / 2)
     });
-    assert!(
-        kept < ROWS,
-        "the other shards are unavailable until their loss is accepted too"
-    );
+    assert!(kept < ROWS, "the other shards are unavailable until their loss is accepted too");
     accept("--region", "eu");
     accept("--group", "global");
 
@@ -358,10 +316,9 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     assert_eq!(count_present(&cluster, 2), Some(ROWS));
     let definitions = cluster.data_dir(2).with_file_name("later.yaml");
     fs::write(&definitions, LATER_PROJECT).unwrap();
-    for arguments in [
-        &["apply", definitions.to_str().unwrap(), "--yes"],
-        &["node", "remove", "eu-0"],
-    ] {
+    for arguments in
+        [&["apply", definitions.to_str().unwrap(), "--yes"], &["node", "remove", "eu-0"]]
+    {
         // A node counts as running for some seconds after it has stopped.
         let (status, output) = wait_for("the former voter to count as stopped", || {
             let (status, output) = run_at_survivor(&cluster, arguments);

@@ -43,9 +43,8 @@ fn has_read_replicas(cluster: &SingleRegionCluster) -> bool {
         let replicas = shard["replicas"].as_array().unwrap();
         let read_replicas: Vec<&Json> = replicas.iter().filter(is_read_replica).collect();
         let is_on_every_node = shard["shard"].as_u64().unwrap() >= FIRST_EVERY_NODE_SHARD;
-        let are_caught_up = read_replicas
-            .iter()
-            .all(|read_replica| read_replica["position"] == shard["committed"]);
+        let are_caught_up =
+            read_replicas.iter().all(|read_replica| read_replica["position"] == shard["committed"]);
         read_replicas.len() == usize::from(is_on_every_node) && are_caught_up
     })
 }

@@ -16,25 +16,13 @@ pub fn parse_seconds(staleness: &Json) -> Option<f64> {
 fn check_values(response: &Json, ids: &[i64], round: i64) {
     let expected = [
         ids.iter().map(|id| json!(id * 1_000 + round)).collect(),
-        ids.iter()
-            .map(|id| json!(format!("{id}/{round}")))
-            .collect(),
-        ids.iter()
-            .map(|id| json!(*id as f64 + 0.5))
-            .collect::<Vec<Json>>(),
+        ids.iter().map(|id| json!(format!("{id}/{round}"))).collect(),
+        ids.iter().map(|id| json!(*id as f64 + 0.5)).collect::<Vec<Json>>(),
     ];
-    for (column, expected) in response["features"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .zip(expected)
-    {
+    for (column, expected) in response["features"].as_array().unwrap().iter().zip(expected) {
         assert_eq!(column["values"], json!(expected), "{}", column["name"]);
         let statuses = column["statuses"].as_array().unwrap();
-        assert!(
-            statuses.iter().all(|status| status == "PRESENT"),
-            "{column}"
-        );
+        assert!(statuses.iter().all(|status| status == "PRESENT"), "{column}");
     }
     assert_eq!(response["stale"], false);
 }
@@ -48,10 +36,8 @@ fn state_rows(ids: &[i64], round: i64) -> Json {
 fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_replica() {
     let cluster = SingleRegionCluster::start();
     let ids: Vec<i64> = (0..ROWS).collect();
-    let extra_rows: Json = ids
-        .iter()
-        .map(|id| json!({ "id": id, "c": *id as f64 + 0.5 }))
-        .collect();
+    let extra_rows: Json =
+        ids.iter().map(|id| json!({ "id": id, "c": *id as f64 + 0.5 })).collect();
     cluster.write_rows(1, "extra", &extra_rows);
     let mut round = 0;
     for writer in SingleRegionCluster::nodes() {
@@ -74,10 +60,7 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
             let response = cluster.lookup(reader, &ids, &Json::Null);
             parse_seconds(&response["staleness"]["worst"])
         });
-        assert!(
-            (0.0..5.0).contains(&staleness_seconds),
-            "{staleness_seconds} s"
-        );
+        assert!((0.0..5.0).contains(&staleness_seconds), "{staleness_seconds} s");
     }
 
     // The region reports the staleness of its stalest node. A single region has no links and no
@@ -87,23 +70,14 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
         parse_seconds(&lag["origins"]["eu"]).map(|worst| (worst, lag))
     });
     let nodes = lag.1["nodes"].as_array().unwrap().iter();
-    let nodes: Vec<f64> = nodes
-        .map(|node| parse_seconds(&node["staleness"]).unwrap())
-        .collect();
+    let nodes: Vec<f64> = nodes.map(|node| parse_seconds(&node["staleness"]).unwrap()).collect();
     assert_eq!(nodes.len(), 3);
     assert_eq!(nodes.into_iter().reduce(f64::max), Some(lag.0));
-    assert_eq!(
-        (&lag.1["links"], &lag.1["outboxes"]),
-        (&json!({}), &json!([]))
-    );
+    assert_eq!((&lag.1["links"], &lag.1["outboxes"]), (&json!({}), &json!([])));
 
     // A third of the shards has replicas only on other nodes.
     for exporter in SingleRegionCluster::nodes() {
-        assert_eq!(
-            cluster.count_exported_rows(exporter, "state"),
-            ROWS,
-            "node {exporter}"
-        );
+        assert_eq!(cluster.count_exported_rows(exporter, "state"), ROWS, "node {exporter}");
     }
 
     cluster.signal(2, Signal::STOP);

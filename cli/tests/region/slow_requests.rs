@@ -29,12 +29,7 @@ fn slow_requests_are_logged_with_their_trace_on_all_nodes_involved() {
         "deadline": "10s",
     });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = http::post_with(
-        cluster.http_port(0),
-        "/v1/lookup",
-        &header,
-        &body.to_string(),
-    );
+    let response = http::post_with(cluster.http_port(0), "/v1/lookup", &header, &body.to_string());
     assert_eq!(response.unwrap().0, 200);
 
     let message = wait_for("the slow lookup in the log", || {
@@ -79,12 +74,7 @@ fn check_slow_write(cluster: &SingleRegionCluster) {
     let rows: Json = (0..100).map(|id| json!({ "id": id, "a": id })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "10s" });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = http::post_with(
-        cluster.http_port(0),
-        "/v1/write",
-        &header,
-        &body.to_string(),
-    );
+    let response = http::post_with(cluster.http_port(0), "/v1/write", &header, &body.to_string());
     assert_eq!(response.unwrap().0, 200);
     let message = wait_for("the slow write in the log", || {
         find_log_line(cluster, 0, &["a slow write", "slowest=\"shard ", TRACE])
@@ -95,8 +85,6 @@ fn check_slow_write(cluster: &SingleRegionCluster) {
     // The primaries of the sixteen shards are on all three nodes.
     for node in [1, 2] {
         let words = ["a slow write for another node's gateway", "shard=", TRACE];
-        wait_for("the slow write in the log of a primary", || {
-            find_log_line(cluster, node, &words)
-        });
+        wait_for("the slow write in the log of a primary", || find_log_line(cluster, node, &words));
     }
 }

@@ -52,9 +52,8 @@ pub fn write_until_stopped(
         requests
     };
     thread::scope(|scope| {
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|number| scope.spawn(move || run_writer(number)))
-            .collect();
+        let writers: Vec<_> =
+            (0..WRITERS).map(|number| scope.spawn(move || run_writer(number))).collect();
         let requests = writers.into_iter().map(|writer| writer.join().unwrap());
         requests.flatten().collect()
     })
@@ -79,15 +78,9 @@ fn retry_after_failover_returns_the_original_outcome() {
     let initial_status = wait_for("every node to be reachable", || {
         let status = read_status(&cluster, 1);
         let nodes = status["nodes"].as_array().unwrap();
-        nodes
-            .iter()
-            .all(|node| node["reachable"] == true)
-            .then(|| status.clone())
+        nodes.iter().all(|node| node["reachable"] == true).then(|| status.clone())
     });
-    assert!(
-        initial_status["nodes"][0]["primaries"].as_u64() > Some(0),
-        "{initial_status}"
-    );
+    assert!(initial_status["nodes"][0]["primaries"].as_u64() > Some(0), "{initial_status}");
 
     let (stop, response_count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let requests = thread::scope(|scope| {
@@ -96,9 +89,7 @@ fn retry_after_failover_returns_the_original_outcome() {
         let _stop_on_drop = StopOnDrop(&stop);
         let wait_for_responses = |count: usize| {
             let target = response_count.load(Ordering::Relaxed) + count;
-            wait_for("writes", || {
-                (response_count.load(Ordering::Relaxed) >= target).then_some(())
-            });
+            wait_for("writes", || (response_count.load(Ordering::Relaxed) >= target).then_some(()));
         };
         wait_for_responses(50);
         // On a busy machine, a replica may be out of sync. The killed node could then have the only

@@ -65,14 +65,8 @@ fn run_demo(arguments: &[&str]) -> String {
     let text = CommandOutput::from(output.unwrap()).expect_success();
     let verification = find_line(&text, "Consistency check: ");
     // Customers without recent purchases have expired. All articles remain.
-    assert!(
-        parse_number_before(verification, " rows: ") > 9_874,
-        "{text}"
-    );
-    assert!(
-        verification.ends_with(" 0 different, 0 not compared."),
-        "{text}"
-    );
+    assert!(parse_number_before(verification, " rows: ") > 9_874, "{text}");
+    assert!(verification.ends_with(" 0 different, 0 not compared."), "{text}");
     text
 }
 
@@ -83,10 +77,7 @@ fn find_line<'a>(text: &'a str, prefix: &str) -> &'a str {
 
 fn assert_node_rejoined(text: &str) {
     let outage = find_line(text, "--- while eu/1 was stopped and rejoined: ");
-    assert!(
-        outage.contains("; all shards were fully replicated again "),
-        "{text}"
-    );
+    assert!(outage.contains("; all shards were fully replicated again "), "{text}");
 }
 
 fn assert_all_regions_served_during_partition(text: &str) {
@@ -118,8 +109,6 @@ fn nine_members_recover_from_both_outages() {
 #[test]
 fn partition_of_a_single_region_is_refused_at_the_start() {
     let mut demo = atoll();
-    let output = demo
-        .args(["demo", "--regions", "1", "--cut", "eu:1s"])
-        .output();
+    let output = demo.args(["demo", "--regions", "1", "--cut", "eu:1s"]).output();
     CommandOutput::from(output.unwrap()).expect_failure(2, &["--regions 1"]);
 }

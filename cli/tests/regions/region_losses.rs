@@ -41,9 +41,7 @@ fn apply(cluster: &MultiRegionCluster, region: usize, definitions: &str) {
 #[track_caller]
 fn write_and_read(cluster: &MultiRegionCluster, region: usize, round: i64) {
     let value = |id: i64| id * 1_000 + round;
-    let rows: Json = (0..IDS)
-        .map(|id| json!({ "id": id, "a": value(id) }))
-        .collect();
+    let rows: Json = (0..IDS).map(|id| json!({ "id": id, "a": value(id) })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "30s" });
     let (status, write_response) = cluster.post(region, "/v1/write", &body);
     assert_eq!(status, 200, "{write_response}");
@@ -61,11 +59,7 @@ fn write_and_read(cluster: &MultiRegionCluster, region: usize, round: i64) {
     let (status, response) = cluster.post(region, "/v1/lookup", &body);
     assert_eq!(status, 200, "{response}, after {write_response}");
     let expected: Vec<i64> = ids.into_iter().map(value).collect();
-    assert_eq!(
-        response["features"][0]["values"],
-        json!(expected),
-        "{response}"
-    );
+    assert_eq!(response["features"][0]["values"], json!(expected), "{response}");
 }
 
 /// Returns the number of voters of the global group in each region, as a region's gateway lists
@@ -82,9 +76,7 @@ fn wait_for_view(cluster: &MultiRegionCluster, region: usize, name: &str) {
     wait_for("the definitions to reach the region", || {
         let views = cluster.run_json(region, &arguments);
         let has_name = |view: &Json| {
-            view["name"]
-                .as_str()
-                .is_some_and(|listed_name| listed_name.starts_with(name))
+            view["name"].as_str().is_some_and(|listed_name| listed_name.starts_with(name))
         };
         views.iter().any(has_name).then_some(())
     });
@@ -101,9 +93,8 @@ fn check_regions_form_one_cluster(cluster: &MultiRegionCluster) {
         });
     }
     // Nodes receive the information about other regions with a delay.
-    let expected: Vec<Json> = (0..REGIONS.len())
-        .map(|region| cluster.grpc_address(region).into())
-        .collect();
+    let expected: Vec<Json> =
+        (0..REGIONS.len()).map(|region| cluster.grpc_address(region).into()).collect();
     for (region, name) in REGIONS.iter().enumerate() {
         wait_for("all regions to be active and known everywhere", || {
             let region_records = cluster.run_json(region, &["region", "list"]);
@@ -125,11 +116,7 @@ fn check_regions_form_one_cluster(cluster: &MultiRegionCluster) {
 
 /// The alerts that fire if this state of a region lasts for five minutes.
 fn firing_alerts_of(scrape: &Scrape) -> BTreeSet<String> {
-    firing_alerts(&[Situation {
-        before: scrape,
-        after: scrape,
-        minutes: 5,
-    }])
+    firing_alerts(&[Situation { before: scrape, after: scrape, minutes: 5 }])
 }
 
 /// Checks the alerts for a region that does not answer, on the nodes of another region.
@@ -146,15 +133,8 @@ fn check_alerts_of_lost_region(cluster: &MultiRegionCluster, region: usize) {
     let staleness = "atoll_replication_staleness_seconds{origin=\"a\"}";
     let scrape = Scrape::new(pages).with(replaying, 1.0);
     let firing = firing_alerts_of(&scrape.with(staleness, f64::NAN));
-    for alert in [
-        "AtollReplicationBlocked",
-        "AtollStalenessUnknown",
-        "AtollLinkNotLive",
-    ] {
-        assert!(
-            firing.contains(alert),
-            "{alert} does not fire, but {firing:?}"
-        );
+    for alert in ["AtollReplicationBlocked", "AtollStalenessUnknown", "AtollLinkNotLive"] {
+        assert!(firing.contains(alert), "{alert} does not fire, but {firing:?}");
     }
 }
 
@@ -203,16 +183,11 @@ fn regions_share_definitions_and_serve_without_each_other() {
     cluster.kill_region(b);
     let (status, response) = cluster.apply(c, &definitions_with_view("third"));
     assert_eq!(status, 503, "{response}");
-    assert_eq!(
-        response["error"]["reason"], "NO_GLOBAL_QUORUM",
-        "{response}"
-    );
+    assert_eq!(response["error"]["reason"], "NO_GLOBAL_QUORUM", "{response}");
     write_and_read(&cluster, c, 3);
     let output = wait_for("the gateway to warn about the lost quorum", || {
         let output = read_warnings(&cluster, c);
-        output
-            .contains("definitions and regions cannot be changed")
-            .then_some(output)
+        output.contains("definitions and regions cannot be changed").then_some(output)
     });
     assert!(output.contains("lookups and writes continue"), "{output}");
 
@@ -221,9 +196,7 @@ fn regions_share_definitions_and_serve_without_each_other() {
     let killed_node = "c-0".to_owned();
     wait_for("a primary on the node that is killed", || {
         cluster.wait_until_fully_replicated(c);
-        list_primaries(&cluster, c)
-            .contains(&killed_node)
-            .then_some(())
+        list_primaries(&cluster, c).contains(&killed_node).then_some(())
     });
     cluster.kill(c, 0);
     wait_for("another primary in region c", || {
@@ -279,11 +252,7 @@ fn removed_node_stays_removed_and_the_last_region_rebuilds_the_global_group() {
     wait_for_view(&cluster, c, "state");
     write_and_read(&cluster, c, 1);
 
-    run_until_success(
-        &cluster,
-        a,
-        &["node", "drain", "a-1", "--fewer-copies", "--wait", "1m"],
-    );
+    run_until_success(&cluster, a, &["node", "drain", "a-1", "--fewer-copies", "--wait", "1m"]);
     cluster.kill(a, 1);
     run_until_success(&cluster, a, &["node", "remove", "a-1"]);
     wait_for("the other regions to forget the node", || {
@@ -291,24 +260,16 @@ fn removed_node_stays_removed_and_the_last_region_rebuilds_the_global_group() {
         (regions.first()?["nodes"] == 2).then_some(())
     });
     cluster.restart(a, 1);
-    wait_for("the removed node to stop", || {
-        cluster.has_ended(a, 1).then_some(())
-    });
+    wait_for("the removed node to stop", || cluster.has_ended(a, 1).then_some(()));
 
     cluster.kill_region(a);
     cluster.kill_region(b);
     wait_for("the global group to lose its majority", || {
         let warnings = read_warnings(&cluster, c);
-        warnings
-            .contains("definitions and regions cannot be changed")
-            .then_some(())
+        warnings.contains("definitions and regions cannot be changed").then_some(())
     });
     let accept = ["--accept-loss", "--cluster", "lab"];
-    run_until_success(
-        &cluster,
-        c,
-        &[&["recover", "--group", "global"][..], &accept].concat(),
-    );
+    run_until_success(&cluster, c, &[&["recover", "--group", "global"][..], &accept].concat());
     apply(&cluster, c, &definitions_with_view("second"));
     let first = ["region", "decommission", "a", "--timeout", "1s"];
     let (is_success, output) = cluster.run(c, &[&first[..], &accept].concat());

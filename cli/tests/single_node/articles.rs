@@ -45,9 +45,7 @@ pub struct Article {
 }
 
 pub fn example_path(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../examples")
-        .join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(path)
 }
 
 /// Reads the data set row by row, without the product's code.
@@ -56,11 +54,8 @@ pub fn read_articles() -> Vec<Article> {
         SerializedFileReader::new(File::open(example_path("data/news_articles.parquet")).unwrap())
             .unwrap();
     let rows = reader.get_row_iter(None).unwrap().map(|row| {
-        let mut article = Article {
-            url: String::new(),
-            event_time_us: 0,
-            features: BTreeMap::new(),
-        };
+        let mut article =
+            Article { url: String::new(), event_time_us: 0, features: BTreeMap::new() };
         for (name, field) in row.unwrap().get_column_iter() {
             match (name.as_str(), field) {
                 ("url", Field::Str(url)) => article.url.clone_from(url),
@@ -73,9 +68,7 @@ pub fn read_articles() -> Vec<Article> {
                     article.features.insert(name.to_lowercase(), number);
                 }
                 (name, Field::Double(number)) => {
-                    article
-                        .features
-                        .insert(name.to_lowercase(), Number::Float(number.to_bits()));
+                    article.features.insert(name.to_lowercase(), Number::Float(number.to_bits()));
                 }
                 (name, field) => panic!("{name} is {field:?}"),
             }
@@ -135,12 +128,7 @@ pub fn load_articles(node: &SingleNode) {
 }
 
 fn read_list(message: &DynamicMessage, field: &str) -> Vec<Value> {
-    message
-        .get_field_by_name(field)
-        .unwrap()
-        .as_list()
-        .unwrap()
-        .to_vec()
+    message.get_field_by_name(field).unwrap().as_list().unwrap().to_vec()
 }
 
 /// Looks up all articles with a client that reads the schema from the server.
@@ -157,29 +145,16 @@ pub fn check_over_grpc(node: &SingleNode, project: &str, articles: &[Article]) {
             message.get_field_by_name(field).unwrap().as_u32().unwrap() as usize
         };
         assert_eq!(read_number(&response, "row_count"), chunk.len());
-        let (columns, times) = (
-            read_list(&response, "columns"),
-            read_list(&response, "times"),
-        );
+        let (columns, times) = (read_list(&response, "columns"), read_list(&response, "times"));
         assert_eq!(columns.len(), FEATURES);
         for column in &columns {
             let column = column.as_message().unwrap();
             let name = column.get_field_by_name("feature").unwrap();
-            let name = name
-                .as_str()
-                .unwrap()
-                .strip_prefix("article_features:")
-                .unwrap();
-            assert_eq!(
-                read_number(column, "statuses"),
-                0,
-                "{name}: all values are present"
-            );
+            let name = name.as_str().unwrap().strip_prefix("article_features:").unwrap();
+            assert_eq!(read_number(column, "statuses"), 0, "{name}: all values are present");
             let values = read_numbers(column);
             assert_eq!(values.len(), chunk.len());
-            let event_times = times[read_number(column, "times") - 1]
-                .as_message()
-                .unwrap();
+            let event_times = times[read_number(column, "times") - 1].as_message().unwrap();
             let event_times = read_list(event_times, "micros");
             for ((article, value), time) in chunk.iter().zip(values).zip(event_times) {
                 assert_eq!(value, article.features[name], "{name} of {}", article.url);
@@ -196,11 +171,7 @@ pub fn check_over_grpc(node: &SingleNode, project: &str, articles: &[Article]) {
 
 /// Returns the values of a column. They must be in the field for the column's type.
 fn read_numbers(column: &DynamicMessage) -> Vec<Number> {
-    let ty = column
-        .get_field_by_name("type")
-        .unwrap()
-        .as_enum_number()
-        .unwrap();
+    let ty = column.get_field_by_name("type").unwrap().as_enum_number().unwrap();
     match ty {
         3 => read_list(column, "i64")
             .iter()
@@ -220,11 +191,7 @@ fn check_json(response: &Json, articles: &[&Article]) {
     let columns = response["features"].as_array().unwrap();
     assert_eq!(columns.len(), FEATURES);
     for column in columns {
-        let name = column["name"]
-            .as_str()
-            .unwrap()
-            .strip_prefix("article_features:")
-            .unwrap();
+        let name = column["name"].as_str().unwrap().strip_prefix("article_features:").unwrap();
         for (row, article) in articles.iter().enumerate() {
             let value = &column["values"][row];
             let number = match column["type"].as_str().unwrap() {
@@ -233,11 +200,7 @@ fn check_json(response: &Json, articles: &[&Article]) {
                 ty => panic!("{name} is {ty}"),
             };
             assert_eq!(number, article.features[name], "{name} of {}", article.url);
-            assert_eq!(
-                column["statuses"][row], "PRESENT",
-                "{name} of {}",
-                article.url
-            );
+            assert_eq!(column["statuses"][row], "PRESENT", "{name} of {}", article.url);
             let time = jiff::Timestamp::from_microsecond(article.event_time_us).unwrap();
             assert_eq!(
                 column["event_times"][row],
@@ -263,11 +226,7 @@ fn check_over_http(node: &SingleNode, articles: &[Article]) {
 }
 
 fn check_with_command(node: &SingleNode, articles: &[Article]) {
-    let sample: Vec<&Article> = articles
-        .iter()
-        .step_by(articles.len() / 100)
-        .take(100)
-        .collect();
+    let sample: Vec<&Article> = articles.iter().step_by(articles.len() / 100).take(100).collect();
     assert_eq!(sample.len(), 100);
     let urls: Vec<&str> = sample.iter().map(|article| article.url.as_str()).collect();
     let rows = format!("url={}", urls.join(","));
@@ -283,17 +242,13 @@ fn check_with_command(node: &SingleNode, articles: &[Article]) {
         "--output",
         "json",
     ]);
-    check_json(
-        &serde_json::from_str(&output.expect_success()).unwrap(),
-        &sample,
-    );
+    check_json(&serde_json::from_str(&output.expect_success()).unwrap(), &sample);
 }
 
 #[test]
 fn every_loaded_value_is_read_exactly_with_its_event_time_also_after_a_restart() {
     let mut node = SingleNode::start();
-    node.atoll(&["apply", "--yes", example_path("shop").to_str().unwrap()])
-        .expect_success();
+    node.atoll(&["apply", "--yes", example_path("shop").to_str().unwrap()]).expect_success();
     load_articles(&node);
     let articles = read_articles();
     check_over_grpc(&node, "shop", &articles);

@@ -48,11 +48,7 @@ fn parse_output(output: CommandOutput) -> Json {
 fn write(node: &SingleNode, project: &str, view: &str, rows: &[Json]) {
     let body = json!({ "project": project, "view": view, "rows": rows });
     let (status, response) = http::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
-    assert_eq!(
-        (status, &response["rejected"]),
-        (200, &json!([])),
-        "{response}"
-    );
+    assert_eq!((status, &response["rejected"]), (200, &json!([])), "{response}");
 }
 
 /// Writes rows to two projects. Some rows have all values, some are partial, some are deleted, one
@@ -62,9 +58,7 @@ fn write_test_data(node: &SingleNode) {
         node.apply(&format!("project: {project}{DEFINITIONS}"));
         let row_with_key = |id: i64, values: Json| {
             let mut row = json!({ "id": id, "at": "größe", "event_time": TIME });
-            row.as_object_mut()
-                .unwrap()
-                .extend(values.as_object().unwrap().clone());
+            row.as_object_mut().unwrap().extend(values.as_object().unwrap().clone());
             row
         };
         let kinds_row = |id: i64| {
@@ -74,14 +68,11 @@ fn write_test_data(node: &SingleNode) {
         };
         let kinds_rows: Vec<Json> = (0..ROWS).map(kinds_row).collect();
         write(node, project, "kinds", &kinds_rows);
-        let log_rows: Vec<Json> = (0..ROWS)
-            .map(|id| row_with_key(id, json!({ "x": sign * id })))
-            .collect();
+        let log_rows: Vec<Json> =
+            (0..ROWS).map(|id| row_with_key(id, json!({ "x": sign * id }))).collect();
         write(node, project, "log", &log_rows);
-        let short_rows = [
-            json!({ "id": 1, "at": "größe", "x": 1 }),
-            row_with_key(2, json!({ "x": 2 })),
-        ];
+        let short_rows =
+            [json!({ "id": 1, "at": "größe", "x": 1 }), row_with_key(2, json!({ "x": 2 }))];
         write(node, project, "short", &short_rows);
         write(
             node,
@@ -90,15 +81,7 @@ fn write_test_data(node: &SingleNode) {
             &[json!({ "at": "größe", "title": format!("of {project}") })],
         );
         for id in ["id=4", "id=5"] {
-            let arguments = [
-                "delete",
-                "--project",
-                project,
-                "--view",
-                "kinds",
-                id,
-                "at=größe",
-            ];
+            let arguments = ["delete", "--project", project, "--view", "kinds", id, "at=größe"];
             node.atoll(&arguments).expect_success();
         }
         let new_row = json!({ "id": 5, "at": "größe", "s": "again" });
@@ -126,10 +109,7 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     let node = SingleNode::start();
     write_test_data(&node);
     let before = lookup_all(node.http_port());
-    let backup = parse_output(run_command(
-        node.grpc_port(),
-        &["backup", "--to", &backup_url],
-    ));
+    let backup = parse_output(run_command(node.grpc_port(), &["backup", "--to", &backup_url]));
     // The backup contains tombstones as rows. Otherwise late writes could restore deleted rows.
     assert_eq!(backup["rows"], json!(2 * (2 * ROWS + 3)), "{backup}");
     let verify_report = parse_output(run_command(1, &["backup", "verify", &backup_url]));
@@ -146,10 +126,7 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     let new_node = UnjoinedNode::start("local");
     let restore_with_shards = [&restore[..], &["--shards", "7"]].concat();
     let report = parse_output(run_command(new_node.grpc_port(), &restore_with_shards));
-    assert_eq!(
-        (&report["shards"], &report["rows"]),
-        (&json!(7), &backup["rows"])
-    );
+    assert_eq!((&report["shards"], &report["rows"]), (&json!(7), &backup["rows"]));
     assert_ne!(report["cluster_id"], backup["cluster_id"]);
     wait_until_ready(new_node.http_port());
     assert_eq!(lookup_all(new_node.http_port()), before);
@@ -179,28 +156,19 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     let node = SingleNode::start();
     write_test_data(&node);
     let before = lookup_all(node.http_port());
-    let backup = parse_output(run_command(
-        node.grpc_port(),
-        &["backup", "--to", backup_path],
-    ));
+    let backup = parse_output(run_command(node.grpc_port(), &["backup", "--to", backup_path]));
     let parts = read_parts(folder.path());
 
     // This is the state after a backup that was killed when ten parts were complete.
     fs::remove_file(folder.path().join("manifest.json")).unwrap();
     fs::create_dir_all(folder.path().join("_progress")).unwrap();
     for part in &parts[..10] {
-        let name = format!(
-            "_progress/{:05}-{:05}.json",
-            part["shard"].as_u64().unwrap(),
-            0
-        );
+        let name = format!("_progress/{:05}-{:05}.json", part["shard"].as_u64().unwrap(), 0);
         fs::write(folder.path().join(name), part.to_string()).unwrap();
     }
     run_command(1, &["restore", "--from", backup_path]).expect_failure(1, &["no complete backup"]);
-    let resumed_backup = parse_output(run_command(
-        node.grpc_port(),
-        &["backup", "--to", backup_path],
-    ));
+    let resumed_backup =
+        parse_output(run_command(node.grpc_port(), &["backup", "--to", backup_path]));
     assert_eq!(
         (&resumed_backup["resumed_parts"], &resumed_backup["rows"]),
         (&json!(10), &backup["rows"])
@@ -209,40 +177,21 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     // A missing object stops the restore. The cluster answers no lookups before the restore is
     // complete.
     let last_part_with_rows = parts.iter().rfind(|part| part["rows"].as_u64() > Some(0));
-    let object = last_part_with_rows.unwrap()["objects"][0]["name"]
-        .as_str()
-        .unwrap();
+    let object = last_part_with_rows.unwrap()["objects"][0]["name"].as_str().unwrap();
     let (object, moved_object) = (folder.path().join(object), folder.path().join("aside"));
     fs::rename(&object, &moved_object).unwrap();
     let new_node = SingleNode::start();
-    run_command(
-        new_node.grpc_port(),
-        &["restore", "--from", backup_path, "--shards", "7"],
-    )
-    .expect_failure(1, &["created with 64 shards"]);
+    run_command(new_node.grpc_port(), &["restore", "--from", backup_path, "--shards", "7"])
+        .expect_failure(1, &["created with 64 shards"]);
     run_command(new_node.grpc_port(), &["restore", "--from", backup_path])
         .expect_failure(1, &["is missing", "refuses clients"]);
     let (status, reason) = http::get(new_node.http_port(), "/readyz").unwrap();
-    assert!(
-        status == 503 && reason.contains("restored from a backup"),
-        "{status} {reason}"
-    );
-    let arguments = [
-        "get",
-        "--project",
-        "lab",
-        "--features",
-        "kinds:s",
-        "--shared",
-        "id=1",
-        "at=größe",
-    ];
+    assert!(status == 503 && reason.contains("restored from a backup"), "{status} {reason}");
+    let arguments =
+        ["get", "--project", "lab", "--features", "kinds:s", "--shared", "id=1", "at=größe"];
     run_command(new_node.grpc_port(), &arguments).expect_failure(1, &["NOT_READY"]);
     fs::rename(&moved_object, &object).unwrap();
-    parse_output(run_command(
-        new_node.grpc_port(),
-        &["restore", "--from", backup_path],
-    ));
+    parse_output(run_command(new_node.grpc_port(), &["restore", "--from", backup_path]));
     wait_until_ready(new_node.http_port());
     assert_eq!(lookup_all(new_node.http_port()), before);
 }

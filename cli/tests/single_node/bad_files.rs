@@ -91,11 +91,7 @@ fn invalid_definition_files_are_refused_with_file_and_line() {
             );
         }
     }
-    let output = node.atoll(&[
-        "apply",
-        "--yes",
-        node.file("missing.yaml").to_str().unwrap(),
-    ]);
+    let output = node.atoll(&["apply", "--yes", node.file("missing.yaml").to_str().unwrap()]);
     output.expect_failure(1, &["missing.yaml"]);
     let body = json!({ "files": [{ "name": "types.yaml", "text": unknown_type }] });
     node.expect_refusal(
@@ -108,8 +104,7 @@ fn invalid_definition_files_are_refused_with_file_and_line() {
     check_row_is_unchanged(&node);
     let plan: Json = serde_json::from_str(&{
         let file = node.write_file("definitions.yaml", DEFINITIONS);
-        node.atoll(&["plan", "--output", "json", file.to_str().unwrap()])
-            .expect_success()
+        node.atoll(&["plan", "--output", "json", file.to_str().unwrap()]).expect_success()
     })
     .unwrap();
     assert_eq!(plan["changes"], json!([]), "{plan}");
@@ -133,17 +128,11 @@ fn parquet_with_extra_columns_or_without_key_is_refused_before_any_row_is_writte
         node.atoll(&[&arguments, more_arguments].concat())
     };
     let ids = || ("id", int_column(&[1, 2]));
-    let (a, b) = (
-        || ("a", int_column(&[10, 20])),
-        || ("b", text_column(&["x", "y"])),
-    );
+    let (a, b) = (|| ("a", int_column(&[10, 20])), || ("b", text_column(&["x", "y"])));
     let no_key = write_parquet(&node, "no_key.parquet", vec![a(), b()]);
     load_file(&no_key, &[]).expect_failure(1, &["join key id", "--map"]);
-    let extra = write_parquet(
-        &node,
-        "extra.parquet",
-        vec![ids(), a(), b(), ("more", int_column(&[1, 2]))],
-    );
+    let extra =
+        write_parquet(&node, "extra.parquet", vec![ids(), a(), b(), ("more", int_column(&[1, 2]))]);
     load_file(&extra, &[]).expect_failure(1, &["more", "--map more=-"]);
     let wrong_type: ArrayRef = Arc::new(BooleanArray::from(vec![true, false]));
     let file_with_wrong_type =
@@ -158,11 +147,7 @@ fn parquet_with_extra_columns_or_without_key_is_refused_before_any_row_is_writte
     // The options that the error messages suggest solve the problem.
     let report: Json =
         serde_json::from_str(&load_file(&extra, &["--map", "more=-"]).expect_success()).unwrap();
-    assert_eq!(
-        (&report["accepted"], &report["rejected"]),
-        (&json!(2), &json!(0)),
-        "{report}"
-    );
+    assert_eq!((&report["accepted"], &report["rejected"]), (&json!(2), &json!(0)), "{report}");
     assert_eq!(node.row("state", 2)["b"][0], "y");
     // The file is older than feature b, which keeps its value.
     let missing = write_parquet(&node, "missing.parquet", vec![ids(), a()]);
@@ -175,12 +160,8 @@ fn parquet_with_extra_columns_or_without_key_is_refused_before_any_row_is_writte
 fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
     let node = start_node();
     // The years 2024, 1969 and 2099, and a time in nanoseconds.
-    let times = int_column(&[
-        1_709_251_200_000_000,
-        -1,
-        4_070_908_800_000_000,
-        1_709_251_200_000_000_000,
-    ]);
+    let times =
+        int_column(&[1_709_251_200_000_000, -1, 4_070_908_800_000_000, 1_709_251_200_000_000_000]);
     let file = write_parquet(
         &node,
         "times.parquet",
@@ -204,28 +185,16 @@ fn rejected_rows_are_listed_with_reasons_and_the_others_are_loaded() {
         "--output",
         "json",
     ]);
-    assert_eq!(
-        output.status,
-        Some(1),
-        "the command must fail if rows are rejected: {output:?}"
-    );
+    assert_eq!(output.status, Some(1), "the command must fail if rows are rejected: {output:?}");
     let report: Json = serde_json::from_str(output.stdout.trim())
         .unwrap_or_else(|error| panic!("{error} in {output:?}"));
-    assert_eq!(
-        (&report["accepted"], &report["rejected"]),
-        (&json!(1), &json!(3)),
-        "{output:?}"
-    );
+    assert_eq!((&report["accepted"], &report["rejected"]), (&json!(1), &json!(3)), "{output:?}");
     let rejects = fs::read_to_string(report["rejects"].as_str().unwrap()).unwrap();
     let reasons: Vec<Json> = rejects
         .lines()
         .map(|line| serde_json::from_str::<Json>(line).unwrap()["reason"].clone())
         .collect();
-    assert_eq!(
-        reasons,
-        ["WRONG_TYPE", "EVENT_TIME_TOO_OLD", "EVENT_TIME_IN_FUTURE"],
-        "{rejects}"
-    );
+    assert_eq!(reasons, ["WRONG_TYPE", "EVENT_TIME_TOO_OLD", "EVENT_TIME_IN_FUTURE"], "{rejects}");
     assert!(rejects.contains("it looks like nanoseconds"), "{rejects}");
     assert_eq!(node.row("state", 5)["a"][0], 50);
     check_row_is_unchanged(&node);

@@ -59,8 +59,7 @@ impl NodeWithRow {
         let mut body =
             json!({ "project": "lab", "features": ["state:small"], "rows": { "id": [1] } });
         change_fields(&mut body, change);
-        self.node
-            .expect_refusal("/v1/lookup", &body, status, reason, words);
+        self.node.expect_refusal("/v1/lookup", &body, status, reason, words);
     }
 
     /// Writes this row together with a valid one, and checks that only this row is rejected.
@@ -124,9 +123,7 @@ fn unknown_names_are_refused_with_their_kind() {
         for (path, rows) in [("/v1/write", "rows"), ("/v1/delete", "keys")] {
             let mut body = json!({ "project": "lab", "view": "state", rows: [{ "id": 1 }] });
             change_fields(&mut body, change.clone());
-            node_with_row
-                .node
-                .expect_refusal(path, &body, 404, reason, &[]);
+            node_with_row.node.expect_refusal(path, &body, 404, reason, &[]);
         }
     }
     node_with_row.expect_row_rejection(json!({ "id": 1, "smal": 2 }), "UNKNOWN_FEATURE", "smal");
@@ -153,17 +150,8 @@ fn unknown_names_are_refused_over_grpc_and_by_commands() {
         "project": "lab",
         "writes": [{ "view": "state", "keys": rows, "features": [{ "feature": "smal", "type": "TYPE_INT32", "i32": [1] }] }],
     });
-    client.expect_refusal(
-        "Write",
-        &write_request,
-        Code::NotFound,
-        "UNKNOWN_FEATURE",
-        &["smal"],
-    );
-    for (features, reason) in [
-        ("stat:small", "UNKNOWN_VIEW"),
-        ("state:smal", "UNKNOWN_FEATURE"),
-    ] {
+    client.expect_refusal("Write", &write_request, Code::NotFound, "UNKNOWN_FEATURE", &["smal"]);
+    for (features, reason) in [("stat:small", "UNKNOWN_VIEW"), ("state:smal", "UNKNOWN_FEATURE")] {
         let output = node_with_row.node.atoll(&[
             "get",
             "--project",
@@ -231,14 +219,9 @@ fn invalid_join_keys_are_refused_in_lookups() {
         "TOO_MANY_ROWS",
         &["10000"],
     );
-    let rows: Vec<Json> = ids
-        .iter()
-        .map(|id| json!({ "id": id, "small": 1 }))
-        .collect();
+    let rows: Vec<Json> = ids.iter().map(|id| json!({ "id": id, "small": 1 })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows });
-    node_with_row
-        .node
-        .expect_refusal("/v1/write", &body, 400, "TOO_MANY_ROWS", &["10000"]);
+    node_with_row.node.expect_refusal("/v1/write", &body, 400, "TOO_MANY_ROWS", &["10000"]);
     assert_eq!(node_with_row.node.row("state", 2)["small"][1], "NOT_FOUND");
 
     node_with_row.check_row_is_unchanged();
@@ -269,13 +252,7 @@ fn invalid_columns_are_refused_over_grpc() {
     let client = ReflectionClient::connect(&node_with_row.node);
     let lookup_request = |rows: Json| json!({ "project": "lab", "features": { "names": ["state:small"] }, "rows": rows });
     let check_refusal = |rows: Json, reason: &str| {
-        client.expect_refusal(
-            "Lookup",
-            &lookup_request(rows),
-            Code::InvalidArgument,
-            reason,
-            &[],
-        );
+        client.expect_refusal("Lookup", &lookup_request(rows), Code::InvalidArgument, reason, &[]);
     };
     check_refusal(json!([{ "name": "id", "strings": ["one"] }]), "WRONG_TYPE");
     check_refusal(json!([]), "MISSING_KEY");
@@ -375,25 +352,17 @@ fn event_times_in_the_future_or_before_1971_reject_only_their_row() {
         .iter()
         .map(|row| (&row["row"], &row["reason"]))
         .collect();
-    let expected = [
-        (json!(0), json!("EVENT_TIME_IN_FUTURE")),
-        (json!(1), json!("EVENT_TIME_TOO_OLD")),
-    ];
+    let expected =
+        [(json!(0), json!("EVENT_TIME_IN_FUTURE")), (json!(1), json!("EVENT_TIME_TOO_OLD"))];
     assert_eq!(
         reasons,
-        expected
-            .iter()
-            .map(|(row, reason)| (row, reason))
-            .collect::<Vec<_>>(),
+        expected.iter().map(|(row, reason)| (row, reason)).collect::<Vec<_>>(),
         "{response}"
     );
     assert_eq!(response["accepted"], 1, "{response}");
     let delete_request = json!({ "project": "lab", "view": "state", "keys": [{ "id": 1 }], "event_time": an_hour_ahead });
     let (status, response) = node_with_row.node.post("/v1/delete", &delete_request);
     let rejection_reason = &response["rejected"][0]["reason"];
-    assert!(
-        status == 400 && rejection_reason == "EVENT_TIME_IN_FUTURE",
-        "{status} {response}"
-    );
+    assert!(status == 400 && rejection_reason == "EVENT_TIME_IN_FUTURE", "{status} {response}");
     node_with_row.check_row_is_unchanged();
 }

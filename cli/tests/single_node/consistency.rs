@@ -38,10 +38,7 @@ fn write_with_id(node: &SingleNode, request_id: &str, rows: Json) -> Json {
 fn retry_gets_the_original_response_and_its_request_id_is_refused_for_other_rows() {
     let mut node = start_node();
     let id = Uuid::now_v7().to_string();
-    node.write(
-        "state",
-        json!([{ "id": 2, "event_time": "2024-03-02T00:00:00Z", "a": 20 }]),
-    );
+    node.write("state", json!([{ "id": 2, "event_time": "2024-03-02T00:00:00Z", "a": 20 }]));
     // One row is accepted, one is superseded and one is rejected.
     let rows = json!([
         { "id": 1, "event_time": TIME, "a": 1 },
@@ -51,19 +48,12 @@ fn retry_gets_the_original_response_and_its_request_id_is_refused_for_other_rows
     let first_response = write_with_id(&node, &id, rows.clone());
     let read_counts =
         |response: &Json| (response["accepted"].clone(), response["superseded"].clone());
-    assert_eq!(
-        read_counts(&first_response),
-        (json!(2), json!(1)),
-        "{first_response}"
-    );
+    assert_eq!(read_counts(&first_response), (json!(2), json!(1)), "{first_response}");
     assert_eq!(first_response["request_id"], id.as_str());
 
     // The row changes before the retry. If the retry were executed again, its row would be
     // superseded.
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": "2024-03-03T00:00:00Z", "a": 100 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": "2024-03-03T00:00:00Z", "a": 100 }]));
     assert_eq!(write_with_id(&node, &id, rows.clone()), first_response);
     node.kill_and_restart();
     assert_eq!(write_with_id(&node, &id, rows), first_response);
@@ -77,21 +67,9 @@ fn retry_gets_the_original_response_and_its_request_id_is_refused_for_other_rows
         "rows": [{ "id": 7, "event_time": "2024-03-04T00:00:00Z", "a": 2 }],
     });
     let words = [id.as_str(), "make a new id"];
-    node.expect_refusal(
-        "/v1/write",
-        &other_request,
-        400,
-        "REQUEST_ID_REUSED",
-        &words,
-    );
+    node.expect_refusal("/v1/write", &other_request, 400, "REQUEST_ID_REUSED", &words);
     node.kill_and_restart();
-    node.expect_refusal(
-        "/v1/write",
-        &other_request,
-        400,
-        "REQUEST_ID_REUSED",
-        &words,
-    );
+    node.expect_refusal("/v1/write", &other_request, 400, "REQUEST_ID_REUSED", &words);
     let same_rows = json!([{ "id": 7, "event_time": TIME, "a": 1 }]);
     assert_eq!(write_with_id(&node, &id, same_rows), first_response);
     assert_eq!(node.row("state", 7)["a"], json!([1, "PRESENT", TIME]));
@@ -107,10 +85,7 @@ fn retried_deletion_gets_the_original_response() {
     });
     let first_response = node.post_ok("/v1/delete", &body);
     assert_eq!(first_response["accepted"], 1, "{first_response}");
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": "2024-03-03T00:00:00Z", "a": 2 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": "2024-03-03T00:00:00Z", "a": 2 }]));
     node.kill_and_restart();
     assert_eq!(node.post_ok("/v1/delete", &body), first_response);
     assert_eq!(node.row("state", 1)["a"][0], 2);
@@ -139,10 +114,7 @@ fn lookup_with_the_token_of_a_write_returns_that_write() {
     }
     node.kill_and_restart();
     let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [149 % 7] }, "token": token });
-    assert_eq!(
-        node.post_ok("/v1/lookup", &body)["features"][0]["values"],
-        json!([149])
-    );
+    assert_eq!(node.post_ok("/v1/lookup", &body)["features"][0]["values"], json!([149]));
 }
 
 #[test]
@@ -155,30 +127,12 @@ fn token_of_another_cluster_is_refused() {
         other_node.post_ok("/v1/lookup", &lookup_request)["features"][0]["values"],
         json!([1])
     );
-    node.expect_refusal(
-        "/v1/lookup",
-        &lookup_request,
-        412,
-        "TOKEN_UNKNOWN",
-        &["cluster"],
-    );
+    node.expect_refusal("/v1/lookup", &lookup_request, 412, "TOKEN_UNKNOWN", &["cluster"]);
     let write_request =
         json!({ "project": "lab", "view": "state", "rows": [{ "id": 1, "a": 1 }], "token": token });
-    node.expect_refusal(
-        "/v1/write",
-        &write_request,
-        412,
-        "TOKEN_UNKNOWN",
-        &["cluster"],
-    );
+    node.expect_refusal("/v1/write", &write_request, 412, "TOKEN_UNKNOWN", &["cluster"]);
     let invalid_request = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1] }, "token": "AAAA" });
-    node.expect_refusal(
-        "/v1/lookup",
-        &invalid_request,
-        412,
-        "TOKEN_UNKNOWN",
-        &["token"],
-    );
+    node.expect_refusal("/v1/lookup", &invalid_request, 412, "TOKEN_UNKNOWN", &["token"]);
     let lookup_request = json!({
         "project": "lab", "features": { "names": ["state:a"] }, "rows": [{ "name": "id", "ints": [1] }], "token": token,
     });

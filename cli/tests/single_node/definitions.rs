@@ -42,18 +42,13 @@ fn run_plan(node: &SingleNode, features: &str) -> CommandOutput {
 
 fn read_revision(node: &SingleNode) -> u64 {
     let (_, text) = test_harness::http::get(node.http_port(), "/v1/registry/projects/lab").unwrap();
-    serde_json::from_str::<Json>(&text).unwrap()["revision"]
-        .as_u64()
-        .unwrap()
+    serde_json::from_str::<Json>(&text).unwrap()["revision"].as_u64().unwrap()
 }
 
 /// Returns the name, type, values and statuses of each feature. `*` does not include deprecated
 /// features.
 fn look_up(node: &SingleNode, features: &[&str], ids: &[u64]) -> Json {
-    let features: Vec<String> = features
-        .iter()
-        .map(|name| format!("state:{name}"))
-        .collect();
+    let features: Vec<String> = features.iter().map(|name| format!("state:{name}")).collect();
     let body = json!({ "project": "lab", "features": features, "rows": { "id": ids } });
     let response = node.post_ok("/v1/lookup", &body);
     let columns = response["features"].as_array().unwrap().iter();
@@ -90,44 +85,19 @@ fn plan_lists_all_changes_and_applies_none() {
     let revision_before = read_revision(&node);
     let planned_changes: Json =
         serde_json::from_str(&run_plan(&node, NEW_FEATURES).expect_success()).unwrap();
-    let revision_and_errors = [
-        &planned_changes["base_revision"],
-        &planned_changes["errors"],
-    ];
-    assert_eq!(
-        revision_and_errors,
-        [&json!(revision_before), &json!([])],
-        "{planned_changes}"
-    );
+    let revision_and_errors = [&planned_changes["base_revision"], &planned_changes["errors"]];
+    assert_eq!(revision_and_errors, [&json!(revision_before), &json!([])], "{planned_changes}");
     let changes = planned_changes["changes"].as_array().unwrap();
     let summarize = |change: &Json| {
         let keys = ["action", "object", "field", "from", "to", "breaks_readers"];
         json!(keys.map(|key| change[key].clone()))
     };
     let expected = json!([
-        [
-            "alter",
-            "feature state@1:count",
-            "type",
-            "int32",
-            "int64",
-            false
-        ],
+        ["alter", "feature state@1:count", "type", "int32", "int64", false],
         ["deprecate", "feature state@1:label", "", null, null, false],
-        [
-            "create",
-            "feature state@1:score",
-            "",
-            null,
-            "float64, default 0.5",
-            false
-        ],
+        ["create", "feature state@1:score", "", null, "float64, default 0.5", false],
     ]);
-    assert_eq!(
-        changes.iter().map(summarize).collect::<Json>(),
-        expected,
-        "{planned_changes}"
-    );
+    assert_eq!(changes.iter().map(summarize).collect::<Json>(), expected, "{planned_changes}");
     assert_eq!(read_revision(&node), revision_before);
     assert_eq!(look_up(&node, &["count", "label"], &[1, 2]), initial_rows);
     let lookup = json!({ "project": "lab", "features": ["state:score"], "rows": { "id": [1] } });
@@ -162,12 +132,7 @@ fn rows_stay_readable_when_features_are_added_widened_or_deprecated() {
     );
     let expected = json!([
         ["count", "int64", [-7, i64::MAX], ["PRESENT", "PRESENT"]],
-        [
-            "label",
-            "string",
-            [null, "three"],
-            ["NULL_VALUE", "PRESENT"]
-        ],
+        ["label", "string", [null, "three"], ["NULL_VALUE", "PRESENT"]],
         ["score", "float64", [2.5, 0.5], ["PRESENT", "NOT_FOUND"]],
     ]);
     assert_eq!(look_up(&node, &FEATURES, &[2, 3]), expected);
@@ -182,10 +147,7 @@ fn rows_stay_readable_when_features_are_added_widened_or_deprecated() {
 fn incompatible_change_is_refused_with_reason_and_solution() {
     let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": TIME, "count": 1, "label": "one" }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": TIME, "count": 1, "label": "one" }]));
     let (row, initial_revision) = (node.row("state", 1), read_revision(&node));
 
     let output = run_plan(&node, INCOMPATIBLE_FEATURES);
@@ -193,10 +155,7 @@ fn incompatible_change_is_refused_with_reason_and_solution() {
     let errors: Json = serde_json::from_str::<Json>(&output.stdout).unwrap()["errors"].clone();
     assert_eq!(errors[0]["reason"], "INCOMPATIBLE_CHANGE", "{errors}");
     let message = errors[0]["message"].as_str().unwrap();
-    assert!(
-        message.contains("label") && message.contains("version"),
-        "{message}"
-    );
+    assert!(message.contains("label") && message.contains("version"), "{message}");
 
     let file = node.write_file("refused.yaml", &definitions(INCOMPATIBLE_FEATURES));
     let file = file.to_str().unwrap();
@@ -218,10 +177,7 @@ fn incompatible_change_is_refused_with_reason_and_solution() {
         "REVISION_CHANGED",
         &[&initial_revision.to_string()],
     );
-    assert_eq!(
-        (node.row("state", 1), read_revision(&node)),
-        (row, initial_revision)
-    );
+    assert_eq!((node.row("state", 1), read_revision(&node)), (row, initial_revision));
 }
 
 #[test]
@@ -241,10 +197,7 @@ fn applied_definitions_are_usable_in_the_next_request() {
 fn objects_missing_from_a_file_remain_without_prune() {
     let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": TIME, "count": 1, "label": "one" }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": TIME, "count": 1, "label": "one" }]));
     let row = node.row("state", 1);
     node.apply(
         "project: lab\nentities:\n  - name: other\n    keys: [{ name: id, type: string }]\n",

@@ -11,9 +11,7 @@ use serde_json::{Map, Value as Json, json};
 pub fn parse_message(descriptor: MessageDescriptor, json: &Json) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for (name, json) in json.as_object().unwrap() {
-        let field = descriptor
-            .get_field_by_name(name)
-            .unwrap_or_else(|| panic!("no field {name}"));
+        let field = descriptor.get_field_by_name(name).unwrap_or_else(|| panic!("no field {name}"));
         let value = match json.as_array() {
             Some(items) if field.is_list() => {
                 Value::List(items.iter().map(|item| parse_value(&field, item)).collect())
@@ -41,33 +39,24 @@ fn parse_value(field: &FieldDescriptor, json: &Json) -> Value {
         Kind::String => Value::String(json.as_str().unwrap().to_owned()),
         Kind::Bytes => Value::Bytes(STANDARD.decode(json.as_str().unwrap()).unwrap().into()),
         Kind::Message(inner) => Value::Message(parse_message(inner, json)),
-        Kind::Enum(names) => Value::EnumNumber(
-            names
-                .get_value_by_name(json.as_str().unwrap())
-                .unwrap()
-                .number(),
-        ),
+        Kind::Enum(names) => {
+            Value::EnumNumber(names.get_value_by_name(json.as_str().unwrap()).unwrap().number())
+        }
     }
 }
 
 fn parse_float(json: &Json) -> f64 {
-    json.as_f64()
-        .unwrap_or_else(|| json.as_str().unwrap().parse().unwrap())
+    json.as_f64().unwrap_or_else(|| json.as_str().unwrap().parse().unwrap())
 }
 
 /// Converts all fields of a message to JSON. Unset fields have their default value, or are missing
 /// if the schema distinguishes unset fields.
 pub fn message_to_json(message: &DynamicMessage) -> Json {
     let fields = message.descriptor();
-    let fields_with_values = fields
-        .fields()
-        .filter(|field| !field.supports_presence() || message.has_field(field));
-    let json_fields = fields_with_values.map(|field| {
-        (
-            field.name().to_owned(),
-            value_to_json(&message.get_field(&field), &field),
-        )
-    });
+    let fields_with_values =
+        fields.fields().filter(|field| !field.supports_presence() || message.has_field(field));
+    let json_fields = fields_with_values
+        .map(|field| (field.name().to_owned(), value_to_json(&message.get_field(&field), &field)));
     Json::Object(json_fields.collect::<Map<_, _>>())
 }
 
@@ -89,15 +78,11 @@ fn value_to_json(value: &Value, field: &FieldDescriptor) -> Json {
             kind => panic!("field of type {kind:?} has an enum number"),
         },
         Value::Message(inner) => message_to_json(inner),
-        Value::List(items) => items
-            .iter()
-            .map(|item| value_to_json(item, field))
-            .collect(),
+        Value::List(items) => items.iter().map(|item| value_to_json(item, field)).collect(),
         Value::Map(entries) => {
             let key_text = |key: &MapKey| key.as_str().unwrap().to_owned();
-            let entries = entries
-                .iter()
-                .map(|(key, value)| (key_text(key), value_to_json(value, field)));
+            let entries =
+                entries.iter().map(|(key, value)| (key_text(key), value_to_json(value, field)));
             Json::Object(entries.collect())
         }
     }

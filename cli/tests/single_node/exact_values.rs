@@ -53,18 +53,11 @@ fn expected_rows() -> Vec<Json> {
 
 fn check_over_http(node: &SingleNode, expected_rows: &[Json]) {
     let ids: Vec<u64> = (0..).take(expected_rows.len()).collect();
-    for (id, (found, expected_row)) in node
-        .rows("exact", &ids)
-        .iter()
-        .zip(expected_rows)
-        .enumerate()
+    for (id, (found, expected_row)) in
+        node.rows("exact", &ids).iter().zip(expected_rows).enumerate()
     {
         for (name, value) in expected_row.as_object().unwrap() {
-            let status = if value.is_null() {
-                "NULL_VALUE"
-            } else {
-                "PRESENT"
-            };
+            let status = if value.is_null() { "NULL_VALUE" } else { "PRESENT" };
             // Compares the JSON text, because as numbers `0.0` and `-0.0` are equal.
             let value_and_status = [found[name][0].to_string(), found[name][1].to_string()];
             let expected_text = if name == "vector" || name == "single" {
@@ -85,10 +78,9 @@ fn check_over_http(node: &SingleNode, expected_rows: &[Json]) {
 /// identify it.
 fn float32_text(value: &Json) -> String {
     match value {
-        Json::Array(items) => format!(
-            "[{}]",
-            items.iter().map(float32_text).collect::<Vec<_>>().join(",")
-        ),
+        Json::Array(items) => {
+            format!("[{}]", items.iter().map(float32_text).collect::<Vec<_>>().join(","))
+        }
         Json::Number(number) => serde_json::to_string(&(number.as_f64().unwrap() as f32)).unwrap(),
         other => other.to_string(),
     }
@@ -121,16 +113,8 @@ fn commands_write_and_read_the_same_values_as_http() {
         format!("{row}\n")
     });
     let file = node.write_file("rows.jsonl", &lines.collect::<String>());
-    node.atoll(&[
-        "write",
-        "--project",
-        "lab",
-        "--view",
-        "exact",
-        "--file",
-        file.to_str().unwrap(),
-    ])
-    .expect_success();
+    node.atoll(&["write", "--project", "lab", "--view", "exact", "--file", file.to_str().unwrap()])
+        .expect_success();
     check_over_http(&node, &written_rows);
     let output = node.atoll(&[
         "get",
@@ -150,25 +134,12 @@ fn commands_write_and_read_the_same_values_as_http() {
     });
     let expected = node.post_ok("/v1/lookup", &body);
     // Compares the text, because as numbers `0.0` and `-0.0` are equal.
-    assert_eq!(
-        response["features"].to_string(),
-        expected["features"].to_string()
-    );
-    assert_eq!(
-        (&response["rows"], &response["token"]),
-        (&expected["rows"], &expected["token"])
-    );
+    assert_eq!(response["features"].to_string(), expected["features"].to_string());
+    assert_eq!((&response["rows"], &response["token"]), (&expected["rows"], &expected["token"]));
 }
 
-const DOUBLES: [f64; 7] = [
-    f64::NAN,
-    f64::INFINITY,
-    f64::NEG_INFINITY,
-    -0.0,
-    f64::MIN_POSITIVE / 4.0,
-    0.1,
-    f64::MAX,
-];
+const DOUBLES: [f64; 7] =
+    [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0, f64::MIN_POSITIVE / 4.0, 0.1, f64::MAX];
 
 /// Returns a float in the API's JSON form. Infinity and NaN are strings, because JSON has no number
 /// for them.
@@ -214,10 +185,7 @@ fn floats_keep_their_bits_over_grpc_and_json() {
     let rows = rows.map(|(id, value)| json!({ "id": id, "double": value }));
     node.write("exact", rows.collect());
     for ids in [&ids, &json_ids] {
-        assert_eq!(
-            lookup_bits_over_grpc(&client, ids),
-            DOUBLES.map(f64::to_bits)
-        );
+        assert_eq!(lookup_bits_over_grpc(&client, ids), DOUBLES.map(f64::to_bits));
     }
 }
 
@@ -238,14 +206,9 @@ fn grpc_write_distinguishes_values_nulls_and_unset_cells() {
     let response = ReflectionClient::connect(&node).call_json("Write", &request);
     assert_eq!(response["accepted"], 3, "{response}");
     let rows = node.rows("exact", &[1, 2, 3]);
-    let found: Json = rows
-        .iter()
-        .map(|row| json!([row["whole"][0], row["text"][0], row["text"][1]]))
-        .collect();
-    let expected = json!([
-        [i64::MIN, "", "PRESENT"],
-        [i64::MAX, null, "NULL_VALUE"],
-        [0, null, "NOT_FOUND"],
-    ]);
+    let found: Json =
+        rows.iter().map(|row| json!([row["whole"][0], row["text"][0], row["text"][1]])).collect();
+    let expected =
+        json!([[i64::MIN, "", "PRESENT"], [i64::MAX, null, "NULL_VALUE"], [0, null, "NOT_FOUND"],]);
     assert_eq!(found, expected);
 }

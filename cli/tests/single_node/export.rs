@@ -21,12 +21,7 @@ pub fn run_command(
 ) -> CommandOutput {
     atoll()
         .args(arguments)
-        .args([
-            "--gateway",
-            &format!("127.0.0.1:{}", node.grpc_port()),
-            "--output",
-            "json",
-        ])
+        .args(["--gateway", &format!("127.0.0.1:{}", node.grpc_port()), "--output", "json"])
         .envs(environment.iter().cloned())
         .current_dir(node.file("."))
         .output()
@@ -55,20 +50,9 @@ fn export_articles(
     target: &str,
     more_arguments: &[&str],
 ) -> Json {
-    let base_arguments = [
-        "export",
-        "--project",
-        "shop",
-        "--view",
-        "article_features",
-        "--to",
-        target,
-    ];
-    let arguments: Vec<&str> = base_arguments
-        .iter()
-        .chain(more_arguments)
-        .copied()
-        .collect();
+    let base_arguments =
+        ["export", "--project", "shop", "--view", "article_features", "--to", target];
+    let arguments: Vec<&str> = base_arguments.iter().chain(more_arguments).copied().collect();
     parse_output(run_command(node, environment, &arguments))
 }
 
@@ -79,27 +63,11 @@ fn rows_exported_to_files_are_loaded_exactly() {
     let url = format!("file://{}", folder.display());
     let all_articles = articles::read_articles();
     let export_report = export_articles(&node, &Vec::new(), &url, &[]);
-    assert_eq!(
-        export_report["rows"],
-        json!(all_articles.len()),
-        "{export_report}"
-    );
-    let arguments = [
-        "load",
-        "--project",
-        "copy",
-        "--view",
-        "article_features",
-        "--file",
-        &url,
-    ];
+    assert_eq!(export_report["rows"], json!(all_articles.len()), "{export_report}");
+    let arguments = ["load", "--project", "copy", "--view", "article_features", "--file", &url];
     let load_report = parse_output(run_command(&node, &Vec::new(), &arguments));
     let counts = ["accepted", "superseded", "rejected"].map(|name| load_report[name].clone());
-    assert_eq!(
-        json!(counts),
-        json!([all_articles.len(), 0, 0]),
-        "{load_report}"
-    );
+    assert_eq!(json!(counts), json!([all_articles.len(), 0, 0]), "{load_report}");
     articles::check_over_grpc(&node, "copy", &all_articles);
 
     // Polars refuses a folder with another file, unless it is empty.
@@ -114,15 +82,7 @@ fn rows_exported_to_files_are_loaded_exactly() {
         reader.metadata().file_metadata().num_rows() as usize
     });
     assert_eq!(rows.sum::<usize>(), articles::read_articles().len());
-    let arguments = [
-        "export",
-        "--project",
-        "shop",
-        "--view",
-        "article_features",
-        "--to",
-        &url,
-    ];
+    let arguments = ["export", "--project", "shop", "--view", "article_features", "--to", &url];
     run_command(&node, &Vec::new(), &arguments).expect_failure(1, &["contains a complete export"]);
 }
 
@@ -169,21 +129,11 @@ fn deleted_rows_and_rows_before_since_are_not_exported() {
     let all_articles = articles::read_articles();
     for article in all_articles.iter().take(3) {
         let key = format!("url={}", article.url);
-        node.atoll(&[
-            "delete",
-            "--project",
-            "shop",
-            "--view",
-            "article_features",
-            &key,
-        ])
-        .expect_success();
+        node.atoll(&["delete", "--project", "shop", "--view", "article_features", &key])
+            .expect_success();
     }
-    let mut times: Vec<i64> = all_articles
-        .iter()
-        .skip(3)
-        .map(|article| article.event_time_us)
-        .collect();
+    let mut times: Vec<i64> =
+        all_articles.iter().skip(3).map(|article| article.event_time_us).collect();
     times.sort_unstable();
     let since_micros = times[times.len() / 2];
     let expected_count = times.iter().filter(|time| **time >= since_micros).count();
@@ -260,12 +210,8 @@ fn every_type_is_exported_and_loaded_exactly_without_expired_rows() {
             let name = column["name"].as_str().unwrap().to_owned();
             (
                 name,
-                [
-                    &column["values"],
-                    &column["statuses"],
-                    &column["event_times"],
-                ]
-                .map(Json::to_string),
+                [&column["values"], &column["statuses"], &column["event_times"]]
+                    .map(Json::to_string),
             )
         };
         columns.map(values_by_name).collect::<BTreeMap<_, _>>()
@@ -273,15 +219,7 @@ fn every_type_is_exported_and_loaded_exactly_without_expired_rows() {
     for (view, count) in [("kinds", 3), ("short", 1)] {
         let target = node.file(view).to_str().unwrap().to_owned();
         let no_environment = Vec::new();
-        let arguments = [
-            "export",
-            "--project",
-            "lab",
-            "--view",
-            view,
-            "--to",
-            &target,
-        ];
+        let arguments = ["export", "--project", "lab", "--view", view, "--to", &target];
         assert_eq!(
             parse_output(run_command(&node, &no_environment, &arguments))["rows"],
             count,
@@ -289,35 +227,13 @@ fn every_type_is_exported_and_loaded_exactly_without_expired_rows() {
         );
     }
     let target = node.file("float32").to_str().unwrap().to_owned();
-    let arguments = [
-        "export",
-        "--project",
-        "lab",
-        "--view",
-        "kinds",
-        "--to",
-        &target,
-        "--float16-as-float32",
-    ];
+    let arguments =
+        ["export", "--project", "lab", "--view", "kinds", "--to", &target, "--float16-as-float32"];
     parse_output(run_command(&node, &Vec::new(), &arguments));
-    let load_arguments = [
-        "load",
-        "--project",
-        "copy",
-        "--view",
-        "kinds",
-        "--file",
-        &target,
-    ];
-    assert_eq!(
-        parse_output(run_command(&node, &Vec::new(), &load_arguments))["accepted"],
-        3
-    );
+    let load_arguments = ["load", "--project", "copy", "--view", "kinds", "--file", &target];
+    assert_eq!(parse_output(run_command(&node, &Vec::new(), &load_arguments))["accepted"], 3);
     let expected = lookup_by_name("lab");
-    assert!(
-        expected.len() == 14 && !expected["kinds:s"][1].contains("NOT_FOUND"),
-        "{expected:?}"
-    );
+    assert!(expected.len() == 14 && !expected["kinds:s"][1].contains("NOT_FOUND"), "{expected:?}");
     assert_eq!(lookup_by_name("copy"), expected);
 }
 
@@ -334,31 +250,16 @@ views:
         ));
     }
     let two_hours_ago = (Timestamp::now() - SignedDuration::from_hours(2)).to_string();
-    node.write(
-        "short",
-        json!([{ "id": 1, "old": 1, "event_time": two_hours_ago }]),
-    );
+    node.write("short", json!([{ "id": 1, "old": 1, "event_time": two_hours_ago }]));
     node.write("short", json!([{ "id": 1, "new": 2 }]));
     let target = node.file("out").to_str().unwrap().to_owned();
     for (command, project, option) in [("export", "lab", "--to"), ("load", "copy", "--file")] {
-        let arguments = [
-            command,
-            "--project",
-            project,
-            "--view",
-            "short",
-            option,
-            &target,
-        ];
+        let arguments = [command, "--project", project, "--view", "short", option, &target];
         parse_output(run_command(&node, &Vec::new(), &arguments));
     }
     let body =
         json!({ "project": "copy", "features": ["short:old", "short:new"], "rows": { "id": [1] } });
     let response = node.post_ok("/v1/lookup", &body);
-    assert_eq!(
-        response["features"][0]["statuses"],
-        json!(["NOT_FOUND"]),
-        "{response}"
-    );
+    assert_eq!(response["features"][0]["statuses"], json!(["NOT_FOUND"]), "{response}");
     assert_eq!(response["features"][1]["values"], json!([2]), "{response}");
 }

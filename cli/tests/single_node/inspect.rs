@@ -43,9 +43,7 @@ fn run_inspect(format: &str, files: &[PathBuf], flags: &[&str]) -> CommandOutput
 /// Returns the JSON records of the output, one for each line.
 fn parse_records(output: &CommandOutput) -> Vec<Json> {
     let lines = output.stdout.lines();
-    lines
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
+    lines.map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 fn count_records(records: &[Json], kind: &str) -> usize {
@@ -62,34 +60,21 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     let body = json!({ "project": "shop", "view": "orders", "rows": rows });
     let (status, response) = http::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
     assert_eq!((status, &response["accepted"]), (200, &json!(ROWS)));
-    node.atoll(&["backup", "--to", folder.path().to_str().unwrap()])
-        .expect_success();
+    node.atoll(&["backup", "--to", folder.path().to_str().unwrap()]).expect_success();
     assert!(node.terminate().success());
 
     let segment_files = find_files(&node.data_dir().join("store"), ".log");
     let output = run_inspect("segment", &segment_files, &["--rows"]);
     let records = parse_records(&output);
     output.expect_success();
-    let row_records: Vec<&Json> = records
-        .iter()
-        .filter(|line| line["kind"] == "row")
-        .collect();
+    let row_records: Vec<&Json> = records.iter().filter(|line| line["kind"] == "row").collect();
     assert_eq!(row_records.len(), ROWS as usize);
-    let row_42 = row_records
-        .iter()
-        .find(|row| row["key"] == json!([42, "größe"]));
+    let row_42 = row_records.iter().find(|row| row["key"] == json!([42, "größe"]));
     let row_42 = row_42.expect("the output has the row with key 42");
     let shard = row_42["shard"].to_string();
-    let shard_records = parse_records(&run_inspect(
-        "segment",
-        &segment_files,
-        &["--rows", "--shard", &shard],
-    ));
-    assert!(
-        shard_records
-            .iter()
-            .all(|line| line["shard"] == row_42["shard"])
-    );
+    let shard_records =
+        parse_records(&run_inspect("segment", &segment_files, &["--rows", "--shard", &shard]));
+    assert!(shard_records.iter().all(|line| line["shard"] == row_42["shard"]));
     assert!(shard_records.contains(row_42) && shard_records.len() < records.len());
 
     let raft_files = find_files(&node.data_dir().join("raft"), ".log");
@@ -103,13 +88,7 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     let records = parse_records(&output);
     output.expect_success();
     assert_eq!(count_records(&records, "row"), ROWS as usize);
-    assert_eq!(
-        (
-            count_records(&records, "manifest"),
-            count_records(&records, "registry")
-        ),
-        (1, 1)
-    );
+    assert_eq!((count_records(&records, "manifest"), count_records(&records, "registry")), (1, 1));
 
     check_corrupt_file_is_reported_and_read_to_its_end(&segment_files, row_42);
     run_inspect("segment", &[node.data_dir()], &[]).expect_failure(2, &["name the files in it"]);
@@ -126,13 +105,7 @@ fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf],
     assert_eq!(output.status, Some(1), "{}", output.stderr);
     let records = parse_records(&output);
     assert_eq!(count_records(&records, "row"), ROWS as usize);
-    let corrupt: Vec<&Json> = records
-        .iter()
-        .filter(|line| !line["error"].is_null())
-        .collect();
+    let corrupt: Vec<&Json> = records.iter().filter(|line| !line["error"].is_null()).collect();
     assert_eq!(corrupt.len(), 1);
-    assert_eq!(
-        (&corrupt[0]["checksum"], &corrupt[0]["offset"]),
-        (&json!("wrong"), &row["offset"])
-    );
+    assert_eq!((&corrupt[0]["checksum"], &corrupt[0]["offset"]), (&json!("wrong"), &row["offset"]));
 }

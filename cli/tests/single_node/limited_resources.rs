@@ -19,10 +19,7 @@ const MIB: u64 = 1 << 20;
 fn idle_connections_neither_end_the_node_nor_keep_others_out() {
     // The test opens more connections than shells allow by default.
     let limit = raise_open_file_limit();
-    assert!(
-        limit >= 4_096,
-        "raise the hard limit on open files: {limit}"
-    );
+    assert!(limit >= 4_096, "raise the hard limit on open files: {limit}");
     let node = SingleNode::start_with(|command| limit_open_files(&command, 1_024));
     node.apply(DEFINITIONS);
     let connect = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();

@@ -54,11 +54,7 @@ async fn send_unread_lookups(
     let lookup = v1::LookupRequest {
         project: "lab".into(),
         select: Some(Select::Features(v1::Features { names })),
-        rows: vec![v1::KeyColumn {
-            name: "id".into(),
-            ints: ids,
-            ..Default::default()
-        }],
+        rows: vec![v1::KeyColumn { name: "id".into(), ints: ids, ..Default::default() }],
         ..Default::default()
     };
     let length = u32::try_from(lookup.encoded_len()).unwrap().to_be_bytes();
@@ -69,9 +65,7 @@ async fn send_unread_lookups(
             .header("content-type", "application/grpc")
             .header("grpc-timeout", "100S");
         calls = calls.ready().await.unwrap();
-        let (response, mut body) = calls
-            .send_request(request.body(()).unwrap(), false)
-            .unwrap();
+        let (response, mut body) = calls.send_request(request.body(()).unwrap(), false).unwrap();
         // The node may have refused the call by its headers already.
         let is_sent = body.send_data(message.clone().into(), true).is_ok();
         responses.push((response, is_sent));
@@ -98,16 +92,10 @@ fn sizes_follow_from_the_memory_and_settings_that_exceed_it_are_refused() {
         CommandOutput::from(command.output().unwrap())
     };
     let settings = serve(None, &["--print-config"]).expect_success();
-    assert!(
-        settings.contains("index_memory = \"216MiB\"  # default"),
-        "{settings}"
-    );
+    assert!(settings.contains("index_memory = \"216MiB\"  # default"), "{settings}");
     let refused = serve(Some("1GiB"), &[]);
     assert_ne!(refused.status, Some(0));
-    assert!(
-        refused.stderr.contains("node.memory is 1024 MiB, but with"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("node.memory is 1024 MiB, but with"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -120,14 +108,8 @@ async fn large_lookups_are_refused_before_they_exceed_their_share_and_small_ones
         unread.extend(send_unread_lookups(&node, vec![1; LOOKUP_ROWS as usize], 1).await);
     }
     assert_eq!(unread.len(), 2);
-    assert_eq!(
-        read_metric(&node, "atoll_pending_response_bytes") / 1_000_000,
-        80
-    );
-    assert_eq!(
-        node.row("pages", 1)["text"][0],
-        json!("x".repeat(ROW_BYTES))
-    );
+    assert_eq!(read_metric(&node, "atoll_pending_response_bytes") / 1_000_000, 80);
+    assert_eq!(node.row("pages", 1)["text"][0], json!("x".repeat(ROW_BYTES)));
     drop(unread);
     wait_for("the memory to be released", || {
         (read_metric(&node, "atoll_pending_response_bytes") == 0).then_some(())
@@ -136,17 +118,7 @@ async fn large_lookups_are_refused_before_they_exceed_their_share_and_small_ones
 
 fn run_command(node: &SingleNode, command: &str, view: &str, flag: &str, path: &Path) -> Json {
     let path = path.to_str().unwrap();
-    let arguments = [
-        command,
-        "--project",
-        "lab",
-        "--view",
-        view,
-        flag,
-        path,
-        "--output",
-        "json",
-    ];
+    let arguments = [command, "--project", "lab", "--view", view, flag, path, "--output", "json"];
     let output = node.atoll(&arguments).expect_success();
     serde_json::from_str(output.lines().last().unwrap()).unwrap()
 }
@@ -161,10 +133,7 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
     }
     let file = node.write_file("rows.csv", &csv);
     let load = |view| {
-        assert_eq!(
-            run_command(&node, "load", view, "--file", &file)["accepted"],
-            ROWS
-        );
+        assert_eq!(run_command(&node, "load", view, "--file", &file)["accepted"], ROWS);
     };
     load("pages");
 
@@ -175,10 +144,7 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
         let export = |number| {
             scope.spawn(move || {
                 let folder = node.file(&format!("export-{number}"));
-                assert_eq!(
-                    run_command(node, "export", "pages", "--to", &folder)["rows"],
-                    ROWS
-                );
+                assert_eq!(run_command(node, "export", "pages", "--to", &folder)["rows"], ROWS);
             })
         };
         let mut jobs: Vec<_> = (0..50).map(export).collect();
@@ -195,8 +161,5 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
     let summary = format!("{peak} MiB, {answered} of {sent} lookups answered, {most_scans} scans");
     println!("{summary}");
     assert!(peak < 1_024, "{summary}");
-    assert!(
-        (4..sent).contains(&answered) && most_scans == 8,
-        "{summary}"
-    );
+    assert!((4..sent).contains(&answered) && most_scans == 8, "{summary}");
 }

@@ -41,10 +41,7 @@ fn present_value(value: impl Into<Json>, second: u32) -> Json {
 
 /// Returns the numbers of accepted and of superseded rows in the response to a write.
 fn read_counts(response: &Json) -> (u64, u64) {
-    (
-        response["accepted"].as_u64().unwrap(),
-        response["superseded"].as_u64().unwrap(),
-    )
+    (response["accepted"].as_u64().unwrap(), response["superseded"].as_u64().unwrap())
 }
 
 #[test]
@@ -73,15 +70,10 @@ fn partial_update_changes_only_its_features_and_their_event_times() {
         "state",
         json!([{ "id": 1, "event_time": event_time(10), "a": 1, "b": "x", "c": 0.5 }]),
     );
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(20), "b": "y" }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": event_time(20), "b": "y" }]));
     // This update is older than `b` and newer than `c`, so it changes only `c`.
-    let response = node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(15), "b": "z", "c": 1.5 }]),
-    );
+    let response =
+        node.write("state", json!([{ "id": 1, "event_time": event_time(15), "b": "z", "c": 1.5 }]));
     assert_eq!(read_counts(&response), (1, 0));
     let expected = json!({ "a": present_value(1, 10), "b": present_value("y", 20), "c": present_value(1.5, 15) });
     assert_eq!(node.row("state", 1), expected);
@@ -92,14 +84,8 @@ fn partial_update_changes_only_its_features_and_their_event_times() {
 #[test]
 fn null_is_stored_as_a_value_and_a_missing_feature_is_not() {
     let node = start_node();
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(10), "a": 1, "b": "x" }]),
-    );
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(20), "a": null }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": event_time(10), "a": 1, "b": "x" }]));
+    node.write("state", json!([{ "id": 1, "event_time": event_time(20), "a": null }]));
     let expected = json!({ "a": [null, "NULL_VALUE", event_time(20)], "b": present_value("x", 10), "c": [null, "NOT_FOUND", null] });
     assert_eq!(node.row("state", 1), expected);
 }
@@ -131,22 +117,15 @@ fn partial_update_older_than_a_deletion_does_not_restore_the_row() {
     );
     node.delete("state", &[1], &event_time(20));
     assert_eq!(node.row("state", 1), absent_row());
-    let late_response = node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(15), "a": 9 }]),
-    );
+    let late_response =
+        node.write("state", json!([{ "id": 1, "event_time": event_time(15), "a": 9 }]));
     assert_eq!(read_counts(&late_response), (1, 1));
     assert_eq!(node.row("state", 1), absent_row());
     // A newer update creates the row again, with only the features that it contains. The tombstone
     // still supersedes late updates.
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(30), "b": "again" }]),
-    );
-    let late_response = node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(19), "a": 9, "c": 9.0 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": event_time(30), "b": "again" }]));
+    let late_response =
+        node.write("state", json!([{ "id": 1, "event_time": event_time(19), "a": 9, "c": 9.0 }]));
     assert_eq!(read_counts(&late_response), (1, 1));
     let not_found = json!([null, "NOT_FOUND", null]);
     let expected = json!({ "a": not_found, "b": present_value("again", 30), "c": not_found });
@@ -158,16 +137,11 @@ fn partial_update_older_than_a_deletion_does_not_restore_the_row() {
 #[test]
 fn later_write_wins_between_update_and_deletion_with_equal_event_times() {
     let node = start_node();
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(20), "a": 1 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": event_time(20), "a": 1 }]));
     node.delete("state", &[1], &event_time(20));
     assert_eq!(node.row("state", 1), absent_row());
-    let late_response = node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(20), "a": 2 }]),
-    );
+    let late_response =
+        node.write("state", json!([{ "id": 1, "event_time": event_time(20), "a": 2 }]));
     // With equal event times the later write wins, so the update creates the row again.
     assert_eq!(read_counts(&late_response), (1, 0));
     assert_eq!(node.row("state", 1)["a"], present_value(2, 20));
@@ -176,14 +150,8 @@ fn later_write_wins_between_update_and_deletion_with_equal_event_times() {
 #[test]
 fn deletion_removes_only_cells_that_are_not_newer() {
     let node = start_node();
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(10), "a": 1, "b": "x" }]),
-    );
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": event_time(30), "c": 0.5 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": event_time(10), "a": 1, "b": "x" }]));
+    node.write("state", json!([{ "id": 1, "event_time": event_time(30), "c": 0.5 }]));
     node.delete("state", &[1], &event_time(20));
     let not_found = json!([null, "NOT_FOUND", null]);
     assert_eq!(
@@ -230,9 +198,7 @@ fn same_events_in_any_order_and_repeated_give_the_same_rows() {
     let steps = (0..events.len()).chain((0..events.len()).rev());
     for step in steps {
         for (event_index, event) in events.iter().enumerate() {
-            let rows = (0..)
-                .zip(&orders)
-                .filter(|(_, order)| order[step] == event_index);
+            let rows = (0..).zip(&orders).filter(|(_, order)| order[step] == event_index);
             let ids: Vec<u64> = rows.map(|(id, _)| id).collect();
             let time = event_time(u32::try_from(event_index).unwrap() + 1);
             match event {

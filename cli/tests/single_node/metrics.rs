@@ -74,10 +74,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
     ]);
     let write_request = json!({ "project": "lab", "view": "state", "rows": rows });
     let (status, response) = node.post("/v1/write", &write_request);
-    assert_eq!(
-        (status, &response["rejected"][0]["reason"]),
-        (400, &json!("EVENT_TIME_IN_FUTURE"))
-    );
+    assert_eq!((status, &response["rejected"][0]["reason"]), (400, &json!("EVENT_TIME_IN_FUTURE")));
     let lookup_request =
         json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1] } });
     // The gateway measures the first of every eight lookups.
@@ -91,9 +88,6 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
         // The value is older than a month, which is the limit of the largest bucket.
         r#"atoll_served_value_age_seconds_bucket{le="2592000.0",project="lab",view="state"} 0"#,
     ] {
-        assert!(
-            text.lines().any(|metric| metric == line),
-            "no line {line}\n{text}"
-        );
+        assert!(text.lines().any(|metric| metric == line), "no line {line}\n{text}");
     }
 }

@@ -11,26 +11,12 @@ use test_harness::{
 const SECTIONS: [(&str, &[&str]); 7] = [
     (
         "Calls",
-        &[
-            "_requests",
-            "_lookup_",
-            "_served_",
-            "_write_",
-            "_calls",
-            "_admission_",
-            "_pending_",
-        ],
+        &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
     ),
     ("Store", &["_store_", "_cache_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
-    (
-        "Replication within the region",
-        &["_shard", "_in_sync_", "_catch_up_", "_divergent_"],
-    ),
-    (
-        "Replication between regions",
-        &["_replication_", "_merge_", "_region_"],
-    ),
+    ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),
+    ("Replication between regions", &["_replication_", "_merge_", "_region_"]),
     ("Metadata and clocks", &["_raft_", "_clock_"]),
     ("Process", &["process_", "_build_", "_certificate_"]),
 ];
@@ -49,10 +35,7 @@ const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 14] = [
     ("atoll_region_round_trip_seconds", &["region"]),
     ("atoll_replication_blocked_streams", &["origin", "reason"]),
     ("atoll_replication_link_state", &["origin", "state"]),
-    (
-        "atoll_replication_records",
-        &["origin", "direction", "result"],
-    ),
+    ("atoll_replication_records", &["origin", "direction", "result"]),
     ("atoll_replication_staleness_seconds", &["origin"]),
     ("atoll_shard_messages_ignored", &["reason"]),
 ];
@@ -60,11 +43,7 @@ const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 14] = [
 #[test]
 fn reference_page_is_current() {
     let metrics = scrape_after_requests();
-    let mut rows: Vec<_> = metrics
-        .split("# HELP ")
-        .skip(1)
-        .map(format_metric)
-        .collect();
+    let mut rows: Vec<_> = metrics.split("# HELP ").skip(1).map(format_metric).collect();
     rows.sort();
     let mut text = String::new();
     for (title, parts) in SECTIONS {

@@ -14,11 +14,8 @@ use test_harness::{
 };
 
 /// `gs://` is missing, because no emulator that can be installed here accepts its uploads.
-const STORES: [ObjectStoreKind; 3] = [
-    ObjectStoreKind::S3,
-    ObjectStoreKind::S3OverTls,
-    ObjectStoreKind::Azure,
-];
+const STORES: [ObjectStoreKind; 3] =
+    [ObjectStoreKind::S3, ObjectStoreKind::S3OverTls, ObjectStoreKind::Azure];
 
 const DEFINITIONS: &str = "
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
@@ -37,9 +34,7 @@ fn lookup_all(node: &SingleNode, project: &str) -> Json {
 fn exports_and_backups_in_each_object_store_can_be_read_again() {
     let node = SingleNode::start();
     node.apply(&format!("project: lab{DEFINITIONS}"));
-    let rows: Vec<Json> = (0..ROWS)
-        .map(|id| json!({ "id": id, "a": id * 10 }))
-        .collect();
+    let rows: Vec<Json> = (0..ROWS).map(|id| json!({ "id": id, "a": id * 10 })).collect();
     node.write("state", json!(rows));
     let expected = lookup_all(&node, "lab");
     let servers = STORES.into_iter().filter_map(ObjectStoreServer::start);

@@ -29,11 +29,7 @@ fn create_request(id: &str, second: u64, rows: Vec<Json>) -> Json {
 }
 
 fn feature_text(feature: &str, id: usize) -> String {
-    format!("{feature}{id}")
-        .repeat(KIB)
-        .chars()
-        .take(KIB)
-        .collect()
+    format!("{feature}{id}").repeat(KIB).chars().take(KIB).collect()
 }
 
 fn create_rows(feature: &str) -> Vec<Json> {
@@ -49,17 +45,9 @@ fn check_values(node: &SingleNode) {
             "rows": { "id": ids }, "deadline": "20s",
         });
         let response = node.post_ok("/v1/lookup", &body);
-        for (column, feature) in response["features"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .zip(["a", "b"])
-        {
+        for (column, feature) in response["features"].as_array().unwrap().iter().zip(["a", "b"]) {
             let expected: Vec<String> = ids.iter().map(|id| feature_text(feature, *id)).collect();
-            assert!(
-                column["values"] == json!(expected),
-                "{feature} from {first_id} on"
-            );
+            assert!(column["values"] == json!(expected), "{feature} from {first_id} on");
         }
     }
 }
@@ -69,10 +57,7 @@ fn one_write_updates_ten_thousand_large_rows() {
     let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let request_ids = [(); 2].map(|()| uuid::Uuid::now_v7().to_string());
-    node.post_ok(
-        WRITE_PATH,
-        &create_request(&request_ids[0], 1, create_rows("a")),
-    );
+    node.post_ok(WRITE_PATH, &create_request(&request_ids[0], 1, create_rows("a")));
     let body = create_request(&request_ids[1], 2, create_rows("b"));
     let response = node.post_ok(WRITE_PATH, &body);
     let read_outcome = |response: &Json| {
@@ -85,10 +70,7 @@ fn one_write_updates_ten_thousand_large_rows() {
     };
     assert_eq!(response["accepted"], ROWS, "{}", response["rejected"][0]);
     check_values(&node);
-    assert_eq!(
-        read_outcome(&node.post_ok(WRITE_PATH, &body)),
-        read_outcome(&response)
-    );
+    assert_eq!(read_outcome(&node.post_ok(WRITE_PATH, &body)), read_outcome(&response));
     node.kill_and_restart();
     check_values(&node);
     assert_eq!(

@@ -57,20 +57,12 @@ impl WriteLoad {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let stop = Arc::new(AtomicBool::new(false));
         let writers = (0..WRITERS).map(|writer| {
-            let (port, acknowledged, stop) = (
-                Arc::clone(&port),
-                Arc::clone(&acknowledged),
-                Arc::clone(&stop),
-            );
+            let (port, acknowledged, stop) =
+                (Arc::clone(&port), Arc::clone(&acknowledged), Arc::clone(&stop));
             thread::spawn(move || run_writer(writer, &port, &acknowledged, &stop))
         });
         let writers = writers.collect();
-        Self {
-            port,
-            acknowledged_requests: acknowledged,
-            stop,
-            writers,
-        }
+        Self { port, acknowledged_requests: acknowledged, stop, writers }
     }
 
     /// Waits until `requests` more requests are acknowledged.
@@ -162,9 +154,7 @@ fn create_row(id: u64, value: u64) -> Json {
 fn check_values(node: &SingleNode, keys: &WrittenKeys) {
     let ids: Vec<u64> = keys.acknowledged.keys().copied().collect();
     for (id, row) in ids.iter().zip(node.rows("state", &ids)) {
-        let value = row["a"][0]
-            .as_u64()
-            .unwrap_or_else(|| panic!("row {id} is lost: {row}"));
+        let value = row["a"][0].as_u64().unwrap_or_else(|| panic!("row {id} is lost: {row}"));
         let possible_values = [Some(&keys.acknowledged[id]), keys.unconfirmed.get(id)];
         assert!(
             possible_values.contains(&Some(&value)),

@@ -49,24 +49,14 @@ impl ReflectionClient {
             let pool = read_schema(&channel, service).await;
             (channel, pool)
         });
-        Self {
-            runtime,
-            channel,
-            pool,
-            service,
-        }
+        Self { runtime, channel, pool, service }
     }
 
     /// Calls a method. The JSON object contains the fields of the request.
     pub fn call(&self, method: &str, request: &Json) -> Result<DynamicMessage, Status> {
         let service = self.pool.get_service_by_name(self.service).unwrap();
-        let method = service
-            .methods()
-            .find(|candidate| candidate.name() == method)
-            .unwrap();
-        let path: PathAndQuery = format!("/{}/{}", self.service, method.name())
-            .parse()
-            .unwrap();
+        let method = service.methods().find(|candidate| candidate.name() == method).unwrap();
+        let path: PathAndQuery = format!("/{}/{}", self.service, method.name()).parse().unwrap();
         let request = dynamic_messages::parse_message(method.input(), request);
         let mut client = Grpc::new(self.channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -74,11 +64,7 @@ impl ReflectionClient {
         self.runtime.block_on(async {
             client.ready().await.unwrap();
             let response = client
-                .unary(
-                    tonic::Request::new(request),
-                    path,
-                    DynamicCodec(method.output()),
-                )
+                .unary(tonic::Request::new(request), path, DynamicCodec(method.output()))
                 .await;
             response.map(tonic::Response::into_inner)
         })
@@ -101,9 +87,8 @@ impl ReflectionClient {
         words: &[&str],
     ) {
         let status = self.call(method, request).expect_err("the call is refused");
-        let info = status
-            .get_details_error_info()
-            .unwrap_or_else(|| panic!("no reason in {status:?}"));
+        let info =
+            status.get_details_error_info().unwrap_or_else(|| panic!("no reason in {status:?}"));
         assert_eq!(
             (status.code(), info.reason.as_str(), info.domain.as_str()),
             (code, reason, "atoll"),
@@ -121,13 +106,8 @@ impl ReflectionClient {
 async fn read_schema(channel: &Channel, name: &str) -> DescriptorPool {
     let services =
         send_reflection_request(channel, MessageRequest::ListServices(String::new())).await;
-    let MessageResponse::ListServicesResponse(services) = services else {
-        panic!("{services:?}")
-    };
-    assert!(
-        services.service.iter().any(|service| service.name == name),
-        "{services:?}"
-    );
+    let MessageResponse::ListServicesResponse(services) = services else { panic!("{services:?}") };
+    assert!(services.service.iter().any(|service| service.name == name), "{services:?}");
     let mut files: Vec<FileDescriptorProto> = Vec::new();
     let mut requests = vec![MessageRequest::FileContainingSymbol(name.to_owned())];
     while let Some(request) = requests.pop() {
@@ -138,12 +118,8 @@ async fn read_schema(channel: &Channel, name: &str) -> DescriptorPool {
         for bytes in descriptors.file_descriptor_proto {
             let file = FileDescriptorProto::decode(bytes.as_slice()).unwrap();
             if !files.iter().any(|known_file| known_file.name == file.name) {
-                requests.extend(
-                    file.dependency
-                        .iter()
-                        .cloned()
-                        .map(MessageRequest::FileByFilename),
-                );
+                requests
+                    .extend(file.dependency.iter().cloned().map(MessageRequest::FileByFilename));
                 files.push(file);
             }
         }
@@ -154,23 +130,11 @@ async fn read_schema(channel: &Channel, name: &str) -> DescriptorPool {
 }
 
 async fn send_reflection_request(channel: &Channel, request: MessageRequest) -> MessageResponse {
-    let request = ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(request),
-    };
+    let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
     let mut client = ServerReflectionClient::new(channel.clone());
-    let mut responses = client
-        .server_reflection_info(tokio_stream::iter([request]))
-        .await
-        .unwrap()
-        .into_inner();
-    responses
-        .message()
-        .await
-        .unwrap()
-        .unwrap()
-        .message_response
-        .unwrap()
+    let mut responses =
+        client.server_reflection_info(tokio_stream::iter([request])).await.unwrap().into_inner();
+    responses.message().await.unwrap().unwrap().message_response.unwrap()
 }
 
 /// Encodes and decodes messages by their descriptors. The field is the descriptor of the response.
@@ -200,9 +164,7 @@ impl Encoder for DynamicCodec {
         message: DynamicMessage,
         target: &mut EncodeBuf<'_>,
     ) -> Result<(), Status> {
-        message
-            .encode(target)
-            .map_err(|error| Status::internal(error.to_string()))
+        message.encode(target).map_err(|error| Status::internal(error.to_string()))
     }
 }
 
@@ -213,8 +175,6 @@ impl Decoder for DynamicCodec {
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
         let bytes = source.copy_to_bytes(source.remaining());
         let message = DynamicMessage::decode(self.0.clone(), bytes);
-        message
-            .map(Some)
-            .map_err(|error| Status::internal(error.to_string()))
+        message.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 }

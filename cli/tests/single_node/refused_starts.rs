@@ -29,10 +29,7 @@ views:
 fn start_node_with_row() -> SingleNode {
     let node = SingleNode::start();
     node.apply(DEFINITIONS);
-    node.write(
-        "state",
-        json!([{ "id": 1, "event_time": "2024-03-01T10:00:00Z", "a": 1 }]),
-    );
+    node.write("state", json!([{ "id": 1, "event_time": "2024-03-01T10:00:00Z", "a": 1 }]));
     node
 }
 
@@ -106,10 +103,7 @@ fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
     fs::write(&format_file, newer_version.to_string()).unwrap();
     run_refused_start(&node.data_dir(), free_ports())
         .expect_failure(1, &["format", &newer_version.to_string(), "newer atoll"]);
-    assert_eq!(
-        fs::read_to_string(&format_file).unwrap(),
-        newer_version.to_string()
-    );
+    assert_eq!(fs::read_to_string(&format_file).unwrap(), newer_version.to_string());
     fs::write(&format_file, original).unwrap();
     node.restart();
     check_row_is_unchanged(&node);
@@ -138,11 +132,8 @@ fn invalid_arguments_exit_with_2_and_failed_commands_with_1() {
     run_command("write --project lab --view state").expect_failure(2, &["--file"]);
     // No process listens on this port.
     let gateway = format!("127.0.0.1:{}", free_ports());
-    let output: CommandOutput = atoll()
-        .args(["registry", "list", "--gateway", &gateway])
-        .output()
-        .unwrap()
-        .into();
+    let output: CommandOutput =
+        atoll().args(["registry", "list", "--gateway", &gateway]).output().unwrap().into();
     output.expect_failure(1, &[&gateway]);
     run_command("--version").expect_success();
 }

@@ -25,20 +25,13 @@ services:
 ";
 
 fn run_for_json(node: &SingleNode, arguments: &[&str]) -> Json {
-    let arguments: Vec<&str> = arguments
-        .iter()
-        .copied()
-        .chain(["--output", "json"])
-        .collect();
+    let arguments: Vec<&str> = arguments.iter().copied().chain(["--output", "json"]).collect();
     let text = node.atoll(&arguments).expect_success();
     serde_json::from_str(&text).unwrap()
 }
 
 fn definitions_with_new_feature() -> String {
-    DEFINITIONS.replace(
-        "services:",
-        "      - { name: score, type: float64 }\nservices:",
-    )
+    DEFINITIONS.replace("services:", "      - { name: score, type: float64 }\nservices:")
 }
 
 #[test]
@@ -50,42 +43,25 @@ fn exported_definitions_plan_without_changes() {
     assert!(exported.contains("columns:"), "{exported}");
     let file = node.write_file("exported.yaml", &exported);
     for prune in [&[][..], &["--prune"]] {
-        let arguments: Vec<&str> = ["plan", file.to_str().unwrap()]
-            .into_iter()
-            .chain(prune.iter().copied())
-            .collect();
+        let arguments: Vec<&str> =
+            ["plan", file.to_str().unwrap()].into_iter().chain(prune.iter().copied()).collect();
         let plan = run_for_json(&node, &arguments);
-        assert_eq!(
-            (&plan["changes"], &plan["errors"]),
-            (&json!([]), &json!([]))
-        );
+        assert_eq!((&plan["changes"], &plan["errors"]), (&json!([]), &json!([])));
     }
     let service = run_for_json(&node, &["registry", "show", "feed"]);
-    assert_eq!(
-        service["columns"],
-        json!(["state@1:count", "state@1:label"])
-    );
+    assert_eq!(service["columns"], json!(["state@1:count", "state@1:label"]));
     assert_eq!(service["definition"]["features"], json!(["state:*"]));
     assert_eq!(service["definition"]["owner"], "ml");
     let view = run_for_json(&node, &["registry", "show", "state"]);
     let details = ["owner", "description", "tags", "freshness"]
         .map(|field| view["definition"][field].clone());
-    assert_eq!(
-        json!(details),
-        json!(["growth", "what it is", ["core"], "10m"])
-    );
+    assert_eq!(json!(details), json!(["growth", "what it is", ["core"], "10m"]));
     assert_eq!(view["read_by"], json!(["feed"]));
     let revisions_until_change = |object: &Json| {
         let read_number = |field: &str| object[field].as_u64().unwrap();
         read_number("changed_revision") - read_number("revision")
     };
-    assert_eq!(
-        (
-            revisions_until_change(&view),
-            revisions_until_change(&service)
-        ),
-        (1, 0)
-    );
+    assert_eq!((revisions_until_change(&view), revisions_until_change(&service)), (1, 0));
     node.atoll(&["registry", "show", "stat"])
         .expect_failure(1, &["did you mean state@1?", "UNKNOWN_VIEW"]);
 }
@@ -94,9 +70,8 @@ fn exported_definitions_plan_without_changes() {
 fn rollback_requires_confirmation_and_restores_the_definitions() {
     let node = SingleNode::start();
     node.apply(DEFINITIONS);
-    let revision = run_for_json(&node, &["registry", "show", "state"])["revision"]
-        .as_u64()
-        .unwrap();
+    let revision =
+        run_for_json(&node, &["registry", "show", "state"])["revision"].as_u64().unwrap();
     let first_revision = revision.to_string();
     node.apply(&definitions_with_new_feature().replace("ttl: 30d", "ttl: 7d"));
     let old_file = node.write_file("stale.yaml", DEFINITIONS);
@@ -119,14 +94,9 @@ fn rollback_requires_confirmation_and_restores_the_definitions() {
         .iter()
         .map(|change| &change["summary"])
         .collect();
-    let expected = [
-        "alter view state@1: ttl 7d → 30d",
-        "deprecate feature state@1:score",
-    ];
+    let expected = ["alter view state@1: ttl 7d → 30d", "deprecate feature state@1:score"];
     assert_eq!(json!(summaries), json!(expected));
-    let history = node
-        .atoll(&["registry", "history", "--output", "json"])
-        .expect_success();
+    let history = node.atoll(&["registry", "history", "--output", "json"]).expect_success();
     let newest_change: Json = serde_json::from_str(history.lines().next().unwrap()).unwrap();
     assert_eq!(newest_change["changes"], json!(expected));
     assert_eq!(
@@ -139,9 +109,8 @@ fn rollback_requires_confirmation_and_restores_the_definitions() {
     node.apply(&DEFINITIONS.replace("type: int32", "type: int64"));
     node.atoll(&["registry", "rollback", &third_revision, "--yes"])
         .expect_failure(1, &["INCOMPATIBLE_CHANGE", "may hold values", "--revision"]);
-    let exported = node
-        .atoll(&["registry", "export", "--revision", &third_revision])
-        .expect_success();
+    let exported =
+        node.atoll(&["registry", "export", "--revision", &third_revision]).expect_success();
     assert!(exported.contains("int32"), "{exported}");
 }
 
@@ -166,11 +135,9 @@ fn objects_with_readers_are_removed_only_with_break_readers() {
         "INCOMPATIBLE_CHANGE",
         &["services that read it: feed", "break_readers"],
     );
-    node.atoll(&["apply", "--prune", "--yes", "--break-readers", file])
-        .expect_success();
-    let remaining = node
-        .atoll(&["registry", "list", "--project", "lab", "--output", "json"])
-        .expect_success();
+    node.atoll(&["apply", "--prune", "--yes", "--break-readers", file]).expect_success();
+    let remaining =
+        node.atoll(&["registry", "list", "--project", "lab", "--output", "json"]).expect_success();
     assert_eq!(remaining.lines().count(), 1, "{remaining}");
 }
 
@@ -179,25 +146,18 @@ fn definition_errors_name_the_position_and_suggest_a_correction() {
     let node = SingleNode::start();
     let expect_error = |text: &str, words: &[&str]| {
         let file = node.write_file("faulty.yaml", text);
-        node.atoll(&["plan", file.to_str().unwrap()])
-            .expect_failure(1, words);
+        node.atoll(&["plan", file.to_str().unwrap()]).expect_failure(1, words);
     };
     let expect_invalid_plan = |text: &str, words: &[&str]| {
         let file = node.write_file("faulty.yaml", text);
         let output = node.atoll(&["plan", file.to_str().unwrap()]);
         assert_eq!(output.status, Some(1), "{output:?}");
-        let line = output
-            .stdout
-            .lines()
-            .find(|line| words.iter().all(|word| line.contains(word)));
+        let line = output.stdout.lines().find(|line| words.iter().all(|word| line.contains(word)));
         assert!(line.is_some(), "{words:?} are not in {output:?}");
     };
     expect_error(
         &DEFINITIONS.replace("ttl: 30d", "tll: 30d"),
-        &[
-            "faulty.yaml:10:5",
-            "there is no field tll here; did you mean ttl?",
-        ],
+        &["faulty.yaml:10:5", "there is no field tll here; did you mean ttl?"],
     );
     expect_error(
         &DEFINITIONS.replace("type: int32", "type: int"),
@@ -205,11 +165,7 @@ fn definition_errors_name_the_position_and_suggest_a_correction() {
     );
     expect_invalid_plan(
         &DEFINITIONS.replace("state:*", "stat:*"),
-        &[
-            "faulty.yaml:19:5",
-            "there is no view stat; did you mean state?",
-            "UNKNOWN_VIEW",
-        ],
+        &["faulty.yaml:19:5", "there is no view stat; did you mean state?", "UNKNOWN_VIEW"],
     );
     expect_invalid_plan(
         &DEFINITIONS.replace("entity: thing", "entity: thin"),

@@ -30,9 +30,8 @@ const HEALTH_SERVICE: &str = "grpc.health.v1.Health";
 fn serve_command(dir: &Path, port: u16, roles: &str) -> Command {
     let listen = ["grpc", "http", "peer", "link", "gossip"];
     let listen = listen.iter().zip(port..);
-    let listen: Vec<String> = listen
-        .map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n"))
-        .collect();
+    let listen: Vec<String> =
+        listen.map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n")).collect();
     let settings = format!(
         "[node]\nname = \"eu-1\"\nregion = \"eu\"\nroles = [{roles}]\ndata_dir = {:?}\n\
          [store]\nsegment_bytes = \"8MiB\"\n[listen]\n{}",
@@ -81,10 +80,8 @@ fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
     let cluster = dir.path().join("cluster.toml");
     fs::write(&cluster, CLUSTER).unwrap();
     let peer_address = format!("127.0.0.1:{}", port + 2);
-    let init_output = atoll()
-        .args(["init", "--at", &peer_address, "--config"])
-        .arg(&cluster)
-        .output();
+    let init_output =
+        atoll().args(["init", "--at", &peer_address, "--config"]).arg(&cluster).output();
     assert!(init_output.unwrap().status.success());
     wait_for("the node to be ready", || {
         let response = http::get(port + 1, "/readyz")?;
@@ -105,10 +102,7 @@ fn check_refuses_client_requests(port: u16) {
         assert_eq!(response["error"]["reason"], "NOT_A_GATEWAY");
     }
     let gateway = format!("127.0.0.1:{port}");
-    let output = atoll()
-        .args(["status", "--gateway", &gateway])
-        .output()
-        .unwrap();
+    let output = atoll().args(["status", "--gateway", &gateway]).output().unwrap();
     assert!(
         output.status.success(),
         "a node without the role `gateway` must answer administrative requests"

@@ -28,19 +28,12 @@ fn new_version_takes_no_writes_from_a_service_and_a_rollback_gives_the_name_back
     node.apply(&FIRST.replace("name: stock,", "name: stock, version: 2,"));
 
     let words = ["stock@2", "service live reads stock@1"];
-    node.expect_refusal(
-        "/v1/write",
-        &write_body("stock", 5),
-        400,
-        "INVALID_REQUEST",
-        &words,
-    );
+    node.expect_refusal("/v1/write", &write_body("stock", 5), 400, "INVALID_REQUEST", &words);
     node.post_ok("/v1/write", &write_body("stock@1", 6));
     node.post_ok("/v1/write", &write_body("stock@2", 7));
     assert_eq!(read_live(&node), 6);
 
-    node.atoll(&["registry", "rollback", &revision, "--yes"])
-        .expect_success();
+    node.atoll(&["registry", "rollback", &revision, "--yes"]).expect_success();
     node.post_ok("/v1/write", &write_body("stock", 8));
     assert_eq!(read_live(&node), 8);
     assert_eq!(node.row("stock", 1)["units"][0], 8);
@@ -50,16 +43,9 @@ fn new_version_takes_no_writes_from_a_service_and_a_rollback_gives_the_name_back
 fn plan_lists_an_omitted_feature_with_its_readers() {
     let node = SingleNode::start();
     node.apply(FIRST);
-    let renamed = node.write_file(
-        "renamed.yaml",
-        &FIRST.replace("name: units", "name: pieces"),
-    );
+    let renamed = node.write_file("renamed.yaml", &FIRST.replace("name: units", "name: pieces"));
     let plan = node.atoll(&["plan", renamed.to_str().unwrap()]);
-    assert!(
-        plan.stdout.contains("feature stock@1:units (read by live)"),
-        "{}",
-        plan.stdout
-    );
+    assert!(plan.stdout.contains("feature stock@1:units (read by live)"), "{}", plan.stdout);
 }
 
 #[test]
@@ -76,10 +62,7 @@ fn lookup_that_uses_no_key_of_its_rows_is_refused() {
 fn default_replaces_a_null_only_on_request() {
     let node = SingleNode::start();
     let define = |settings: &str| {
-        FIRST.replace(
-            "int64 }] }]\nservices",
-            &format!("int64, {settings} }}] }}]\nservices"),
-        )
+        FIRST.replace("int64 }] }]\nservices", &format!("int64, {settings} }}] }}]\nservices"))
     };
     node.apply(&define("default: 3"));
     let row = json!({ "project": "lab", "view": "stock", "rows": [{ "id": 1, "units": null }] });
@@ -88,11 +71,7 @@ fn default_replaces_a_null_only_on_request() {
 
     node.apply(&define("default: 3, default_for_null: true"));
     assert_eq!(read_live(&node), 3);
-    assert_eq!(
-        node.row("stock", 1)["units"][0],
-        Json::Null,
-        "without defaults"
-    );
+    assert_eq!(node.row("stock", 1)["units"][0], Json::Null, "without defaults");
 }
 
 #[test]
@@ -100,20 +79,10 @@ fn file_without_a_project_serves_several_and_one_with_a_project_only_that() {
     let node = SingleNode::start();
     let apply = |text: &str, project| {
         let file = node.write_file("stock.yaml", text);
-        node.atoll(&[
-            "apply",
-            "--yes",
-            "--project",
-            project,
-            file.to_str().unwrap(),
-        ])
+        node.atoll(&["apply", "--yes", "--project", project, file.to_str().unwrap()])
     };
     let refused = apply(FIRST, "trial");
-    assert!(
-        refused.stderr.contains("the file is for project lab"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("the file is for project lab"), "{}", refused.stderr);
     for project in ["trial", "lab"] {
         apply(&FIRST.replace("project: lab", ""), project).expect_success();
         let body = json!({ "project": project, "service": "live", "rows": { "id": [1] } });
@@ -134,27 +103,13 @@ fn renamed_feature_keeps_its_values_for_old_and_new_readers_and_writers() {
     node.post_ok("/v1/write", &write_body("stock", 7));
     assert_eq!(node.row("stock", 1)["pieces"][0], 7);
     let file = node.write_file("old.csv", "id,units\n1,8\n");
-    node.atoll(&[
-        "load",
-        "--project",
-        "lab",
-        "--view",
-        "stock",
-        "--file",
-        file.to_str().unwrap(),
-    ])
-    .expect_success();
-    for select in [
-        json!({ "service": "live" }),
-        json!({ "features": ["stock:units"] }),
-    ] {
+    node.atoll(&["load", "--project", "lab", "--view", "stock", "--file", file.to_str().unwrap()])
+        .expect_success();
+    for select in [json!({ "service": "live" }), json!({ "features": ["stock:units"] })] {
         let mut body = select;
         (body["project"], body["rows"]) = (json!("lab"), json!({ "id": [1] }));
         let column = &node.post_ok("/v1/lookup", &body)["features"][0];
-        assert_eq!(
-            (&column["name"], &column["values"]),
-            (&json!("stock:units"), &json!([8]))
-        );
+        assert_eq!((&column["name"], &column["values"]), (&json!("stock:units"), &json!([8])));
     }
     let file = node.write_file("both.jsonl", r#"{"id": 1, "units": 1, "pieces": 2}"#);
     let output = node.atoll(&[
@@ -166,30 +121,16 @@ fn renamed_feature_keeps_its_values_for_old_and_new_readers_and_writers() {
         "--file",
         file.to_str().unwrap(),
     ]);
-    assert!(
-        output.stdout.contains("two fields for feature pieces"),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("two fields for feature pieces"), "{output:?}");
     let both = json!({ "project": "lab", "view": "stock", "rows": [{ "id": 1, "units": 1, "pieces": 2 }] });
-    check_rejection(
-        &node.post("/v1/write", &both).1,
-        0,
-        "INVALID_REQUEST",
-        "units",
-    );
+    check_rejection(&node.post("/v1/write", &both).1, 0, "INVALID_REQUEST", "units");
 }
 
 #[test]
 fn load_counts_the_values_that_lost_and_says_why_it_changed_nothing() {
     let node = SingleNode::start();
-    node.apply(&FIRST.replace(
-        "{ name: units,",
-        "{ name: sold, type: int64 }, { name: units,",
-    ));
-    node.write(
-        "stock",
-        json!([{ "id": 1, "units": 5, "event_time": "2026-11-20T10:00:00Z" }]),
-    );
+    node.apply(&FIRST.replace("{ name: units,", "{ name: sold, type: int64 }, { name: units,"));
+    node.write("stock", json!([{ "id": 1, "units": 5, "event_time": "2026-11-20T10:00:00Z" }]));
     let load = |name, time: &str| {
         let file = node.write_file(name, &format!("id,units,sold,event_time\n1,3,4,{time}\n"));
         node.atoll(&[
@@ -221,13 +162,9 @@ fn receipt_of_an_erasure_names_the_entities_that_still_have_the_key() {
     let node = SingleNode::start();
     let pair = "entities: [{ name: thing_shop, keys: [{ name: id, type: int64 }, { name: shop, type: string }] }, ";
     node.apply(&FIRST.replace("entities: [", pair));
-    let receipt = node
-        .atoll(&["erase", "--project", "lab", "--entity", "thing", "id=1"])
-        .expect_success();
-    assert!(
-        receipt.contains("not erased: the rows of entity thing_shop"),
-        "{receipt}"
-    );
+    let receipt =
+        node.atoll(&["erase", "--project", "lab", "--entity", "thing", "id=1"]).expect_success();
+    assert!(receipt.contains("not erased: the rows of entity thing_shop"), "{receipt}");
 }
 
 #[test]
@@ -236,9 +173,7 @@ fn apply_succeeds_although_nobody_reads_its_output() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = test_harness::process::atoll();
-    command
-        .args(["apply", "--yes"])
-        .arg(node.write_file("first.yaml", FIRST));
+    command.args(["apply", "--yes"]).arg(node.write_file("first.yaml", FIRST));
     command.args(["--gateway", &format!("127.0.0.1:{}", node.grpc_port())]);
     command.stdout(writer.try_clone().unwrap()).stderr(writer);
     assert!(command.status().unwrap().success());

@@ -36,9 +36,7 @@ const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 
 async fn connect(port: u16) -> TcpStream {
-    TcpStream::connect((Ipv4Addr::LOCALHOST, port))
-        .await
-        .unwrap()
+    TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap()
 }
 
 /// Sends `first_bytes`, and then `slow_bytes` one after the other. Returns the bytes that the node sent
@@ -95,11 +93,8 @@ async fn check_connections_without_a_call(port: u16) {
         flood.extend(frames::encode_frame(CONTINUATION, 0, 1, b""));
     }
     let partial_headers = with_preface(headers_without_end[..20].to_vec());
-    let (headers_without_end, long_headers, flood) = (
-        with_preface(headers_without_end),
-        with_preface(long_headers),
-        with_preface(flood),
-    );
+    let (headers_without_end, long_headers, flood) =
+        (with_preface(headers_without_end), with_preface(long_headers), with_preface(flood));
     let (silent_response, preface_response, _, _, _, flood_response) = tokio::join!(
         read_until_closed(port, b"", vec![], second),
         read_until_closed(port, b"", frames::PREFACE.to_vec(), 2 * second),
@@ -110,16 +105,9 @@ async fn check_connections_without_a_call(port: u16) {
     );
     // The node may only have sent its own settings frame.
     for output in [silent_response, preface_response] {
-        assert!(
-            read_frame_types(&output)
-                .iter()
-                .all(|kind| *kind == frames::SETTINGS)
-        );
+        assert!(read_frame_types(&output).iter().all(|kind| *kind == frames::SETTINGS));
     }
-    assert!(
-        read_frame_types(&flood_response).contains(&GOAWAY),
-        "{flood_response:?}"
-    );
+    assert!(read_frame_types(&flood_response).contains(&GOAWAY), "{flood_response:?}");
 }
 
 /// Sends all bytes at once and returns the response. The node may close the connection before it
@@ -190,10 +178,7 @@ async fn check_slow_bodies(port: u16) {
     );
     for (code, message_text) in [no_body, slow_body, body_without_end] {
         assert_eq!(code, Code::DeadlineExceeded, "{message_text}");
-        assert!(
-            message_text.contains("arrived too slowly"),
-            "{message_text}"
-        );
+        assert!(message_text.contains("arrived too slowly"), "{message_text}");
     }
 }
 
@@ -210,9 +195,8 @@ async fn check_oversized_messages(port: u16) {
     // Deeply nested groups in an unknown field.
     let mut calls = calls.ready().await.unwrap();
     let nested = [0xfb_u8, 0x01].repeat(500_000);
-    let (response, mut request_body) = calls
-        .send_request(create_request(LOOKUP_PATH), false)
-        .unwrap();
+    let (response, mut request_body) =
+        calls.send_request(create_request(LOOKUP_PATH), false).unwrap();
     let mut body = vec![0];
     body.extend(u32::try_from(nested.len()).unwrap().to_be_bytes());
     body.extend(nested);
@@ -233,9 +217,7 @@ async fn check_oversized_headers(port: u16) {
     let mut calls = connect_http2(port).await;
     let mut request = create_request(LOOKUP_PATH);
     let long_value = "x".repeat(60_000);
-    request
-        .headers_mut()
-        .insert("x-long", long_value.parse().unwrap());
+    request.headers_mut().insert("x-long", long_value.parse().unwrap());
     let (response, _) = calls.send_request(request, true).unwrap();
     match timeout(TIMEOUT, response).await.unwrap() {
         Ok(response) => assert_eq!(response.status(), 431),
@@ -253,11 +235,7 @@ async fn check_idle_write_stream(port: u16) {
     let empty_batch = frames::encode_message(1, b"", 0).split_off(9);
     batches.send_data(empty_batch.into(), true).unwrap();
     let ack = timeout(TIMEOUT, acks.data()).await.unwrap();
-    assert!(
-        !ack.expect("the node acknowledges the batch")
-            .unwrap()
-            .is_empty()
-    );
+    assert!(!ack.expect("the node acknowledges the batch").unwrap().is_empty());
 }
 
 /// Looks up the same row over HTTP and gRPC until `stop` is set. Returns the number of rounds.
@@ -274,10 +252,7 @@ fn lookup_until_stopped(node: &SingleNode, stop: &AtomicBool) -> usize {
         assert_eq!(response["columns"][0]["i32"], json!([1]), "{response}");
         let response = http::post(node.http_port(), "/v1/lookup", &http_request.to_string());
         let (status, response) = response.expect("the node responds");
-        assert_eq!(
-            (status, &response["features"][0]["values"]),
-            (200, &json!([1]))
-        );
+        assert_eq!((status, &response["features"][0]["values"]), (200, &json!([1])));
         count += 1;
         thread::sleep(Duration::from_millis(100));
     }
@@ -327,9 +302,7 @@ fn deeply_nested_definitions_are_refused_over_grpc_without_stack_overflow() {
     for nesting in ["[", "{ a: ", "- "] {
         let text = format!("project: lab\nviews: {}", nesting.repeat(300_000));
         let request = json!({ "files": [{ "name": "deep.yaml", "text": text }] });
-        let status = client
-            .call("Plan", &request)
-            .expect_err("the node refuses the definitions");
+        let status = client.call("Plan", &request).expect_err("the node refuses the definitions");
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
         assert!(status.message().contains("deep.yaml"), "{status:?}");
     }

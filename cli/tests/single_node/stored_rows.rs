@@ -53,12 +53,9 @@ fn full_index_is_announced_and_accepts_keys_again_when_a_view_is_removed() {
 
     let without_views = node.write_file("other.yaml", "project: other\n");
     let path = without_views.to_str().unwrap();
-    node.atoll(&["apply", path, "--prune", "--break-readers", "--yes"])
-        .expect_success();
+    node.atoll(&["apply", path, "--prune", "--break-readers", "--yes"]).expect_success();
     wait_for("new keys to be accepted", || write(&node, "lab", 1..2).ok());
-    wait_for("the warning to end", || {
-        (!read_warnings(&node).contains("the index")).then_some(())
-    });
+    wait_for("the warning to end", || (!read_warnings(&node).contains("the index")).then_some(()));
 }
 
 #[test]
@@ -66,10 +63,8 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
     let node = SingleNode::start();
     node.apply(LAB);
     node.apply(&LAB.replace("lab", "other"));
-    let set_quota = |limit, amount| {
-        node.atoll(&["quota", "set", "lab", limit, amount])
-            .expect_success()
-    };
+    let set_quota =
+        |limit, amount| node.atoll(&["quota", "set", "lab", limit, amount]).expect_success();
     assert!(set_quota("--stored-rows", "100").contains("limited to 100 stored rows"));
     write(&node, "lab", 0..100).unwrap();
     write(&node, "lab", 0..50).unwrap();
@@ -83,29 +78,18 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
         assert!(metrics.lines().any(|it| it == line), "{line}\n{metrics}");
     }
 
-    wait_for_warning(
-        &node,
-        "project lab has reached its quota of 100 stored rows",
-    );
+    wait_for_warning(&node, "project lab has reached its quota of 100 stored rows");
     let quotas = node.atoll(&["quota", "list"]).expect_success();
-    assert!(
-        quotas.contains("100 of 100") && quotas.contains("8000 of -"),
-        "{quotas}"
-    );
+    assert!(quotas.contains("100 of 100") && quotas.contains("8000 of -"), "{quotas}");
     let mut new_ids = (100..).map(|id| id..id + 1);
     let mut write_new_key = || write(&node, "lab", new_ids.next().unwrap());
     let refusal = wait_for("a new key to be refused", || write_new_key().err());
-    assert!(
-        refusal.contains("QUOTA") && refusal.contains("100 stored rows"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("QUOTA") && refusal.contains("100 stored rows"), "{refusal}");
     write(&node, "lab", 0..100).unwrap();
     write(&node, "other", 300..400).unwrap();
 
     set_quota("--stored-bytes", "4KB");
-    let refusal = wait_for("an update to be refused", || {
-        write(&node, "lab", 0..1).err()
-    });
+    let refusal = wait_for("an update to be refused", || write(&node, "lab", 0..1).err());
     assert!(refusal.contains("4000 stored bytes"), "{refusal}");
     let deletion = json!({ "project": "lab", "view": "state", "keys": [{ "id": 1 }] });
     assert_eq!(node.post_ok("/v1/delete", &deletion)["accepted"], 1);

@@ -46,38 +46,23 @@ fn expired_rows_are_outside_max_age_and_become_present_with_a_longer_ttl() {
             { "id": 3, "event_time": two_hours_ago, "a": 3, "b": "old" },
         ]),
     );
-    assert_eq!(
-        (&response["accepted"], &response["expired"]),
-        (&json!(3), &json!(2))
-    );
+    assert_eq!((&response["accepted"], &response["expired"]), (&json!(3), &json!(2)));
     // Only one value of the third row is recent.
     node.write("state", json!([{ "id": 3, "event_time": now, "b": "new" }]));
     let expired = json!([null, "OUTSIDE_MAX_AGE"]);
     let present = |value: Json| json!([value, "PRESENT"]);
     let check_with_short_ttl = |node: &SingleNode| {
         assert_eq!(read_cells(node, 1), [expired.clone(), expired.clone()]);
-        assert_eq!(
-            read_cells(node, 2),
-            [present(json!(2)), present(json!("new"))]
-        );
-        assert_eq!(
-            read_cells(node, 3),
-            [expired.clone(), present(json!("new"))]
-        );
+        assert_eq!(read_cells(node, 2), [present(json!(2)), present(json!("new"))]);
+        assert_eq!(read_cells(node, 3), [expired.clone(), present(json!("new"))]);
     };
     check_with_short_ttl(&node);
     node.kill_and_restart();
     check_with_short_ttl(&node);
     node.apply(&definitions("3h"));
     let check_with_long_ttl = |node: &SingleNode| {
-        assert_eq!(
-            read_cells(node, 1),
-            [present(json!(1)), present(json!("old"))]
-        );
-        assert_eq!(
-            read_cells(node, 3),
-            [present(json!(3)), present(json!("new"))]
-        );
+        assert_eq!(read_cells(node, 1), [present(json!(1)), present(json!("old"))]);
+        assert_eq!(read_cells(node, 3), [present(json!(3)), present(json!("new"))]);
     };
     check_with_long_ttl(&node);
     node.kill_and_restart();

@@ -80,9 +80,7 @@ impl ColumnArrayBuilder {
             Self::Scalar(builder) => builder.push(value),
             Self::List(builder) => {
                 if let Some(TypedValue::List(items)) = value {
-                    items
-                        .iter()
-                        .for_each(|item| builder.values().push(Some(item)));
+                    items.iter().for_each(|item| builder.values().push(Some(item)));
                 }
                 builder.append(value.is_some());
             }

@@ -118,22 +118,13 @@ impl ExportColumns {
         let mut fields: Vec<Field> = keys.chain([event_time]).chain(features).collect();
         if times == FeatureTimes::Include {
             fields.extend(view_schema.view.features.iter().map(|feature| {
-                Field::new(
-                    format!("{EVENT_TIME}:{}", feature.name),
-                    timestamp_type(),
-                    true,
-                )
+                Field::new(format!("{EVENT_TIME}:{}", feature.name), timestamp_type(), true)
             }));
         }
         Self {
             schema: Arc::new(Schema::new(fields)),
             keys: view_schema.keys.iter().map(|key| key.ty).collect(),
-            features: view_schema
-                .view
-                .features
-                .iter()
-                .map(|feature| feature.ty)
-                .collect(),
+            features: view_schema.view.features.iter().map(|feature| feature.ty).collect(),
             float16,
             times,
         }
@@ -159,9 +150,7 @@ impl ExportColumns {
             }
             arrays.push(builder.finish());
         }
-        arrays.push(times_array(
-            page.event_times_us.iter().map(|micros| Some(*micros)),
-        ));
+        arrays.push(times_array(page.event_times_us.iter().map(|micros| Some(*micros))));
         self.check_features(page)?;
         for (column, ty) in page.columns.iter().zip(&self.features) {
             let mut builder = ColumnArrayBuilder::new(self.float16.written_type(*ty));
@@ -224,20 +213,16 @@ fn value_status(page: &v1::ScanPage, column: &v1::Column, row: usize) -> Option<
     match (column.statuses as usize).checked_sub(1) {
         None => Some(PRESENT),
         // The request did not ask for defaults, so a status is a single byte.
-        Some(index) => page
-            .statuses
-            .get(index)?
-            .get(row)
-            .map(|byte| i32::from(*byte)),
+        Some(index) => page.statuses.get(index)?.get(row).map(|byte| i32::from(*byte)),
     }
 }
 
 fn key_at(column: &v1::KeyColumn, scalar: ScalarType, row: usize) -> Option<TypedValue> {
     let joined = || {
         let end = *column.ends.get(row)? as usize;
-        let start = row.checked_sub(1).map_or(Some(0), |previous_row| {
-            column.ends.get(previous_row).copied()
-        })?;
+        let start = row
+            .checked_sub(1)
+            .map_or(Some(0), |previous_row| column.ends.get(previous_row).copied())?;
         column.joined.get(start as usize..end)
     };
     Some(match scalar {

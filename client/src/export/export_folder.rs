@@ -48,14 +48,7 @@ impl ExportIdentity {
         since_us: Option<i64>,
         columns: Vec<(String, String)>,
     ) -> Self {
-        Self {
-            format: FORMAT,
-            cluster,
-            project,
-            view,
-            since_us,
-            columns,
-        }
+        Self { format: FORMAT, cluster, project, view, since_us, columns }
     }
 }
 
@@ -93,11 +86,7 @@ mod tests {
         for (part, number) in [(0, 0), (63, 7), (123_456, 12_345)] {
             assert!(is_parquet_file_name(&parquet_file_name(part, number)));
         }
-        for name in [
-            "part-00000-3f2b.c000.snappy.parquet",
-            "part-0-0.parquet",
-            "a.parquet",
-        ] {
+        for name in ["part-00000-3f2b.c000.snappy.parquet", "part-0-0.parquet", "a.parquet"] {
             assert!(!is_parquet_file_name(name), "{name}");
         }
     }

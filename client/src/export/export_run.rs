@@ -133,20 +133,9 @@ pub async fn export(
         options.view_schema.project.clone(),
         format!("{}@{}", view.name, view.version),
         options.since_us,
-        columns
-            .schema()
-            .fields()
-            .iter()
-            .map(name_and_type)
-            .collect(),
+        columns.schema().fields().iter().map(name_and_type).collect(),
     );
-    let mut run = ExportRun {
-        options,
-        gateways,
-        columns,
-        identity,
-        bytes: 0,
-    };
+    let mut run = ExportRun { options, gateways, columns, identity, bytes: 0 };
     let mut shards = run.completed_shards().await?;
     let resumed_shards = shards.len();
     let mut parts = None;
@@ -163,10 +152,7 @@ pub async fn export(
         progress(part, parts.unwrap_or(part), rows);
     }
     shards.sort_by_key(|shard| shard.part);
-    let mut files: Vec<String> = shards
-        .iter()
-        .flat_map(|shard| shard.files.clone())
-        .collect();
+    let mut files: Vec<String> = shards.iter().flat_map(|shard| shard.files.clone()).collect();
     if files.is_empty() {
         // A file without rows has the columns, so that other tools can read the folder.
         let file = parquet_files::empty_file(run.columns.schema())?;
@@ -176,11 +162,7 @@ pub async fn export(
     }
     run.delete_other_files(&files).await?;
     for shard in &shards {
-        run.options
-            .folder
-            .join(&completed_shard_file_name(shard.part))
-            .delete()
-            .await?;
+        run.options.folder.join(&completed_shard_file_name(shard.part)).delete().await?;
     }
     run.write(COMPLETION_MARKER, Bytes::new()).await?;
     Ok(ExportSummary {
@@ -198,10 +180,7 @@ impl ExportRun<'_> {
     /// Returns the shards that an earlier run of the same export completed.
     async fn completed_shards(&self) -> Result<Vec<CompletedShard>, ExportError> {
         let folder = &self.options.folder;
-        let in_use = |content| ExportError::FolderInUse {
-            url: folder.url().to_owned(),
-            content,
-        };
+        let in_use = |content| ExportError::FolderInUse { url: folder.url().to_owned(), content };
         let names = folder.list().await?;
         if names.iter().any(|name| name == COMPLETION_MARKER) {
             return Err(in_use("a complete export"));
@@ -288,11 +267,7 @@ impl ExportRun<'_> {
             ParquetFileBuilder::new(Arc::clone(self.columns.schema()), self.options.file_bytes);
         let mut names = Vec::new();
         let mut rows = 0;
-        while let Some(page) = pages
-            .next(PAGE_TIMEOUT)
-            .await
-            .map_err(ShardExportError::Client)?
-        {
+        while let Some(page) = pages.next(PAGE_TIMEOUT).await.map_err(ShardExportError::Client)? {
             if is_complete {
                 return Ok((None, page.parts));
             }
@@ -302,15 +277,10 @@ impl ExportRun<'_> {
                 }
                 let last = files.finish().map_err(ExportError::from)?;
                 self.write_file(last, part, &mut names).await?;
-                let shard = CompletedShard {
-                    identity: self.identity.clone(),
-                    part,
-                    rows,
-                    files: names,
-                };
+                let shard =
+                    CompletedShard { identity: self.identity.clone(), part, rows, files: names };
                 let json = serde_json::to_vec_pretty(&shard).expect("it serializes to JSON");
-                self.write(&completed_shard_file_name(part), json.into())
-                    .await?;
+                self.write(&completed_shard_file_name(part), json.into()).await?;
                 return Ok((Some(shard), page.parts));
             }
             rows += u64::from(page.row_count);

@@ -30,11 +30,7 @@ impl ParquetFileBuilder {
     /// bytes.
     #[must_use]
     pub fn new(schema: SchemaRef, limit: usize) -> Self {
-        Self {
-            schema,
-            limit,
-            writer: None,
-        }
+        Self { schema, limit, writer: None }
     }
 
     /// Adds rows. Returns a file once one is complete.

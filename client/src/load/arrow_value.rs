@@ -67,10 +67,7 @@ fn accepts_scalar(data_type: &DataType, scalar: ScalarType) -> bool {
 }
 
 fn is_binary(data_type: &DataType) -> bool {
-    matches!(
-        data_type,
-        DataType::Binary | DataType::LargeBinary | DataType::BinaryView
-    )
+    matches!(data_type, DataType::Binary | DataType::LargeBinary | DataType::BinaryView)
 }
 
 fn is_text(data_type: &DataType) -> bool {
@@ -186,9 +183,9 @@ fn read_scalar(
     scalar: ScalarType,
 ) -> Result<TypedValue, InvalidValueError> {
     match scalar {
-        ScalarType::Bool => array
-            .as_boolean_opt()
-            .map(|values| TypedValue::Bool(values.value(row))),
+        ScalarType::Bool => {
+            array.as_boolean_opt().map(|values| TypedValue::Bool(values.value(row)))
+        }
         ScalarType::Int32 => return read_integer(array, row, "int32").map(TypedValue::Int32),
         ScalarType::Int64 => return read_integer(array, row, "int64").map(TypedValue::Int64),
         ScalarType::Float32 => return read_float32(array, row).map(TypedValue::Float32),
@@ -228,10 +225,9 @@ pub fn read_event_time(
     }
     let event_time = match unit {
         Some(unit) => match number_at(array, row) {
-            Some(SourceNumber::Float {
-                value,
-                mantissa_bits: 53,
-            }) if value.fract() != 0.0 => event_time::parse_count(unit, &value.to_string()),
+            Some(SourceNumber::Float { value, mantissa_bits: 53 }) if value.fract() != 0.0 => {
+                event_time::parse_count(unit, &value.to_string())
+            }
             Some(SourceNumber::Decimal(text)) => event_time::parse_count(unit, &text),
             _ => read_integer(array, row, "int64")
                 .and_then(|count| event_time::from_count(unit, count)),
@@ -239,10 +235,7 @@ pub fn read_event_time(
         None => match text_at(array, row) {
             Some(text) => value_text::parse_time(text),
             None => micros_at(array, row).unwrap_or_else(|| {
-                Err(type_error(
-                    array,
-                    FeatureType::Scalar(ScalarType::Timestamp),
-                ))
+                Err(type_error(array, FeatureType::Scalar(ScalarType::Timestamp)))
             }),
         },
     };
@@ -380,26 +373,21 @@ fn bytes_at(array: &dyn Array, row: usize) -> Option<&[u8]> {
 
 fn micros_at(array: &dyn Array, row: usize) -> Option<Result<i64, InvalidValueError>> {
     let (unit, count) = match array.data_type() {
-        DataType::Timestamp(TimeUnit::Second, _) => (
-            EpochUnit::Seconds,
-            array.as_primitive::<TimestampSecondType>().value(row),
-        ),
-        DataType::Timestamp(TimeUnit::Millisecond, _) => (
-            EpochUnit::Milliseconds,
-            array.as_primitive::<TimestampMillisecondType>().value(row),
-        ),
-        DataType::Timestamp(TimeUnit::Microsecond, _) => (
-            EpochUnit::Microseconds,
-            array.as_primitive::<TimestampMicrosecondType>().value(row),
-        ),
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => (
-            EpochUnit::Nanoseconds,
-            array.as_primitive::<TimestampNanosecondType>().value(row),
-        ),
-        DataType::Date64 => (
-            EpochUnit::Milliseconds,
-            array.as_primitive::<Date64Type>().value(row),
-        ),
+        DataType::Timestamp(TimeUnit::Second, _) => {
+            (EpochUnit::Seconds, array.as_primitive::<TimestampSecondType>().value(row))
+        }
+        DataType::Timestamp(TimeUnit::Millisecond, _) => {
+            (EpochUnit::Milliseconds, array.as_primitive::<TimestampMillisecondType>().value(row))
+        }
+        DataType::Timestamp(TimeUnit::Microsecond, _) => {
+            (EpochUnit::Microseconds, array.as_primitive::<TimestampMicrosecondType>().value(row))
+        }
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+            (EpochUnit::Nanoseconds, array.as_primitive::<TimestampNanosecondType>().value(row))
+        }
+        DataType::Date64 => {
+            (EpochUnit::Milliseconds, array.as_primitive::<Date64Type>().value(row))
+        }
         DataType::Date32 => {
             let days = array.as_primitive::<Date32Type>().value(row);
             (EpochUnit::Seconds, i64::from(days) * DAY_SECONDS)
@@ -426,12 +414,10 @@ pub fn to_json(array: &dyn Array, row: usize) -> serde_json::Value {
     if let Some(decimal) = decimal_at(array, row).filter(|_| !array.is_null(row)) {
         return decimal.into();
     }
-    type_in_json(array.data_type())
-        .and_then(|ty| read(array, row, ty).ok())
-        .map_or_else(
-            || format!("a {}", array.data_type()).into(),
-            |value| value_json::render(&value),
-        )
+    type_in_json(array.data_type()).and_then(|ty| read(array, row, ty).ok()).map_or_else(
+        || format!("a {}", array.data_type()).into(),
+        |value| value_json::render(&value),
+    )
 }
 
 fn type_in_json(data_type: &DataType) -> Option<FeatureType> {
@@ -447,26 +433,15 @@ fn type_in_json(data_type: &DataType) -> Option<FeatureType> {
 fn scalar_in_json(data_type: &DataType) -> Option<ScalarType> {
     // Narrower types come first, so that a float32 is printed with its own digits.
     let candidates = [
-        (
-            ScalarType::Bool,
-            accepts_scalar(data_type, ScalarType::Bool),
-        ),
+        (ScalarType::Bool, accepts_scalar(data_type, ScalarType::Bool)),
         (ScalarType::Int64, data_type.is_integer()),
         (ScalarType::Float32, *data_type == DataType::Float32),
-        (
-            ScalarType::Float64,
-            accepts_scalar(data_type, ScalarType::Float64),
-        ),
+        (ScalarType::Float64, accepts_scalar(data_type, ScalarType::Float64)),
         (ScalarType::String, is_text(data_type)),
-        (
-            ScalarType::Bytes,
-            accepts_scalar(data_type, ScalarType::Bytes),
-        ),
+        (ScalarType::Bytes, accepts_scalar(data_type, ScalarType::Bytes)),
         (ScalarType::Timestamp, is_time(data_type)),
     ];
-    candidates
-        .into_iter()
-        .find_map(|(scalar, matches)| matches.then_some(scalar))
+    candidates.into_iter().find_map(|(scalar, matches)| matches.then_some(scalar))
 }
 
 #[cfg(test)]

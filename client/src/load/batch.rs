@@ -113,13 +113,7 @@ impl BatchReader {
         event_time_micros: i64,
         last_row: u64,
     ) -> Self {
-        Self {
-            source,
-            view,
-            limits,
-            event_time_micros,
-            last_row,
-        }
+        Self { source, view, limits, event_time_micros, last_row }
     }
 
     /// Reads the next batch, or `None` at the end of the file. The batch ends at the limits, or
@@ -149,13 +143,7 @@ impl BatchReader {
         let row_count = |end_row: u64| usize::try_from(end_row - self.last_row).ok();
         let (min_rows, limits) = match end_row.and_then(row_count) {
             // An earlier run has sent these rows in one request.
-            Some(rows) => (
-                rows,
-                BatchLimits {
-                    rows,
-                    bytes: usize::MAX,
-                },
-            ),
+            Some(rows) => (rows, BatchLimits { rows, bytes: usize::MAX }),
             None => (1, self.limits),
         };
         let event_time = self.event_time_micros;
@@ -171,21 +159,13 @@ impl BatchReader {
             last_row: self.last_row,
             conflict_hashes: conflict_hashes(&rows),
             rows: Some(rows),
-            sent: SentRows::Consecutive {
-                previous_row,
-                rows: Arc::new(originals),
-            },
+            sent: SentRows::Consecutive { previous_row, rows: Arc::new(originals) },
             row_errors: Vec::new(),
         }))
     }
 
     fn build_batch(&self, contents: BatchContents, previous_row: u64, last_row: u64) -> LoadBatch {
-        let BatchContents {
-            typed,
-            sent,
-            row_errors,
-            ..
-        } = contents;
+        let BatchContents { typed, sent, row_errors, .. } = contents;
         let binding = self.source.binding();
         let rows = (!typed.is_empty()).then(|| {
             let rows = view_rows(&self.view, &binding.keys, &binding.features, &typed)
@@ -206,10 +186,7 @@ impl BatchReader {
 fn conflict_hashes(rows: &packed::ViewRows) -> Vec<u64> {
     let event_times = codec::concat_pieces(&rows.event_times_us);
     let (event_times, _) = event_times.as_chunks();
-    let mut hashes: Vec<u64> = event_times
-        .iter()
-        .map(|time| u64::from_le_bytes(*time))
-        .collect();
+    let mut hashes: Vec<u64> = event_times.iter().map(|time| u64::from_le_bytes(*time)).collect();
     for key in &rows.keys {
         let numbers = codec::concat_pieces(&key.ints);
         let starts = std::iter::once(0).chain(key.ends.iter().copied());
@@ -248,10 +225,7 @@ impl BatchContents {
                     self.push(row.number, row.raw.clone(), older);
                 }
                 let event_time = Some(newest.event_time.unwrap_or(event_time_micros));
-                let newest = TypedRow {
-                    event_time,
-                    ..newest
-                };
+                let newest = TypedRow { event_time, ..newest };
                 self.push(row.number, row.raw, newest);
             }
             Err(error) => self.row_errors.push((row.number, row.raw, error)),

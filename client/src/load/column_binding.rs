@@ -89,11 +89,7 @@ pub enum ColumnBindingError {
     },
     /// Two columns are assigned to the same field.
     #[error("columns {first} and {second} are both {target}; leave one out with --map {second}=-")]
-    DuplicateTarget {
-        first: String,
-        second: String,
-        target: String,
-    },
+    DuplicateTarget { first: String, second: String, target: String },
     /// Two columns have the same name.
     #[error("the file has two columns named {0}; rename or remove one of them in the source")]
     DuplicateColumn(String),
@@ -128,10 +124,7 @@ pub enum ColumnBindingError {
     },
     /// The value in the file's path does not have the type of its field.
     #[error("the folder {column}=… of the file: {cause}; leave it out with --map {column}=-")]
-    PartitionValue {
-        column: String,
-        cause: InvalidValueError,
-    },
+    PartitionValue { column: String, cause: InvalidValueError },
 }
 
 impl ColumnBinding {
@@ -146,10 +139,8 @@ impl ColumnBinding {
             keys: view_schema.keys.clone(),
             features: view_schema.view.features.clone(),
             event_time_required: event_time.is_some(),
-            event_time: event_time.unwrap_or_else(|| EventTimeColumn {
-                column: EVENT_TIME.to_owned(),
-                unit: None,
-            }),
+            event_time: event_time
+                .unwrap_or_else(|| EventTimeColumn { column: EVENT_TIME.to_owned(), unit: None }),
             absent_features: Vec::new(),
             constants: Vec::new(),
             constant_event_time: None,
@@ -181,18 +172,12 @@ impl ColumnBinding {
     /// Returns the field that a column with this name fills. `None` if the view has no such field.
     #[must_use]
     pub fn target_of(&self, column: &str) -> Option<ColumnTarget> {
-        let mapping = self
-            .mappings
-            .iter()
-            .find(|mapping| mapping.column == column);
+        let mapping = self.mappings.iter().find(|mapping| mapping.column == column);
         let value = match mapping {
-            Some(mapping) => mapping
-                .target
-                .as_deref()
-                .and_then(|name| self.field_named(name)),
-            None => self
-                .field_named(column)
-                .or_else(|| self.field_named(&column.to_ascii_lowercase())),
+            Some(mapping) => mapping.target.as_deref().and_then(|name| self.field_named(name)),
+            None => {
+                self.field_named(column).or_else(|| self.field_named(&column.to_ascii_lowercase()))
+            }
         };
         let is_ignored = mapping.is_some_and(|mapping| mapping.target.is_none());
         let event_time = if self.event_time_required {
@@ -201,15 +186,9 @@ impl ColumnBinding {
             let is_feature = mapping.is_none() && value.is_some();
             !is_ignored
                 && !is_feature
-                && EVENT_TIME_COLUMNS
-                    .iter()
-                    .any(|name| column.eq_ignore_ascii_case(name))
+                && EVENT_TIME_COLUMNS.iter().any(|name| column.eq_ignore_ascii_case(name))
         };
-        let target = ColumnTarget {
-            value,
-            event_time,
-            feature_time: None,
-        };
+        let target = ColumnTarget { value, event_time, feature_time: None };
         if event_time || value.is_some() || is_ignored || is_index(column) {
             return Some(target);
         }
@@ -218,10 +197,7 @@ impl ColumnBinding {
             Some(RowField::Feature(index)) => Some(index),
             Some(RowField::Key(_)) | None => None,
         };
-        Some(ColumnTarget {
-            feature_time,
-            ..target
-        })
+        Some(ColumnTarget { feature_time, ..target })
     }
 
     /// The type of a join key or feature.
@@ -255,8 +231,7 @@ impl ColumnBinding {
         columns: &[String],
         has_times: impl Fn(usize) -> bool,
     ) -> Result<Vec<ColumnTarget>, ColumnBindingError> {
-        self.partition
-            .retain(|partition| !columns.contains(&partition.name));
+        self.partition.retain(|partition| !columns.contains(&partition.name));
         let partition = self.partition.iter().map(|partition| &partition.name);
         let columns_and_partition: Vec<String> = columns.iter().chain(partition).cloned().collect();
         let all = &columns_and_partition;
@@ -282,10 +257,7 @@ impl ColumnBinding {
         }
         let name = |index: usize| self.features[index].name.clone();
         self.absent_features = absent.into_iter().map(name).collect();
-        self.features = present
-            .into_iter()
-            .map(|index| self.features[index].clone())
-            .collect();
+        self.features = present.into_iter().map(|index| self.features[index].clone()).collect();
         let mut targets = self.resolve_targets(all)?;
         self.bind_constants(&targets.split_off(columns.len()))?;
         let event_time = targets.iter().position(|target| target.event_time);
@@ -297,10 +269,7 @@ impl ColumnBinding {
 
     /// Assigns only the columns that are part of the file's path, for files without a header.
     pub fn bind_partition(&mut self) -> Result<(), ColumnBindingError> {
-        let names = self
-            .partition
-            .iter()
-            .map(|partition| partition.name.clone());
+        let names = self.partition.iter().map(|partition| partition.name.clone());
         let names: Vec<String> = names.collect();
         self.check_extra(&names, |_| false)?;
         let targets = self.resolve_targets(&names)?;
@@ -327,10 +296,8 @@ impl ColumnBinding {
     }
 
     fn resolve_targets(&self, columns: &[String]) -> Result<Vec<ColumnTarget>, ColumnBindingError> {
-        let targets: Vec<ColumnTarget> = columns
-            .iter()
-            .map(|column| self.target_of(column).unwrap_or_default())
-            .collect();
+        let targets: Vec<ColumnTarget> =
+            columns.iter().map(|column| self.target_of(column).unwrap_or_default()).collect();
         for (index, target) in targets.iter().enumerate() {
             let is_same = |other: &ColumnTarget| {
                 (target.value.is_some() && other.value == target.value)
@@ -345,10 +312,7 @@ impl ColumnBinding {
             return Err(ColumnBindingError::DuplicateTarget {
                 first: columns[first].clone(),
                 second: columns[index].clone(),
-                target: target
-                    .value
-                    .map_or(EVENT_TIME, |field| self.name_of(field))
-                    .to_owned(),
+                target: target.value.map_or(EVENT_TIME, |field| self.name_of(field)).to_owned(),
             });
         }
         Ok(targets)
@@ -356,10 +320,7 @@ impl ColumnBinding {
 
     /// Checks that the columns which the options name exist.
     fn check_named(&self, columns: &[String]) -> Result<(), ColumnBindingError> {
-        let mapped = self
-            .mappings
-            .iter()
-            .map(|mapping| (&mapping.column, "--map"));
+        let mapped = self.mappings.iter().map(|mapping| (&mapping.column, "--map"));
         let event_time = Some((&self.event_time.column, "--event-time"));
         let named_columns = mapped.chain(event_time.filter(|_| self.event_time_required));
         for (column, option) in named_columns {
@@ -379,17 +340,11 @@ impl ColumnBinding {
         columns: &[String],
         has_times: impl Fn(usize) -> bool,
     ) -> Result<(), ColumnBindingError> {
-        let targets: Vec<_> = columns
-            .iter()
-            .map(|column| self.target_of(column))
-            .collect();
+        let targets: Vec<_> = columns.iter().map(|column| self.target_of(column)).collect();
         // An index of times is probably the event time, which must not be dropped in silence.
         let has_event_time = targets.iter().flatten().any(|target| target.event_time);
         let is_unused_time_index = |index: usize| {
-            let is_mapped = self
-                .mappings
-                .iter()
-                .any(|mapping| mapping.column == columns[index]);
+            let is_mapped = self.mappings.iter().any(|mapping| mapping.column == columns[index]);
             !has_event_time && !is_mapped && is_index(&columns[index]) && has_times(index)
         };
         let extra = (0..columns.len())

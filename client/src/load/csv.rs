@@ -40,9 +40,7 @@ impl<R: Read> CsvSource<R> {
         let mut first = ByteRecord::new();
         let has_record = reader.read_byte_record(&mut first).map_err(damaged)?;
         let has_times = |index| {
-            let text = first
-                .get(index)
-                .and_then(|field| str::from_utf8(field).ok());
+            let text = first.get(index).and_then(|field| str::from_utf8(field).ok());
             text.is_some_and(|text| value_text::parse_time(text).is_ok())
         };
         let targets = binding.bind_columns(&columns, has_times)?;
@@ -82,9 +80,7 @@ impl<R: Read> CsvSource<R> {
                     "the line is not UTF-8; convert the file",
                 );
                 let lossy = error.into_byte_record();
-                let lossy = lossy
-                    .iter()
-                    .map(|field| String::from_utf8_lossy(field).into_owned());
+                let lossy = lossy.iter().map(|field| String::from_utf8_lossy(field).into_owned());
                 (lossy.collect(), Err(row_error))
             }
         };
@@ -180,12 +176,7 @@ mod tests {
         for spark in [r#"1,"5\" disk""#, r#"1,"say \"hi\"""#, r#"1,"a\"""#] {
             assert!(!is_accepted(&format!("id,note\n{spark}\n2,b\n")), "{spark}");
         }
-        for valid in [
-            r#"1,"5"" disk""#,
-            r#""C:\",2"#,
-            r#"1,"{""a"": ""\""b""}""#,
-            r#"1,5" disk"#,
-        ] {
+        for valid in [r#"1,"5"" disk""#, r#""C:\",2"#, r#"1,"{""a"": ""\""b""}""#, r#"1,5" disk"#] {
             assert!(is_accepted(&format!("id,note\n{valid}\n2,b\n")), "{valid}");
         }
     }
@@ -198,11 +189,7 @@ mod tests {
         let (_, table) = page.split_once("| type | exact |").unwrap();
         let examples = |cell: &'static str| cell.split('`').skip(1).step_by(2);
         let mut types = Vec::new();
-        for row in table
-            .lines()
-            .skip(2)
-            .take_while(|line| line.starts_with('|'))
-        {
+        for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
             let cells: Vec<&str> = row.trim_matches('|').split(" | ").collect();
             for name in examples(cells[0]) {
                 let ty: FeatureType = name.parse().unwrap();

@@ -28,10 +28,7 @@ impl EventTimeColumn {
 /// seconds with a fraction, which is rounded down to microseconds.
 pub fn parse_count(unit: TimeUnit, text: &str) -> Result<i64, InvalidValueError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let count = whole
-        .parse()
-        .ok()
-        .filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
+    let count = whole.parse().ok().filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
     let count = count.ok_or_else(|| {
         InvalidValueError::new(text, format_args!("is not a number of {}", unit.as_str()))
     })?;
@@ -88,10 +85,7 @@ impl FromStr for EventTimeColumn {
         if column.is_empty() {
             return Err(InvalidEventTimeError(text.to_owned()));
         }
-        Ok(Self {
-            column: column.to_owned(),
-            unit,
-        })
+        Ok(Self { column: column.to_owned(), unit })
     }
 }
 
@@ -107,21 +101,10 @@ mod tests {
     #[test]
     fn fraction_is_rounded_down_and_another_unit_is_named() {
         let micros = 1_795_168_800_123_456;
-        assert_eq!(
-            parse_count(TimeUnit::Seconds, "1795168800.1234569"),
-            Ok(micros)
-        );
-        assert_eq!(
-            parse_count(TimeUnit::Milliseconds, "1795168800123.456"),
-            Ok(micros)
-        );
-        let message = parse_count(TimeUnit::Milliseconds, "1795168800")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message.ends_with("looks like seconds, so use --event-time COLUMN:s"),
-            "{message}"
-        );
+        assert_eq!(parse_count(TimeUnit::Seconds, "1795168800.1234569"), Ok(micros));
+        assert_eq!(parse_count(TimeUnit::Milliseconds, "1795168800123.456"), Ok(micros));
+        let message = parse_count(TimeUnit::Milliseconds, "1795168800").unwrap_err().to_string();
+        assert!(message.ends_with("looks like seconds, so use --event-time COLUMN:s"), "{message}");
     }
 
     #[test]

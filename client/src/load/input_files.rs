@@ -71,10 +71,7 @@ pub enum InputFileError {
         "{folder} is a table of {format}, whose files also contain overwritten and deleted rows; write its current rows \
          to Parquet, and load these"
     )]
-    Table {
-        folder: String,
-        format: &'static str,
-    },
+    Table { folder: String, format: &'static str },
 }
 
 /// Returns all files that `file` stands for, in order.
@@ -96,10 +93,8 @@ fn find_local(folder: &Path) -> Result<Vec<InputFile>, InputFileError> {
         }]);
     }
     let mut names = Vec::new();
-    list_folder(folder, "", &mut names).map_err(|cause| InputFileError::Io {
-        path: folder.to_owned(),
-        cause,
-    })?;
+    list_folder(folder, "", &mut names)
+        .map_err(|cause| InputFileError::Io { path: folder.to_owned(), cause })?;
     let names = select_files(&folder.display().to_string(), names)?;
     let file = |name: &String| {
         let path = folder.join(name);
@@ -213,10 +208,7 @@ fn may_contain_rows(name: &str) -> bool {
 /// Gives all numbers the same width, so that `part-2` is sorted before `part-10`.
 fn pad_numbers(name: &str) -> Vec<u8> {
     let mut key = Vec::new();
-    for run in name
-        .as_bytes()
-        .chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit())
-    {
+    for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()) {
         if run[0].is_ascii_digit() {
             key.resize(key.len() + 20_usize.saturating_sub(run.len()), b'0');
         }
@@ -273,13 +265,8 @@ impl InputFile {
             FileLocation::Remote(location) => location,
         };
         let name = location.url().rsplit('/').next().unwrap_or_default();
-        let temp_file = tempfile::Builder::new()
-            .suffix(&format!("-{name}"))
-            .tempfile();
-        let io_error = |cause| InputFileError::Io {
-            path: std::env::temp_dir(),
-            cause,
-        };
+        let temp_file = tempfile::Builder::new().suffix(&format!("-{name}")).tempfile();
+        let io_error = |cause| InputFileError::Io { path: std::env::temp_dir(), cause };
         let temp_file = temp_file.map_err(io_error)?;
         location.download(temp_file.as_file()).await?;
         let temp_file = temp_file.into_temp_path();
@@ -307,16 +294,8 @@ mod tests {
 
     #[test]
     fn no_file_with_rows_is_left_out_and_numbers_are_in_order() {
-        let selected = select(&[
-            "part-10.parquet.gzip",
-            "README.md",
-            "part-2.parquet",
-            "000000_0",
-        ]);
-        assert_eq!(
-            selected.unwrap(),
-            ["000000_0", "part-2.parquet", "part-10.parquet.gzip"]
-        );
+        let selected = select(&["part-10.parquet.gzip", "README.md", "part-2.parquet", "000000_0"]);
+        assert_eq!(selected.unwrap(), ["000000_0", "part-2.parquet", "part-10.parquet.gzip"]);
         let error = select(&["a.csv", "b.csv.zst"]).unwrap_err();
         assert!(error.starts_with("rows contains b.csv.zst"), "{error}");
     }
@@ -343,10 +322,7 @@ mod tests {
             assert_eq!(find_names(path).await, [file.as_str()]);
         }
         let one = find(Path::new("rows.csv")).await.unwrap();
-        assert_eq!(
-            one[0].fetch().await.unwrap().sidecar_path,
-            Path::new("rows.csv")
-        );
+        assert_eq!(one[0].fetch().await.unwrap().sidecar_path, Path::new("rows.csv"));
     }
 
     #[tokio::test]
@@ -381,13 +357,7 @@ mod tests {
         let columns = [column("at", Some("10:30")), column("country", None)];
         assert_eq!(found[0].partition, columns);
 
-        fs::write(
-            folder
-                .path()
-                .join(format!("{COMPLETED_SHARD_PREFIX}00001.json")),
-            "{}",
-        )
-        .unwrap();
+        fs::write(folder.path().join(format!("{COMPLETED_SHARD_PREFIX}00001.json")), "{}").unwrap();
         let error = find(folder.path()).await.unwrap_err().to_string();
         assert!(error.contains("not complete"), "{error}");
     }

@@ -39,11 +39,7 @@ impl<R: BufRead> JsonlSource<R> {
         loaded_rows: u64,
     ) -> Result<Self, FormatError> {
         binding.bind_partition()?;
-        let mut source = Self {
-            binding,
-            reader,
-            row: 0,
-        };
+        let mut source = Self { binding, reader, row: 0 };
         while source.row < loaded_rows && source.next_line()?.is_some() {}
         Ok(source)
     }
@@ -130,11 +126,7 @@ impl<R: BufRead> JsonlSource<R> {
             let is_missing = json == BARE_NAN && !self.is_float(name);
             self.read_field(&mut row, name, if is_missing { "null" } else { json })?;
         }
-        let missing = row
-            .row()
-            .keys
-            .iter()
-            .position(|key| *key == TypedValue::Null);
+        let missing = row.row().keys.iter().position(|key| *key == TypedValue::Null);
         if let Some(index) = missing {
             let name = &self.binding.keys[index].name;
             return Err(RowError::new(
@@ -157,12 +149,7 @@ impl<R: BufRead> JsonlSource<R> {
     fn is_float(&self, name: &str) -> bool {
         let field = self.binding.target_of(name).and_then(|target| target.value);
         let ty = field.map(|field| self.binding.type_of(field));
-        matches!(
-            ty,
-            Some(FeatureType::Scalar(
-                ScalarType::Float32 | ScalarType::Float64
-            ))
-        )
+        matches!(ty, Some(FeatureType::Scalar(ScalarType::Float32 | ScalarType::Float64)))
     }
 
     fn read_field(&self, row: &mut RowBuilder<'_>, name: &str, json: &str) -> Result<(), RowError> {
@@ -184,9 +171,8 @@ impl<R: BufRead> JsonlSource<R> {
             return Err(RowError::new(ErrorReason::UnknownFeature, name, message));
         };
         if target.event_time {
-            let micros = self
-                .parse_event_time(json)
-                .map_err(|error| RowError::for_value(name, &error))?;
+            let micros =
+                self.parse_event_time(json).map_err(|error| RowError::for_value(name, &error))?;
             row.set_event_time(Some(micros))?;
         }
         let Some(field) = target.value else {
@@ -194,11 +180,7 @@ impl<R: BufRead> JsonlSource<R> {
         };
         if let RowField::Feature(index) = field
             && row.row().cells[index] != CellInput::Unchanged
-            && self
-                .binding
-                .constants
-                .iter()
-                .all(|(constant, _)| *constant != field)
+            && self.binding.constants.iter().all(|(constant, _)| *constant != field)
         {
             let message = format!(
                 "the line has two fields for feature {}; remove one",
@@ -212,9 +194,8 @@ impl<R: BufRead> JsonlSource<R> {
             }
             FeatureType::List(ScalarType::Timestamp) if json.starts_with('[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(json).expect("the line is JSON");
-                let times = items
-                    .iter()
-                    .map(|item| parse_time(item.get()).map(TypedValue::Timestamp));
+                let times =
+                    items.iter().map(|item| parse_time(item.get()).map(TypedValue::Timestamp));
                 times.collect::<Result<_, _>>().map(TypedValue::List)
             }
             ty => value_json::parse(ty, json),

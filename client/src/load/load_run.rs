@@ -118,11 +118,7 @@ pub enum LoadError {
     #[error(
         "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command again to continue from there"
     )]
-    NotAcknowledged {
-        first: u64,
-        last: u64,
-        cause: ClientError,
-    },
+    NotAcknowledged { first: u64, last: u64, cause: ClientError },
     /// Some rows of a batch have no final answer.
     #[error(
         "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the same command again to continue from there"
@@ -233,11 +229,7 @@ impl LoadRun {
             LoadState::read(&options.state_path, &options.identity)?
         };
         let new_state = || {
-            LoadState::begin(
-                options.identity.clone(),
-                options.value_region.clone(),
-                now_micros(),
-            )
+            LoadState::begin(options.identity.clone(), options.value_region.clone(), now_micros())
         };
         let is_resumed = earlier_state.is_some();
         let state = earlier_state.unwrap_or_else(new_state);
@@ -256,13 +248,8 @@ impl LoadRun {
         let absent_features = source.binding().absent_features.clone();
         let progress = LoadProgress::new(source.rows(), options.quiet);
         let view = options.view.clone();
-        let batch_reader = BatchReader::new(
-            source,
-            view,
-            options.limits,
-            state.event_time_micros,
-            state.done,
-        );
+        let batch_reader =
+            BatchReader::new(source, view, options.limits, state.event_time_micros, state.done);
         state.write(&options.state_path)?;
         Ok(Self {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
@@ -422,10 +409,7 @@ fn to_row_error(rejected: &v1::RejectedRow) -> RowError {
 }
 
 fn rejects_error(path: &Path, cause: io::Error) -> LoadError {
-    LoadError::Rejects {
-        path: path.to_owned(),
-        cause,
-    }
+    LoadError::Rejects { path: path.to_owned(), cause }
 }
 
 fn now_micros() -> i64 {

@@ -58,10 +58,8 @@ impl ParquetSource {
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
         let fields = builder.schema().fields().clone();
         let mut columns: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
-        let mut types: Vec<DataType> = fields
-            .iter()
-            .map(|field| field.data_type().clone())
-            .collect();
+        let mut types: Vec<DataType> =
+            fields.iter().map(|field| field.data_type().clone()).collect();
         let range_index = RangeIndex::read(builder.metadata());
         let range_index = range_index.filter(|index| index.is_needed(&binding, &columns));
         let rows = u64::try_from(builder.metadata().file_metadata().num_rows()).unwrap_or_default();
@@ -244,10 +242,7 @@ impl RangeIndex {
     /// Refuses a file with only some rows of the frame, such as a partition. It still describes the
     /// index of the whole frame, so its rows would get the keys of others.
     fn check_length(&self, rows: u64) -> Result<(), FormatError> {
-        let (span, step) = (
-            i128::from(self.stop) - i128::from(self.start),
-            i128::from(self.step),
-        );
+        let (span, step) = (i128::from(self.stop) - i128::from(self.start), i128::from(self.step));
         let length = ((span + step - step.signum()) / step).max(0);
         if length == i128::from(rows) {
             return Ok(());
@@ -276,16 +271,10 @@ impl RangeIndex {
 fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetError> {
     // The writer's Arrow schema may have types that only the writer knows, such as Int128 of Polars.
     let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::new()).or_else(|_| {
-        ArrowReaderMetadata::load(
-            file,
-            ArrowReaderOptions::new().with_skip_arrow_metadata(true),
-        )
+        ArrowReaderMetadata::load(file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))
     })?;
     let columns = metadata.parquet_schema().columns();
-    if !columns
-        .iter()
-        .any(|column| column.physical_type() == PhysicalType::INT96)
-    {
+    if !columns.iter().any(|column| column.physical_type() == PhysicalType::INT96) {
         return Ok(metadata);
     }
     let fields = metadata.schema().fields().iter().enumerate();
@@ -336,12 +325,8 @@ fn columns_without_values(metadata: &ParquetMetaData) -> Vec<usize> {
     };
     let is_only_leaf =
         |leaf: &usize| leaf_types(schema, schema.get_column_root_idx(*leaf)).count() == 1;
-    let leaves = (0..schema.num_columns())
-        .filter(is_empty)
-        .filter(is_only_leaf);
-    leaves
-        .map(|leaf| schema.get_column_root_idx(leaf))
-        .collect()
+    let leaves = (0..schema.num_columns()).filter(is_empty).filter(is_only_leaf);
+    leaves.map(|leaf| schema.get_column_root_idx(leaf)).collect()
 }
 
 fn uuid_columns(schema: &SchemaDescriptor) -> Vec<usize> {
@@ -359,11 +344,8 @@ fn format_uuids(batch: RecordBatch, columns: &[usize]) -> Result<RecordBatch, Pa
         return Ok(batch);
     }
     let (schema, mut arrays, _) = batch.into_parts();
-    let mut fields: Vec<Field> = schema
-        .fields()
-        .iter()
-        .map(|field| field.as_ref().clone())
-        .collect();
+    let mut fields: Vec<Field> =
+        schema.fields().iter().map(|field| field.as_ref().clone()).collect();
     for index in columns {
         let uuids = arrays[*index].as_fixed_size_binary();
         let text = |bytes: &[u8]| Uuid::from_slice(bytes).map(|uuid| uuid.to_string()).ok();
@@ -398,9 +380,7 @@ fn check_types(
             && !arrow_value::accepts_type(data_type, binding.type_of(field))
         {
             let (name, ty) = (binding.name_of(field), binding.type_of(field));
-            messages.push(format!(
-                "column {column} is {data_type}, and {name} is {ty}"
-            ));
+            messages.push(format!("column {column} is {data_type}, and {name} is {ty}"));
         }
     }
     if messages.is_empty() {

@@ -72,9 +72,7 @@ fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i6
     match unit {
         Some(unit) => {
             let counts = read_integers(array)?.into_iter();
-            counts
-                .map(|count| event_time::from_count(unit, count).ok())
-                .collect()
+            counts.map(|count| event_time::from_count(unit, count).ok()).collect()
         }
         None => read_times(array),
     }
@@ -84,10 +82,7 @@ fn key_column(key: &ClientJoinKey, array: &dyn Array) -> Option<packed::KeyColum
     if array.logical_null_count() > 0 {
         return None;
     }
-    let mut column = packed::KeyColumn {
-        name: key.name.clone(),
-        ..Default::default()
-    };
+    let mut column = packed::KeyColumn { name: key.name.clone(), ..Default::default() };
     match key.ty {
         ScalarType::Int64 => {
             let numbers = read_integers(array)?.into_iter();
@@ -136,9 +131,7 @@ fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::
         FeatureType::Scalar(ScalarType::String) => {
             let (joined, ends) = join_texts(array)?;
             let starts = std::iter::once(0).chain(ends.iter().copied());
-            let ranges = starts
-                .zip(&ends)
-                .map(|(start, end)| start as usize..*end as usize);
+            let ranges = starts.zip(&ends).map(|(start, end)| start as usize..*end as usize);
             column.strings = ranges.map(|range| joined.slice(range)).collect();
         }
         FeatureType::Scalar(ScalarType::Timestamp) => {
@@ -155,10 +148,7 @@ fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::
     }
     if let Some(nulls) = array.logical_nulls().filter(|nulls| nulls.null_count() > 0) {
         // As in the protobuf message: 1 is a value, 2 is null.
-        let states: Vec<u8> = nulls
-            .iter()
-            .map(|valid| if valid { 1 } else { 2 })
-            .collect();
+        let states: Vec<u8> = nulls.iter().map(|valid| if valid { 1 } else { 2 }).collect();
         column.cells = states.into();
     }
     Some(column)
@@ -234,10 +224,9 @@ fn read_vectors(array: &dyn Array, dimension: usize) -> Option<Vec<f32>> {
 /// Reads times in microseconds.
 fn read_times(array: &dyn Array) -> Option<Vec<i64>> {
     match array.data_type() {
-        DataType::Timestamp(TimeUnit::Second, _) => to_micros(
-            array.as_primitive::<TimestampSecondType>().iter(),
-            EpochUnit::Seconds,
-        ),
+        DataType::Timestamp(TimeUnit::Second, _) => {
+            to_micros(array.as_primitive::<TimestampSecondType>().iter(), EpochUnit::Seconds)
+        }
         DataType::Timestamp(TimeUnit::Millisecond, _) => to_micros(
             array.as_primitive::<TimestampMillisecondType>().iter(),
             EpochUnit::Milliseconds,
@@ -260,9 +249,7 @@ fn read_times(array: &dyn Array) -> Option<Vec<i64>> {
 }
 
 fn to_micros(counts: impl Iterator<Item = Option<i64>>, unit: EpochUnit) -> Option<Vec<i64>> {
-    counts
-        .map(|count| unit.to_micros(count.unwrap_or_default()))
-        .collect()
+    counts.map(|count| unit.to_micros(count.unwrap_or_default())).collect()
 }
 
 /// Concatenates texts, and returns the end of each. A null is empty.
@@ -316,11 +303,7 @@ mod tests {
     fn check_column(array: &dyn Array) -> Vec<&'static str> {
         let is_converted = |name: &&str| {
             let ty = name.parse().unwrap();
-            let feature = ClientFeature {
-                renamed_from: Vec::new(),
-                name: "f".to_owned(),
-                ty,
-            };
+            let feature = ClientFeature { renamed_from: Vec::new(), name: "f".to_owned(), ty };
             if !arrow_value::accepts_type(array.data_type(), ty) {
                 return false;
             }
@@ -351,30 +334,15 @@ mod tests {
         );
         let decimals = Decimal128Array::from(vec![Some(5), None]);
         let columns: [(ArrayRef, &[&str]); 7] = [
-            (
-                Arc::new(Int64Array::from(vec![Some(-7), None])),
-                &["int32", "int64"],
-            ),
+            (Arc::new(Int64Array::from(vec![Some(-7), None])), &["int32", "int64"]),
             (
                 Arc::new(Float64Array::from(vec![Some(5.0), None])),
                 &["int32", "int64", "float32", "float64"],
             ),
-            (
-                Arc::new(decimals.with_precision_and_scale(38, 0).unwrap()),
-                &["int32", "int64"],
-            ),
-            (
-                Arc::new(StringArray::from(vec![Some("ä"), None])),
-                &["string"],
-            ),
-            (
-                Arc::new(BooleanArray::from(vec![Some(true), None])),
-                &["bool"],
-            ),
-            (
-                Arc::new(TimestampNanosecondArray::from(vec![Some(-1), None])),
-                &["timestamp"],
-            ),
+            (Arc::new(decimals.with_precision_and_scale(38, 0).unwrap()), &["int32", "int64"]),
+            (Arc::new(StringArray::from(vec![Some("ä"), None])), &["string"]),
+            (Arc::new(BooleanArray::from(vec![Some(true), None])), &["bool"]),
+            (Arc::new(TimestampNanosecondArray::from(vec![Some(-1), None])), &["timestamp"]),
             (Arc::new(vectors), &["vector<float32, 2>"]),
         ];
         for (column, types) in columns {

@@ -37,10 +37,7 @@ impl LoadProgress {
         }
         if !stderr().is_terminal() {
             let last_printed_at = Instant::now();
-            return Self::Lines {
-                total,
-                last_printed_at,
-            };
+            return Self::Lines { total, last_printed_at };
         }
         let bar = total.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
         let template = match total {
@@ -61,10 +58,7 @@ impl LoadProgress {
                     bar.set_message(format!("{} rejected", counts.rejected));
                 }
             }
-            Self::Lines {
-                total,
-                last_printed_at,
-            } => {
+            Self::Lines { total, last_printed_at } => {
                 if last_printed_at.elapsed() < LINE_INTERVAL {
                     return;
                 }

@@ -18,10 +18,7 @@ impl RowRateLimiter {
     /// Starts at `now`. Without a rate, batches are never delayed.
     #[must_use]
     pub fn new(rows_per_second: Option<f64>, now: Instant) -> Self {
-        Self {
-            rows_per_second,
-            next_batch_at: now,
-        }
+        Self { rows_per_second, next_batch_at: now }
     }
 
     /// Returns when a batch of `rows` rows that is ready at `now` can be sent.

@@ -93,11 +93,7 @@ impl RejectsFile {
             old_path.push(".old");
             std::fs::rename(path, old_path)?;
         }
-        Ok(Self {
-            path: path.to_owned(),
-            file: None,
-            bytes: 0,
-        })
+        Ok(Self { path: path.to_owned(), file: None, bytes: 0 })
     }
 
     /// Continues the file of an earlier run after `bytes`. The rest is truncated, because its rows
@@ -106,11 +102,7 @@ impl RejectsFile {
         // If the file was deleted or shortened meanwhile, it continues at its present end instead
         // of being padded with zeros.
         let length = std::fs::metadata(path).map_or(0, |metadata| metadata.len());
-        let mut rejects = Self {
-            path: path.to_owned(),
-            file: None,
-            bytes: bytes.min(length),
-        };
+        let mut rejects = Self { path: path.to_owned(), file: None, bytes: bytes.min(length) };
         if length > 0 {
             rejects.open_file()?;
         }
@@ -150,11 +142,8 @@ impl RejectsFile {
 
     fn open_file(&mut self) -> io::Result<&mut BufWriter<File>> {
         if self.file.is_none() {
-            let mut file = OpenOptions::new()
-                .create(true)
-                .write(true)
-                .truncate(false)
-                .open(&self.path)?;
+            let mut file =
+                OpenOptions::new().create(true).write(true).truncate(false).open(&self.path)?;
             // A device such as /dev/null has no length.
             if file.metadata()?.is_file() {
                 file.set_len(self.bytes)?;
@@ -182,9 +171,7 @@ fn row_to_json(raw: &OriginalRow) -> Json {
                 None => format!("column {}", index + 1),
             };
             let fields = record.iter().enumerate();
-            fields
-                .map(|(index, text)| (column_name(index), Json::from(text)))
-                .collect()
+            fields.map(|(index, text)| (column_name(index), Json::from(text))).collect()
         }
         // Valid JSON is written as it is, with the original digits of numbers. Other text becomes a
         // string.

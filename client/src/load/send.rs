@@ -24,10 +24,7 @@ pub struct RetryLimits {
 
 impl Default for RetryLimits {
     fn default() -> Self {
-        Self {
-            call_timeout: Duration::from_secs(20),
-            total_timeout: Duration::from_mins(2),
-        }
+        Self { call_timeout: Duration::from_secs(20), total_timeout: Duration::from_mins(2) }
     }
 }
 
@@ -70,9 +67,7 @@ pub async fn send_and_report(
     let started = Instant::now();
     let mut backoff = INITIAL_BACKOFF;
     loop {
-        let outcome = gateways
-            .write_packed(request.clone(), limits.call_timeout)
-            .await;
+        let outcome = gateways.write_packed(request.clone(), limits.call_timeout).await;
         let retry_after = match outcome {
             Ok(response)
                 if count_unfinished_rows(&response) == 0
@@ -101,12 +96,7 @@ pub async fn send_and_report(
         };
         // The server's hint is a lower bound. The backoff still grows, so that a client that is
         // always refused retries less often.
-        sleep(
-            retry_after
-                .map_or(backoff, |hint| hint.max(backoff))
-                .min(MAX_BACKOFF),
-        )
-        .await;
+        sleep(retry_after.map_or(backoff, |hint| hint.max(backoff)).min(MAX_BACKOFF)).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }

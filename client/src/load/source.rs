@@ -153,12 +153,8 @@ impl RowSource {
         loaded_rows: u64,
         batch_rows: usize,
     ) -> Result<Self, SourceError> {
-        let open = || {
-            File::open(path).map_err(|cause| SourceError::Io {
-                path: path.to_owned(),
-                cause,
-            })
-        };
+        let open =
+            || File::open(path).map_err(|cause| SourceError::Io { path: path.to_owned(), cause });
         let format = match FileFormat::from_path(path) {
             Err(_) if open().is_ok_and(is_parquet) => FileFormat::Parquet,
             format => format?,
@@ -180,10 +176,7 @@ impl RowSource {
             }
         });
         let reader = opened.map_err(|error| source_error(path, format, error))?;
-        Ok(Self {
-            path: path.to_owned(),
-            reader,
-        })
+        Ok(Self { path: path.to_owned(), reader })
     }
 
     /// The binding, without the features that the file does not contain.
@@ -243,10 +236,8 @@ fn source_error(path: &Path, format: FileFormat, error: FormatError) -> SourceEr
     match error {
         FormatError::Columns(error) => error.into(),
         FormatError::ColumnTypes(message) => SourceError::ColumnTypes(message),
-        FormatError::Damaged(cause) => SourceError::Damaged {
-            path: path.to_owned(),
-            format,
-            cause,
-        },
+        FormatError::Damaged(cause) => {
+            SourceError::Damaged { path: path.to_owned(), format, cause }
+        }
     }
 }

@@ -31,12 +31,7 @@ impl SourceRow {
             Ok((row, older)) => (Ok(row), older),
             Err(error) => (Err(error), Vec::new()),
         };
-        Self {
-            number,
-            raw,
-            result,
-            older,
-        }
+        Self { number, raw, result, older }
     }
 }
 
@@ -161,9 +156,7 @@ impl<'a> RowBuilder<'a> {
             if event_time.is_none() {
                 continue;
             }
-            let same_time = others
-                .iter()
-                .position(|other| other.event_time == event_time);
+            let same_time = others.iter().position(|other| other.event_time == event_time);
             let index = same_time.unwrap_or_else(|| {
                 others.push(TypedRow {
                     keys: row.keys.clone(),

@@ -162,9 +162,7 @@ impl LoadState {
             file.write_all(&text)?;
             file.sync_all()?;
             fs::rename(&new_path, path)?;
-            let folder = path
-                .parent()
-                .filter(|folder| !folder.as_os_str().is_empty());
+            let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
             File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
         };
         replace().map_err(|cause| io_error(path, cause))
@@ -174,11 +172,7 @@ impl LoadState {
     pub fn record_sent(&mut self, last_row: u64, request_id: RequestId) {
         match self.batches.iter_mut().find(|batch| batch.last == last_row) {
             Some(batch) => batch.request_id = request_id,
-            None => self.batches.push(SentBatch {
-                last: last_row,
-                request_id,
-                answered: false,
-            }),
+            None => self.batches.push(SentBatch { last: last_row, request_id, answered: false }),
         }
     }
 
@@ -232,10 +226,7 @@ pub fn remove(path: &Path) -> Result<(), LoadStateError> {
 }
 
 fn io_error(path: &Path, cause: io::Error) -> LoadStateError {
-    LoadStateError::Io {
-        path: path.to_owned(),
-        cause,
-    }
+    LoadStateError::Io { path: path.to_owned(), cause }
 }
 
 /// Stores a request id as text, which is the form that people see.
@@ -275,10 +266,7 @@ mod tests {
     }
 
     fn accepted(rows: u64) -> RowCounts {
-        RowCounts {
-            accepted: rows,
-            ..RowCounts::default()
-        }
+        RowCounts { accepted: rows, ..RowCounts::default() }
     }
 
     #[test]
@@ -304,14 +292,8 @@ mod tests {
         state.write(&path).unwrap();
         assert_eq!(LoadState::read(&path, &identity()).unwrap(), Some(state));
 
-        let other_file = LoadIdentity {
-            fingerprint: "g".to_owned(),
-            ..identity()
-        };
-        let view_created_again = LoadIdentity {
-            view_revision: 2,
-            ..identity()
-        };
+        let other_file = LoadIdentity { fingerprint: "g".to_owned(), ..identity() };
+        let view_created_again = LoadIdentity { view_revision: 2, ..identity() };
         for other in [other_file, view_created_again] {
             assert_eq!(LoadState::read(&path, &other).unwrap(), None);
         }
@@ -338,11 +320,8 @@ mod tests {
 
     #[test]
     fn request_id_is_reused_only_within_the_deduplication_window() {
-        let batch = SentBatch {
-            last: 1,
-            request_id: RequestId::from_parts(1_000_000, 0),
-            answered: false,
-        };
+        let batch =
+            SentBatch { last: 1, request_id: RequestId::from_parts(1_000_000, 0), answered: false };
         assert!(batch.usable_id(1_000_000 + 539_999).is_some());
         assert!(batch.usable_id(1_000_000 + 540_000).is_none());
     }

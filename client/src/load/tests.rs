@@ -71,24 +71,9 @@ impl LoadTest {
 
     async fn load_until(&self, stop: impl Future<Output = ()>) -> Result<LoadSummary, LoadError> {
         let gateways = self.gateway.connect();
-        let view = self
-            .gateway
-            .state
-            .lock()
-            .unwrap()
-            .definitions
-            .keys()
-            .last()
-            .unwrap()
-            .1
-            .clone();
+        let view = self.gateway.state.lock().unwrap().definitions.keys().last().unwrap().1.clone();
         let view_schema = load_view_schema(&gateways, "shop", &view).await.unwrap();
-        let map = self
-            .options
-            .map
-            .iter()
-            .map(|text| text.parse().unwrap())
-            .collect();
+        let map = self.options.map.iter().map(|text| text.parse().unwrap()).collect();
         let event_time = self.options.event_time.map(|text| text.parse().unwrap());
         let binding = ColumnBinding::new(&view_schema, map, event_time)?;
         let options = LoadOptions {
@@ -96,10 +81,7 @@ impl LoadTest {
             view,
             file: self.path(self.file),
             binding,
-            limits: BatchLimits {
-                rows: self.options.batch_rows.unwrap_or(3),
-                bytes: 1 << 20,
-            },
+            limits: BatchLimits { rows: self.options.batch_rows.unwrap_or(3), bytes: 1 << 20 },
             max_in_flight: self.options.max_in_flight.unwrap_or(2),
             retry_limits: RetryLimits {
                 call_timeout: Duration::from_secs(10),
@@ -127,17 +109,11 @@ impl LoadTest {
 
     fn rejects(&self) -> Vec<Json> {
         let text = fs::read_to_string(self.path("rejects.jsonl")).unwrap_or_default();
-        text.lines()
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn cell(&self, key: &str, feature: &str) -> Option<CellInput> {
-        self.gateway
-            .row("things", &[key])?
-            .cells
-            .get(feature)
-            .cloned()
+        self.gateway.row("things", &[key])?.cells.get(feature).cloned()
     }
 
     async fn load_error(&self) -> String {
@@ -175,10 +151,7 @@ async fn csv_rows_arrive_typed_and_empty_fields_are_null() {
     assert_eq!(test.cell("1", "count"), int(9_007_199_254_740_993));
     assert_eq!(test.cell("1", "note"), text("a, b"));
     assert_eq!(test.cell("2", "count"), Some(CellInput::Null));
-    assert_eq!(
-        test.cell("2", "ratio"),
-        Some(CellInput::Value(TypedValue::Float64(f64::NAN)))
-    );
+    assert_eq!(test.cell("2", "ratio"), Some(CellInput::Value(TypedValue::Float64(f64::NAN))));
     assert_eq!(test.cell("2", "note"), Some(CellInput::Null));
     let row = test.gateway.row("things", &["2"]).unwrap();
     assert_eq!(row.event_time, 1_795_168_800_000_001);
@@ -218,12 +191,7 @@ async fn invalid_csv_rows_are_rejected_with_reasons_and_do_not_stop_the_load() {
     assert_eq!(row_errors, expected);
     assert_eq!(rejects[0]["raw"]["count"], "1.5");
     assert_eq!(
-        rejects[0]["message"]
-            .as_str()
-            .unwrap()
-            .split(',')
-            .next()
-            .unwrap(),
+        rejects[0]["message"].as_str().unwrap().split(',').next().unwrap(),
         "\"1.5\" is not int64"
     );
 }
@@ -242,10 +210,7 @@ async fn rows_rejected_by_the_cluster_are_saved_with_their_line_numbers() {
         (&Json::from(3), &Json::from("TOO_LARGE"))
     );
     assert_eq!(rejects[0]["raw"]["note"], "b");
-    assert_eq!(
-        (&rejects[1]["row"], &rejects[1]["field"]),
-        (&Json::from(4), &Json::from("nope"))
-    );
+    assert_eq!((&rejects[1]["row"], &rejects[1]["field"]), (&Json::from(4), &Json::from("nope")));
 }
 
 #[tokio::test]
@@ -254,26 +219,16 @@ async fn json_row_updates_only_the_fields_it_contains() {
                 {\"id\": 1, \"note\": null, \"event_time\": \"2026-11-20T10:00:01Z\"}\n";
     let test = LoadTest::with_text("rows.jsonl", rows).await;
     test.load().await.unwrap();
-    assert_eq!(
-        test.cell("1", "count"),
-        int(1),
-        "absent fields are unchanged"
-    );
-    assert_eq!(
-        test.cell("1", "note"),
-        Some(CellInput::Null),
-        "null is written"
-    );
+    assert_eq!(test.cell("1", "count"), int(1), "absent fields are unchanged");
+    assert_eq!(test.cell("1", "note"), Some(CellInput::Null), "null is written");
     assert_eq!(test.cell("1", "ratio"), None);
 }
 
 #[tokio::test]
 async fn rows_without_event_time_get_the_start_time_of_the_load() {
-    let test = LoadTest::with_text(
-        "rows.jsonl",
-        "{\"id\": 1}\n{\"id\": 2}\n{\"id\": 3}\n{\"id\": 4}\n",
-    )
-    .await;
+    let test =
+        LoadTest::with_text("rows.jsonl", "{\"id\": 1}\n{\"id\": 2}\n{\"id\": 3}\n{\"id\": 4}\n")
+            .await;
     test.load().await.unwrap();
     let times: Vec<i64> = ["1", "2", "3", "4"]
         .iter()
@@ -285,40 +240,28 @@ async fn rows_without_event_time_get_the_start_time_of_the_load() {
 #[tokio::test]
 async fn integer_event_times_are_read_in_their_unit() {
     let mut test = LoadTest::with_text("rows.csv", "id,count,at\n1,1,1500\n2,1,x\n3,1,\n").await;
-    test.options = TestLoadOptions {
-        event_time: Some("at:ms"),
-        ..TestLoadOptions::default()
-    };
+    test.options = TestLoadOptions { event_time: Some("at:ms"), ..TestLoadOptions::default() };
     let summary = test.load().await.unwrap();
     assert_eq!(summary.counts, counts(1, 2));
-    assert_eq!(
-        test.gateway.row("things", &["1"]).unwrap().event_time,
-        1_500_000
-    );
+    assert_eq!(test.gateway.row("things", &["1"]).unwrap().event_time, 1_500_000);
     assert_eq!(test.rejects()[1]["field"], "at");
 }
 
 fn many_rows(count: u64) -> String {
-    (1..=count)
-        .map(|id| format!("{{\"id\": {id}, \"count\": {id}}}\n"))
-        .collect()
+    (1..=count).map(|id| format!("{{\"id\": {id}, \"count\": {id}}}\n")).collect()
 }
 
 #[tokio::test]
 async fn second_run_continues_after_a_refused_batch() {
     let mut test = LoadTest::with_text("rows.jsonl", &many_rows(20)).await;
     test.options.max_in_flight = Some(1);
-    test.gateway
-        .inject_faults([None, None, Some(InjectedFault::Refused)]);
+    test.gateway.inject_faults([None, None, Some(InjectedFault::Refused)]);
     let message = test.load_error().await;
     assert!(
         message.starts_with("the cluster did not acknowledge rows 7 to 9: refused for WRONG_TYPE"),
         "{message}"
     );
-    assert!(
-        message.ends_with("run the same command again to continue from there"),
-        "{message}"
-    );
+    assert!(message.ends_with("run the same command again to continue from there"), "{message}");
     assert_eq!(test.gateway.count(), 6);
     let first_run_ids = test.gateway.state.lock().unwrap().request_ids.clone();
 
@@ -329,15 +272,8 @@ async fn second_run_continues_after_a_refused_batch() {
     );
     assert_eq!(test.gateway.count(), 20);
     let all_ids = test.gateway.state.lock().unwrap().request_ids.clone();
-    assert_eq!(
-        all_ids[3], first_run_ids[2],
-        "the batch without an answer keeps its request id"
-    );
-    assert_eq!(
-        all_ids.len(),
-        first_run_ids.len() + 5,
-        "completed batches are not sent again"
-    );
+    assert_eq!(all_ids[3], first_run_ids[2], "the batch without an answer keeps its request id");
+    assert_eq!(all_ids.len(), first_run_ids.len() + 5, "completed batches are not sent again");
 }
 
 #[tokio::test]
@@ -345,18 +281,14 @@ async fn batches_completed_out_of_order_are_not_sent_again() {
     // The first request is refused while the others in flight succeed.
     let mut test = LoadTest::with_text("rows.jsonl", &many_rows(12)).await;
     test.options.max_in_flight = Some(4);
-    test.gateway
-        .inject_faults([Some(InjectedFault::Refused), None, None, None]);
+    test.gateway.inject_faults([Some(InjectedFault::Refused), None, None, None]);
     test.load().await.unwrap_err();
     let first_run_requests = test.gateway.state.lock().unwrap().request_ids.len();
     let summary = test.load().await.unwrap();
     assert_eq!((test.gateway.count(), summary.completed_rows), (12, 12));
     let second_run_requests =
         test.gateway.state.lock().unwrap().request_ids.len() - first_run_requests;
-    assert!(
-        (1..=4).contains(&second_run_requests),
-        "{second_run_requests} requests"
-    );
+    assert!((1..=4).contains(&second_run_requests), "{second_run_requests} requests");
 }
 
 #[tokio::test]
@@ -365,8 +297,7 @@ async fn rejected_rows_are_saved_once_over_two_runs() {
         "id,count,ratio,note\nx,1,1,a\n2,1,1,a\n3,1,1,a\n4,1,1,a\ny,1,1,a\n6,1,1,a\n7,1,1,a\n";
     let mut test = LoadTest::with_text("rows.csv", rows).await;
     test.options.max_in_flight = Some(1);
-    test.gateway
-        .inject_faults([None, Some(InjectedFault::Refused)]);
+    test.gateway.inject_faults([None, Some(InjectedFault::Refused)]);
     test.load().await.unwrap_err();
     // A crash can leave an incomplete line that the state file does not count.
     let path = test.path("rejects.jsonl");
@@ -374,11 +305,8 @@ async fn rejected_rows_are_saved_once_over_two_runs() {
     fs::write(&path, truncated).unwrap();
     let summary = test.load().await.unwrap();
     assert_eq!(summary.counts, counts(5, 2));
-    let numbers: Vec<u64> = test
-        .rejects()
-        .iter()
-        .map(|line| line["row"].as_u64().unwrap())
-        .collect();
+    let numbers: Vec<u64> =
+        test.rejects().iter().map(|line| line["row"].as_u64().unwrap()).collect();
     assert_eq!(numbers, [1, 5]);
 }
 
@@ -399,8 +327,7 @@ async fn most_frequent_reasons_are_counted_over_two_runs() {
     let rows = "id,count,ratio,note\n1,a,1,a\n2,1,x,a\n3,1,1,a\n4,1,1,a\n5,b,1,a\n6,1,1,a\n";
     let mut test = LoadTest::with_text("rows.csv", rows).await;
     test.options.max_in_flight = Some(1);
-    test.gateway
-        .inject_faults([None, Some(InjectedFault::Refused)]);
+    test.gateway.inject_faults([None, Some(InjectedFault::Refused)]);
     test.load().await.unwrap_err();
     let summary = test.load().await.unwrap();
     let reasons: Vec<(u64, &str)> = summary
@@ -421,11 +348,7 @@ async fn stopped_load_waits_for_batches_in_flight_and_can_be_continued() {
     assert_eq!(summary.completed_rows, stored_rows);
     let summary = test.load().await.unwrap();
     assert_eq!(
-        (
-            summary.completed_rows,
-            summary.interrupted,
-            test.gateway.count()
-        ),
+        (summary.completed_rows, summary.interrupted, test.gateway.count()),
         (10, false, 10)
     );
 }
@@ -464,9 +387,8 @@ async fn rows_are_written_in_order_if_the_later_write_wins() {
     let mut test = LoadTest::new(ENTITY, &view, "rows.jsonl").await;
     test.options.batch_rows = Some(1);
     test.options.max_in_flight = Some(8);
-    let rows: String = (0..40)
-        .map(|count| format!("{{\"id\": 1, \"count\": {count}}}\n"))
-        .collect();
+    let rows: String =
+        (0..40).map(|count| format!("{{\"id\": 1, \"count\": {count}}}\n")).collect();
     fs::write(test.path("rows.jsonl"), rows).unwrap();
     test.load().await.unwrap();
     assert_eq!(test.cell("1", "count"), int(39));
@@ -529,10 +451,7 @@ async fn every_value_of_every_article_is_stored() {
         let urls = batch.column_by_name("url").unwrap();
         for row in 0..batch.num_rows() {
             let url = super::arrow_value::to_json(urls, row);
-            let stored = test
-                .gateway
-                .row("things", &[url.as_str().unwrap()])
-                .unwrap();
+            let stored = test.gateway.row("things", &[url.as_str().unwrap()]).unwrap();
             for (name, cell) in &stored.cells {
                 let schema = batch.schema();
                 let fields = schema.fields();

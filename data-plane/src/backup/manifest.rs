@@ -156,10 +156,7 @@ impl BackupManifest {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let objects = self.parts.iter().flat_map(|part| &part.objects);
-        objects
-            .chain([&self.registry])
-            .map(|object| object.bytes)
-            .sum()
+        objects.chain([&self.registry]).map(|object| object.bytes).sum()
     }
 }
 

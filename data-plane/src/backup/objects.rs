@@ -36,11 +36,7 @@ impl RowObjectBuilder {
             self.0.extend_from_slice(&HEADER);
         }
         self.0.extend_from_slice(records);
-        if self.0.len() >= OBJECT_BYTES {
-            self.finish()
-        } else {
-            None
-        }
+        if self.0.len() >= OBJECT_BYTES { self.finish() } else { None }
     }
 
     /// Returns the last object, if there are records left.
@@ -73,11 +69,7 @@ pub async fn write_object(
     name: String,
     bytes: Bytes,
 ) -> Result<BackupObject, ObjectStoreError> {
-    let object = BackupObject {
-        bytes: bytes.len() as u64,
-        crc32c: crc32c::crc32c(&bytes),
-        name,
-    };
+    let object = BackupObject { bytes: bytes.len() as u64, crc32c: crc32c::crc32c(&bytes), name };
     folder.join(&object.name).put(bytes).await?;
     Ok(object)
 }
@@ -97,10 +89,7 @@ pub async fn read_object(
     } else {
         return Ok(bytes);
     };
-    Err(BackupObjectError::Damaged {
-        name: location.url().to_owned(),
-        error,
-    })
+    Err(BackupObjectError::Damaged { name: location.url().to_owned(), error })
 }
 
 /// Reads and verifies an object with rows. Returns its records.
@@ -118,9 +107,7 @@ pub async fn read_row_object(
 /// Returns the records of an object, or `None` if it does not start like an object with rows.
 #[must_use]
 pub fn strip_header(bytes: &Bytes) -> Option<Bytes> {
-    bytes
-        .starts_with(&HEADER)
-        .then(|| bytes.slice(HEADER.len()..))
+    bytes.starts_with(&HEADER).then(|| bytes.slice(HEADER.len()..))
 }
 
 /// The name of an object with rows.

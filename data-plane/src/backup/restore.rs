@@ -81,9 +81,7 @@ impl RestoreWriter {
             let routed_rows = self.route_records(backup, records)?;
             let mut rows = routed_rows.skipped;
             for (region, records) in routed_rows.other_regions {
-                rows += self
-                    .send_to_region(region, backup, records.freeze())
-                    .await?;
+                rows += self.send_to_region(region, backup, records.freeze()).await?;
             }
             Ok(rows + self.write_rows(routed_rows.own_region).await?)
         })
@@ -105,21 +103,14 @@ impl RestoreWriter {
         let backup = backup.to_owned();
         let payload = encoding::encode(&ForwardedRecords { backup, records });
         let region_members = self.region_directory.members_of(region);
-        let members = region_members
-            .iter()
-            .flat_map(|region_members| region_members.members.values());
+        let members =
+            region_members.iter().flat_map(|region_members| region_members.members.values());
         let mut last_error = "this node knows none of its nodes yet".to_owned();
         for member in members.filter(|member| member.store.is_some()) {
-            self.mesh
-                .suggest_address(member.node, &member.addresses.peer);
+            self.mesh.suggest_address(member.node, &member.addresses.peer);
             let (call, payload) = (PeerCall::Restore as u8, payload.clone());
-            let response = self.mesh.call(
-                member.node,
-                TrafficClass::Bulk,
-                call,
-                payload,
-                FORWARD_TIMEOUT,
-            );
+            let response =
+                self.mesh.call(member.node, TrafficClass::Bulk, call, payload, FORWARD_TIMEOUT);
             match response.await {
                 Ok(response) => {
                     let rows = encoding::decode(&response);
@@ -140,9 +131,8 @@ impl RestoreWriter {
         let mut remaining = rows;
         while let Some((project, _)) = remaining.first() {
             let project = *project;
-            let (project_rows, others) = remaining
-                .into_iter()
-                .partition(|(row_project, _)| *row_project == project);
+            let (project_rows, others) =
+                remaining.into_iter().partition(|(row_project, _)| *row_project == project);
             remaining = others;
             self.write_project(project, project_rows).await?;
         }
@@ -180,10 +170,9 @@ fn check_outcome(part: WritePartOutcome) -> Result<(), ApiError> {
             Some(rejection) => Err(rejection.error.into()),
             None => Ok(()),
         },
-        WritePartOutcome::Refused { error, retry_after } => Err(ApiError {
-            retry_after,
-            ..error.into()
-        }),
+        WritePartOutcome::Refused { error, retry_after } => {
+            Err(ApiError { retry_after, ..error.into() })
+        }
         WritePartOutcome::Unknown => {
             let message = "rows of the backup were not durable in time; send them again";
             Err(ApiError::new(ErrorReason::Deadline, message))
@@ -210,14 +199,9 @@ impl PeerCallHandler for RestoreHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let to_peer_error = |error: ApiError| PeerHandlerError(error.message);
         let ForwardedRecords { backup, records } = encoding::decode(&payload)?;
-        let routed_rows = self
-            .0
-            .route_records(&backup, &records)
-            .map_err(to_peer_error)?;
+        let routed_rows = self.0.route_records(&backup, &records).map_err(to_peer_error)?;
         if !routed_rows.other_regions.is_empty() {
-            return Err(PeerHandlerError(
-                "this region does not hold the rows either".into(),
-            ));
+            return Err(PeerHandlerError("this region does not hold the rows either".into()));
         }
         let written = self.0.write_rows(routed_rows.own_region).await;
         let rows = written.map_err(to_peer_error)? + routed_rows.skipped;

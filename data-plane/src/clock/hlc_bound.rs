@@ -55,10 +55,7 @@ impl HlcBound {
             disk.delete(TEMPORARY_FILE_NAME)?;
         }
         let file = disk.create(TEMPORARY_FILE_NAME, FILE_BYTES)?;
-        let mut created = Self {
-            file,
-            last_write: 0,
-        };
+        let mut created = Self { file, last_write: 0 };
         created.write(bound)?;
         disk.rename(TEMPORARY_FILE_NAME, FILE_NAME)?;
         disk.sync_dir("")?;
@@ -117,10 +114,7 @@ fn damaged_file() -> io::Error {
 }
 
 fn crc32(number: u64, bound: Hlc) -> u32 {
-    crc32c::crc32c_append(
-        crc32c::crc32c(&number.to_le_bytes()),
-        &bound.0.to_le_bytes(),
-    )
+    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), &bound.0.to_le_bytes())
 }
 
 #[cfg(test)]

@@ -152,9 +152,8 @@ impl MonitoredClock {
     fn publish_trusted_range(&self, monitor: &ClockMonitor, state: ClockState) {
         let trusted_base = monitor.agreed().filter(|_| state == ClockState::Trusted);
         let tolerance = monitor.tolerance_micros();
-        let range = trusted_base.map_or((i64::MAX, i64::MIN), |base| {
-            (base.0 - tolerance, base.0 + tolerance)
-        });
+        let range = trusted_base
+            .map_or((i64::MAX, i64::MIN), |base| (base.0 - tolerance, base.0 + tolerance));
         self.first_trusted.store(range.0, Ordering::Relaxed);
         self.last_trusted.store(range.1, Ordering::Relaxed);
     }
@@ -215,11 +214,7 @@ fn base_of(reading: ClockReading) -> WallClockBase {
 
 fn describe_offset(ahead_micros: i64) -> String {
     let seconds = ahead_micros.unsigned_abs() as f64 / 1e6;
-    let direction = if ahead_micros < 0 {
-        "behind"
-    } else {
-        "ahead of"
-    };
+    let direction = if ahead_micros < 0 { "behind" } else { "ahead of" };
     format!("{seconds:.1} s {direction} the time of its region")
 }
 
@@ -243,16 +238,9 @@ mod tests {
     fn wrong_clock_shows_the_time_of_the_region_and_assigns_no_timestamps() {
         let machine = Arc::new(TestMachine(AtomicI64::new(0)));
         let clock = MonitoredClock::new(Arc::clone(&machine) as _);
-        assert!(
-            !clock.now().may_assign_timestamps,
-            "it has not compared its clock"
-        );
+        assert!(!clock.now().may_assign_timestamps, "it has not compared its clock");
         let right = machine.now();
-        let peer = PeerClock {
-            base: base_of(right),
-            error_micros: 0,
-            is_trusted: true,
-        };
+        let peer = PeerClock { base: base_of(right), error_micros: 0, is_trusted: true };
         clock.compare(&[peer, peer], 2);
         assert_eq!(clock.now(), right);
         machine.0.store(7_200_000_000, Ordering::Relaxed);

@@ -91,9 +91,8 @@ impl ClockSample {
         is_trusted: bool,
         received_at: ClockReading,
     ) -> Self {
-        let round_trip_micros = received_at
-            .monotonic_micros()
-            .saturating_sub(sent_at.monotonic_micros());
+        let round_trip_micros =
+            received_at.monotonic_micros().saturating_sub(sent_at.monotonic_micros());
         // The round trip is measured with the monotonic clock, because the local wall clock may be
         // set during the call.
         let middle = i128::from(sent_at.wall_micros) + i128::from(round_trip_micros / 2);
@@ -131,11 +130,7 @@ impl ClockOffsets {
     /// Creates the state without samples.
     #[must_use]
     pub fn new(clock: Arc<MonitoredClock>) -> Self {
-        Self {
-            clock,
-            samples: Arc::default(),
-            reachability: Arc::default(),
-        }
+        Self { clock, samples: Arc::default(), reachability: Arc::default() }
     }
 
     /// This node's clock.
@@ -174,9 +169,7 @@ impl ClockOffsets {
     pub fn offsets_seconds(&self) -> Vec<(NodeId, f64)> {
         let all = self.samples.lock();
         let ahead = all.iter().filter_map(|(node, samples)| {
-            let fastest = samples
-                .iter()
-                .min_by_key(|sample| sample.round_trip_micros)?;
+            let fastest = samples.iter().min_by_key(|sample| sample.round_trip_micros)?;
             Some((*node, fastest.ahead_micros as f64 / 1e6))
         });
         ahead.collect()
@@ -199,20 +192,13 @@ impl ClockOffsets {
         let me = mesh.local_node().node;
         loop {
             let members = regional.latest();
-            let others: Vec<_> = members
-                .nodes
-                .keys()
-                .copied()
-                .filter(|node| *node != me)
-                .collect();
+            let others: Vec<_> = members.nodes.keys().copied().filter(|node| *node != me).collect();
             self.retain_nodes(&others);
             self.reachability.lock().retain_members(&members);
             // A node that is not registered yet does not know whether there are others.
             let is_registered = members.nodes.contains_key(&me);
             let peer_count = others.len().max(usize::from(!is_registered));
-            let samples = others
-                .iter()
-                .map(|node| self.sample(&mesh, &members.nodes[node]));
+            let samples = others.iter().map(|node| self.sample(&mesh, &members.nodes[node]));
             let peers: Vec<PeerClock> = join_all(samples).await.into_iter().flatten().collect();
             let interval = match self.clock.compare(&peers, peer_count) {
                 ClockState::Trusted if peers.is_empty() && !others.is_empty() => {
@@ -232,22 +218,11 @@ impl ClockOffsets {
         let node = member.node;
         let sent_at = self.clock.machine_reading();
         let call = PeerCall::Clock as u8;
-        let response = mesh.call(
-            node,
-            TrafficClass::Metadata,
-            call,
-            Bytes::new(),
-            REQUEST_TIMEOUT,
-        );
+        let response = mesh.call(node, TrafficClass::Metadata, call, Bytes::new(), REQUEST_TIMEOUT);
         let sample = response.await.ok().and_then(|response| {
             let remote: ClockResponse = decode_unversioned(&response).ok()?;
             let received_at = self.clock.machine_reading();
-            Some(ClockSample::between(
-                sent_at,
-                remote.wall_micros,
-                remote.is_trusted,
-                received_at,
-            ))
+            Some(ClockSample::between(sent_at, remote.wall_micros, remote.is_trusted, received_at))
         });
         self.record_sample(node, sample);
         let outcome = match sample {
@@ -277,11 +252,7 @@ mod tests {
     #[test]
     fn offset_is_measured_at_the_middle_of_the_round_trip() {
         let sample = ClockSample::between(at(100, 5_000), 5_700, true, at(500, 5_400));
-        let expected = ClockSample {
-            ahead_micros: 500,
-            round_trip_micros: 400,
-            is_trusted: true,
-        };
+        let expected = ClockSample { ahead_micros: 500, round_trip_micros: 400, is_trusted: true };
         assert_eq!(sample, expected);
         // This node's own clock was set back by an hour while it waited for the response.
         let after_clock_change = ClockSample::between(at(100, 5_000), 5_700, true, at(500, 0));
@@ -296,11 +267,7 @@ mod tests {
     fn sample_with_the_shortest_round_trip_counts_and_silent_nodes_lose_theirs() {
         let (offsets, node) = (new_offsets(), NodeId(7));
         let record = |ahead_micros, round_trip_micros| {
-            let sample = ClockSample {
-                ahead_micros,
-                round_trip_micros,
-                is_trusted: true,
-            };
+            let sample = ClockSample { ahead_micros, round_trip_micros, is_trusted: true };
             offsets.record_sample(node, Some(sample));
         };
         record(3_000_000, 50);
@@ -309,11 +276,7 @@ mod tests {
         }
         assert_eq!(offsets.offsets_seconds(), [(node, 3.0)]);
         record(9_000_000, 900);
-        assert_eq!(
-            offsets.offsets_seconds(),
-            [(node, 9.0)],
-            "the clock was set a minute ago"
-        );
+        assert_eq!(offsets.offsets_seconds(), [(node, 9.0)], "the clock was set a minute ago");
         for _ in 0..SAMPLES_PER_NODE {
             offsets.record_sample(node, None);
         }

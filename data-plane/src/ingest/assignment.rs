@@ -117,11 +117,7 @@ pub fn assign_partitions(
         let (shard, config) = placement.reader_of_source(source, partition)?;
         let is_own = (config.primary.node, config.process_run) == (own_id.node, own_id.process_run);
         let assignment = PartitionAssignment {
-            token: ReaderToken {
-                shard,
-                incarnation: config.incarnation,
-                epoch: config.epoch,
-            },
+            token: ReaderToken { shard, incarnation: config.incarnation, epoch: config.epoch },
             topic: topic.identity.clone(),
             replay: replay.map_or(0, |replay| replay.number),
         };
@@ -139,10 +135,7 @@ pub enum StartPosition {
     /// At the first record that the topic still has.
     Beginning,
     /// At the first record of this time or later, but at this offset at the latest.
-    Time {
-        millis: u64,
-        latest_offset: Option<u64>,
-    },
+    Time { millis: u64, latest_offset: Option<u64> },
 }
 
 /// Decides where the reader of a partition starts. `start_millis` is [`Source::start_millis`].
@@ -176,9 +169,7 @@ pub fn start_position(
     match start_millis.filter(|_| checkpoint.is_none() && !was_added) {
         None => StartPosition::Beginning,
         Some(millis) => StartPosition::Time {
-            millis: state
-                .replay
-                .map_or(millis, |replay| replay.from_millis.min(millis)),
+            millis: state.replay.map_or(millis, |replay| replay.from_millis.min(millis)),
             latest_offset: None,
         },
     }
@@ -191,10 +182,7 @@ mod tests {
     use raft::placement::source::SourceReplay;
 
     fn topic(id: &str) -> TopicIdentity {
-        TopicIdentity {
-            name: "activity".into(),
-            id: id.into(),
-        }
+        TopicIdentity { name: "activity".into(), id: id.into() }
     }
 
     /// Where partition 1 of topic `a` starts, after partition 0 and these checkpoints.
@@ -211,11 +199,7 @@ mod tests {
             ..SourceState::default()
         };
         let assignment = PartitionAssignment {
-            token: ReaderToken {
-                shard: ShardId(1),
-                incarnation: Incarnation(1),
-                epoch: Epoch(1),
-            },
+            token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
             topic: topic("a"),
             replay: replay.map_or(0, |replay| replay.number),
         };
@@ -236,10 +220,7 @@ mod tests {
 
     #[test]
     fn reader_continues_at_the_checkpoint_and_reads_new_topics_and_partitions_completely() {
-        let configured = StartPosition::Time {
-            millis: 9_000,
-            latest_offset: None,
-        };
+        let configured = StartPosition::Time { millis: 9_000, latest_offset: None };
         assert_eq!(start(&[], None), configured);
         assert_eq!(start(&[(0, checkpoint("a", 2))], None), configured);
         let resumed = start(&[(1, checkpoint("a", 2))], None);
@@ -252,19 +233,10 @@ mod tests {
 
     #[test]
     fn replay_begins_once_and_never_skips_records() {
-        let replay = Some(SourceReplay {
-            number: 1,
-            from_millis: 5_000,
-        });
-        let expected = StartPosition::Time {
-            millis: 5_000,
-            latest_offset: Some(70),
-        };
+        let replay = Some(SourceReplay { number: 1, from_millis: 5_000 });
+        let expected = StartPosition::Time { millis: 5_000, latest_offset: Some(70) };
         assert_eq!(start(&[(1, checkpoint("a", 2))], replay), expected);
-        let without_checkpoint = StartPosition::Time {
-            millis: 5_000,
-            latest_offset: None,
-        };
+        let without_checkpoint = StartPosition::Time { millis: 5_000, latest_offset: None };
         assert_eq!(start(&[], replay), without_checkpoint);
         let mut replayed = checkpoint("a", 2);
         replayed.replay = 1;

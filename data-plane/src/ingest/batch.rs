@@ -109,10 +109,7 @@ pub enum AttemptOutcome {
     /// Every row was written or refused.
     Complete,
     /// Retry the remaining parts under the same request id.
-    Retry {
-        after: Duration,
-        error: RequestError,
-    },
+    Retry { after: Duration, error: RequestError },
     /// Retry the remaining parts under a new request id, since the present one has expired. No later
     /// batch was sent, so the order of writes stays the same.
     RetryWithNewId,
@@ -147,10 +144,7 @@ impl PendingWrite {
         Self {
             with_hidden_rows: hidden.keys,
             changes_with_hidden_rows,
-            unserved: UnservedRows {
-                superseded: hidden.late_count,
-                expired: 0,
-            },
+            unserved: UnservedRows { superseded: hidden.late_count, expired: 0 },
             ..Self::for_rows(changes)
         }
     }
@@ -269,10 +263,7 @@ impl PendingWrite {
         if self.with_hidden_rows.contains(&origin.hash) {
             self.uncovered.insert(origin.hash);
         }
-        let refusal = RecordRefusal {
-            view: origin.view,
-            error,
-        };
+        let refusal = RecordRefusal { view: origin.view, error };
         refusals.entry(origin.record).or_insert(refusal);
     }
 }
@@ -282,10 +273,7 @@ impl AttemptOutcome {
         match error.reason {
             ErrorReason::RevisionChanged => Self::Fenced,
             ErrorReason::RequestIdExpired => Self::RetryWithNewId,
-            _ => Self::Retry {
-                after: retry_after.unwrap_or(REPEAT_AFTER),
-                error,
-            },
+            _ => Self::Retry { after: retry_after.unwrap_or(REPEAT_AFTER), error },
         }
     }
 
@@ -294,10 +282,9 @@ impl AttemptOutcome {
         match (self, other) {
             (Self::Fenced, _) | (_, Self::Fenced) => Self::Fenced,
             (Self::RetryWithNewId, _) | (_, Self::RetryWithNewId) => Self::RetryWithNewId,
-            (Self::Retry { after, error }, Self::Retry { after: other, .. }) => Self::Retry {
-                after: after.max(other),
-                error,
-            },
+            (Self::Retry { after, error }, Self::Retry { after: other, .. }) => {
+                Self::Retry { after: after.max(other), error }
+            }
             (repeat @ Self::Retry { .. }, Self::Complete)
             | (Self::Complete, repeat @ Self::Retry { .. }) => repeat,
             (Self::Complete, Self::Complete) => Self::Complete,
@@ -357,11 +344,7 @@ fn hide_rows(changes: &[RecordChange]) -> HiddenRows {
         }
         entry.insert((hash, index));
     }
-    HiddenRows {
-        fates,
-        keys,
-        late_count,
-    }
+    HiddenRows { fates, keys, late_count }
 }
 
 /// Which of two changes of one row has no effect.
@@ -382,11 +365,7 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
     else {
         return Coverage::LaterHidesEarlier;
     };
-    let is_newer = match (
-        earlier.order,
-        earlier.row.row.event_time,
-        later.row.row.event_time,
-    ) {
+    let is_newer = match (earlier.order, earlier.row.row.event_time, later.row.row.event_time) {
         // Write times increase in the order of the rows.
         (OrderBy::WriteTime, _, _) | (OrderBy::EventTime, None, None) => true,
         (OrderBy::EventTime, Some(earlier), Some(later)) => later >= earlier,
@@ -407,9 +386,7 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
 /// Whether newer cells leave none of the older ones. Both are in the order of the features' ids.
 fn covers(newer: &CellList, older: &CellList) -> bool {
     let mut newer = newer.iter();
-    older
-        .iter()
-        .all(|(feature, _)| newer.any(|(other, _)| other == feature))
+    older.iter().all(|(feature, _)| newer.any(|(other, _)| other == feature))
 }
 
 /// Counts successive records that cannot be used.

@@ -37,9 +37,7 @@ impl SourceConnector {
         let cluster = cluster.map_or_else(String::new, |cluster| cluster.id.to_string());
         let config = SourceTopicConfig {
             name: options.topic.clone(),
-            brokers: self
-                .settings
-                .source_brokers(options.brokers.as_deref(), region_kafka),
+            brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
             group: format!("atoll.{name}"),
             dead_letter_topic: format!("atoll.dead.{name}"),
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),

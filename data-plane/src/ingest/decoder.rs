@@ -88,10 +88,7 @@ impl SourceDecoder {
             })
         });
         let views = views.collect::<Result<Vec<_>, RequestError>>()?;
-        Ok(Self {
-            views: RwLock::new(views.into()),
-            registry,
-        })
+        Ok(Self { views: RwLock::new(views.into()), registry })
     }
 
     /// What the records so far have shown about their Kafka keys, for a checkpoint.
@@ -100,9 +97,7 @@ impl SourceDecoder {
         let views = self.views.read();
         let checks = views.iter().map(|view| (view, view.decoder.key_check()));
         let known = checks.filter(|(_, check)| *check != KeyCheck::Unknown);
-        known
-            .map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same))
-            .collect()
+        known.map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same)).collect()
     }
 
     /// See [`SourceCheckpoint::whole_rows`].
@@ -128,11 +123,8 @@ impl SourceDecoder {
     #[must_use]
     pub fn seen_features(&self) -> BTreeMap<ViewId, Vec<u64>> {
         let views = self.views.read();
-        let seen = views
-            .iter()
-            .map(|view| (view.view, view.decoder.seen_features()));
-        seen.filter(|(_, words)| words.iter().any(|word| *word != 0))
-            .collect()
+        let seen = views.iter().map(|view| (view.view, view.decoder.seen_features()));
+        seen.filter(|(_, words)| words.iter().any(|word| *word != 0)).collect()
     }
 
     /// Adds what the records before a checkpoint have shown.
@@ -186,10 +178,7 @@ impl SourceDecoder {
             for record in records {
                 let headers = borrow_headers(record);
                 let source_record = to_source_record(record, &headers);
-                let position = ChangelogPosition {
-                    changelog,
-                    offset: record.offset,
-                };
+                let position = ChangelogPosition { changelog, offset: record.offset };
                 let mut unrelated = None;
                 batch.results.push(RecordResult::Skipped);
                 for view in views.iter() {
@@ -258,17 +247,13 @@ impl SourceDecoder {
         let views = Arc::clone(&self.views.read());
         let headers = borrow_headers(record);
         let source_record = to_source_record(record, &headers);
-        let mut explanations = Vec::from_iter(views.iter().map(|view| {
-            (
-                view.label.clone(),
-                view.decoder.explain(&source_record, now),
-            )
-        }));
+        let mut explanations = Vec::from_iter(
+            views
+                .iter()
+                .map(|view| (view.label.clone(), view.decoder.explain(&source_record, now))),
+        );
         let is_taken = explanations.iter().any(|(_, explanation)| {
-            matches!(
-                explanation.outcome,
-                IngestOutcome::Write(_) | IngestOutcome::Delete { .. }
-            )
+            matches!(explanation.outcome, IngestOutcome::Write(_) | IngestOutcome::Delete { .. })
         });
         for (view, (_, explanation)) in views.iter().zip(&mut explanations) {
             match explanation.outcome.clone() {
@@ -360,15 +345,13 @@ pub fn new_record_decoder(
 fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
     let fields = |fields: &BTreeMap<proto::name::Name, String>| {
         let fields = fields.iter();
-        fields
-            .map(|(name, field)| (name.to_string(), field.clone()))
-            .collect()
+        fields.map(|(name, field)| (name.to_string(), field.clone())).collect()
     };
     ViewMapping {
-        event_time: definition.event_time.as_ref().map(|time| EventTimeField {
-            field: time.field.clone(),
-            unit: time.unit,
-        }),
+        event_time: definition
+            .event_time
+            .as_ref()
+            .map(|time| EventTimeField { field: time.field.clone(), unit: time.unit }),
         keys: fields(&definition.keys),
         features: fields(&definition.features),
         filters: definition.filters.clone(),
@@ -380,9 +363,7 @@ fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
 
 fn borrow_headers(record: &TopicRecord) -> Vec<(&str, Option<&[u8]>)> {
     let headers = record.headers.iter();
-    headers
-        .map(|(name, value)| (name.as_str(), value.as_deref()))
-        .collect()
+    headers.map(|(name, value)| (name.as_str(), value.as_deref())).collect()
 }
 
 fn to_source_record<'a>(
@@ -415,13 +396,8 @@ fn key_check_id(plan: &SourceReadPlan, view: &FedView) -> String {
 impl DecodedBatch {
     /// Lets a view refuse the last record.
     fn refuse(&mut self, view: &ViewDecoder, error: RequestError) {
-        let refusal = RecordRefusal {
-            view: view.view,
-            error,
-        };
-        self.refusals
-            .entry(self.results.len() - 1)
-            .or_insert(refusal);
+        let refusal = RecordRefusal { view: view.view, error };
+        self.refusals.entry(self.results.len() - 1).or_insert(refusal);
     }
 
     /// Adds what the last record does in a view.
@@ -449,19 +425,9 @@ impl DecodedBatch {
         };
         match outcome {
             IngestOutcome::Write(row) => {
-                add(
-                    row.key,
-                    row.event_time,
-                    RowChange::Set(row.cells),
-                    RecordResult::Written,
-                )?;
+                add(row.key, row.event_time, RowChange::Set(row.cells), RecordResult::Written)?;
                 row.previous_key.map_or(Ok(()), |key| {
-                    add(
-                        *key,
-                        row.event_time,
-                        RowChange::Delete,
-                        RecordResult::Deleted,
-                    )
+                    add(*key, row.event_time, RowChange::Delete, RecordResult::Deleted)
                 })
             }
             IngestOutcome::Delete { key, event_time } => {
@@ -497,18 +463,8 @@ fn check_row(
     };
     let schema = view.schema(decoder.schema);
     let schema = schema.expect("a view keeps all its schemas");
-    route_row(
-        view,
-        schema,
-        catalog,
-        row.key,
-        row.event_time,
-        RowChange::Set(row.cells),
-    )?;
-    match row
-        .event_time
-        .filter(|_| view.view.order_by == OrderBy::EventTime)
-    {
+    route_row(view, schema, catalog, row.key, row.event_time, RowChange::Set(row.cells))?;
+    match row.event_time.filter(|_| view.view.order_by == OrderBy::EventTime) {
         Some(time) => {
             check_event_time(time, view, catalog, Hlc::from_millis(now.micros() / 1_000)).map(drop)
         }
@@ -529,11 +485,7 @@ fn route_row(
     let shard_by = entity.shard_by.iter().map(|index| usize::from(*index));
     let is_sharded_by_whole_key = shard_by.eq(0..entity.keys.len());
     let shard = cluster.and_then(|cluster| match is_sharded_by_whole_key {
-        true => Some(
-            cluster
-                .sharding
-                .shard_of(project, &key, entity.distribution),
-        ),
+        true => Some(cluster.sharding.shard_of(project, &key, entity.distribution)),
         false => shard_of(view, &key, &cluster.sharding),
     });
     let shard = shard.ok_or_else(|| {

@@ -59,16 +59,11 @@ impl DelayedDeletions {
         if self.0.is_empty() && !batch.changes.iter().any(is_deletion) {
             return DeletionExchange::default();
         }
-        let first_delayed_offset = records
-            .last()
-            .map_or(0, |last| last.offset.saturating_sub(DELAY_OFFSETS));
+        let first_delayed_offset =
+            records.last().map_or(0, |last| last.offset.saturating_sub(DELAY_OFFSETS));
         let (mut written_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
         let mut new_records = Vec::new();
-        for changes in batch
-            .changes
-            .chunk_by(|one, next| one.record == next.record)
-            .rev()
-        {
+        for changes in batch.changes.chunk_by(|one, next| one.record == next.record).rev() {
             let index = changes[0].record;
             let can_wait = |change| is_deletion(change) && !written_keys.contains(&change.hash());
             if changes.iter().all(can_wait)
@@ -85,25 +80,17 @@ impl DelayedDeletions {
                 written_keys.extend(changes.iter().map(RecordChange::hash));
             }
         }
-        batch
-            .changes
-            .retain(|change| !exchange.delayed.contains(&change.record));
+        batch.changes.retain(|change| !exchange.delayed.contains(&change.record));
         let is_due = |delayed: &mut DelayedRecord| {
             delayed.until_micros <= now_micros
                 || delayed.record.offset < first_delayed_offset
-                || delayed
-                    .changes
-                    .iter()
-                    .any(|change| written_keys.contains(&change.hash()))
+                || delayed.changes.iter().any(|change| written_keys.contains(&change.hash()))
         };
         let mut released_changes = Vec::new();
         for delayed in self.0.extract_if(.., is_due) {
             let record = records.len() + exchange.released.len();
             released_changes.extend(
-                delayed
-                    .changes
-                    .into_iter()
-                    .map(|change| RecordChange { record, ..change }),
+                delayed.changes.into_iter().map(|change| RecordChange { record, ..change }),
             );
             exchange.released.push(delayed.record);
         }

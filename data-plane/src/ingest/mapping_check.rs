@@ -83,13 +83,7 @@ pub async fn check_mappings(
                     .filter(is_late)
                     .map(|view| (plan.project.to_string(), view.label.clone())),
             );
-            checks.push(check_source(
-                connector,
-                &next,
-                plan,
-                reads_records,
-                deadline,
-            ));
+            checks.push(check_source(connector, &next, plan, reads_records, deadline));
         }
     }
     let mut results = stream::iter(checks).buffered(CONCURRENT_SOURCES);
@@ -120,7 +114,7 @@ async fn check_source(
         if plan.source.region != connector.region {
             // Its brokers may be unknown here.
             return Err(
-                "another region reads the source; send the command to that region".to_owned(),
+                "another region reads the source; send the command to that region".to_owned()
             );
         }
         if !reads_records {
@@ -136,9 +130,7 @@ async fn check_source(
         schema.unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned()));
     let sample = sample.unwrap_or_else(|_| {
         let topic = &plan.source.settings.topic;
-        Err(format!(
-            "topic {topic} did not answer in time; check the brokers of the source"
-        ))
+        Err(format!("topic {topic} did not answer in time; check the brokers of the source"))
     });
     let mut checked = CheckedMappings::default();
     for view in &plan.views {
@@ -153,33 +145,21 @@ async fn decode_sample(
     plan: &SourceReadPlan,
 ) -> Result<DecodedSample, String> {
     let topic = connector.open_topic(plan)?;
-    let decoder = connector
-        .open_decoder(plan)
-        .map_err(|error| error.message)?;
+    let decoder = connector.open_decoder(plan).map_err(|error| error.message)?;
     let records = read_sample(&*topic, None, SAMPLE_RECORDS).await;
     let records = records.map_err(|error| error.0)?;
     if records.is_empty() {
-        return Err(format!(
-            "topic {} returned no records",
-            plan.source.settings.topic
-        ));
+        return Err(format!("topic {} returned no records", plan.source.settings.topic));
     }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
     let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
     let mut explanations = BTreeMap::<String, Vec<_>>::new();
-    for (view, explanation) in decoder
-        .explain(&contents, catalog, now)
-        .await?
-        .into_iter()
-        .flatten()
+    for (view, explanation) in decoder.explain(&contents, catalog, now).await?.into_iter().flatten()
     {
         explanations.entry(view).or_default().push(explanation);
     }
     Ok(DecodedSample {
-        places: records
-            .iter()
-            .map(|(partition, record)| (*partition, record.offset))
-            .collect(),
+        places: records.iter().map(|(partition, record)| (*partition, record.offset)).collect(),
         explanations,
         decoder,
         now,
@@ -194,10 +174,9 @@ impl DecodedSample {
         let outcomes = self.explanations[&view.label].iter();
         let are_too_old: Vec<bool> = outcomes
             .filter_map(|explanation| match &explanation.outcome {
-                IngestOutcome::Write(row) => Some(
-                    row.event_time
-                        .is_some_and(|time| is_too_old(time, stored_view, now)),
-                ),
+                IngestOutcome::Write(row) => {
+                    Some(row.event_time.is_some_and(|time| is_too_old(time, stored_view, now)))
+                }
                 IngestOutcome::Skip(SkipReason::TooLate) => Some(true),
                 _ => None,
             })
@@ -217,10 +196,7 @@ impl DecodedSample {
     fn warn_about_late_rows(&self, view: &FedView, catalog: &Catalog) -> Option<String> {
         let field = &view.mapping.event_time.as_ref()?.field;
         let (mut newest_by_key, mut count) = (BTreeMap::new(), 0);
-        for explanation in self.explanations[&view.label]
-            .iter()
-            .filter(|it| !it.is_window())
-        {
+        for explanation in self.explanations[&view.label].iter().filter(|it| !it.is_window()) {
             match &explanation.outcome {
                 IngestOutcome::Write(row) => {
                     let newest = newest_by_key.entry(row.key.as_bytes()).or_default();
@@ -300,15 +276,10 @@ fn check_mapping(
     let records = sample.as_ref();
     let records = records.map_or(&[][..], |sample| &sample.explanations[&view.label]);
     let now = sample.as_ref().map_or(EventTime::MAX, |sample| sample.now);
-    let MappingReport {
-        format,
-        fields,
-        mut warnings,
-    } = decoder.check(schema.as_ref().ok().and_then(Option::as_ref), records, now);
+    let MappingReport { format, fields, mut warnings } =
+        decoder.check(schema.as_ref().ok().and_then(Option::as_ref), records, now);
     if let Err(error) = schema {
-        warnings.push(format!(
-            "the fields were not compared with a schema: {error}"
-        ));
+        warnings.push(format!("the fields were not compared with a schema: {error}"));
     }
     match sample {
         Ok(sample) => {
@@ -320,10 +291,8 @@ fn check_mapping(
     }
     for field in &fields {
         if let Some(FieldProblem::Refused(problem)) = &field.problem {
-            let message = format!(
-                "from: {} cannot be taken from {}: {problem}",
-                field.name, field.field
-            );
+            let message =
+                format!("from: {} cannot be taken from {}: {problem}", field.name, field.field);
             let refusal =
                 RequestError::for_field(ErrorReason::InvalidDefinition, object.clone(), message);
             checked.refusals.push(refusal);

@@ -31,10 +31,8 @@ impl SourceMetrics {
             let total = reports.entry(source.name.to_string()).or_default();
             total.lag_seconds = total.lag_seconds.max(report.lag_seconds);
             total.unserved += report.unserved;
-            let ages = total
-                .newest_event_age_seconds
-                .into_iter()
-                .chain(report.newest_event_age_seconds);
+            let ages =
+                total.newest_event_age_seconds.into_iter().chain(report.newest_event_age_seconds);
             total.newest_event_age_seconds = ages.reduce(f64::min);
             for (result, count) in report.records {
                 *total.records.entry(result).or_default() += count;
@@ -68,10 +66,9 @@ impl Collector for SourceMetrics {
         let name = "atoll_ingest_unserved_rows";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (source, SourceReport { unserved, .. }) in &reports {
-            for (reason, count) in [
-                ("superseded", unserved.superseded),
-                ("expired", unserved.expired),
-            ] {
+            for (reason, count) in
+                [("superseded", unserved.superseded), ("expired", unserved.expired)]
+            {
                 let labels = [("source", source.as_str()), ("reason", reason)];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }

@@ -119,18 +119,10 @@ impl SourceOperator {
             }
             other => {
                 let message = format!("operation is pause, resume or replay, not {other:?}");
-                return Err(ApiError::for_field(
-                    ErrorReason::InvalidRequest,
-                    "operation",
-                    message,
-                ));
+                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "operation", message));
             }
         };
-        let command = PlacementCommand::ChangeSource {
-            source: source.id,
-            command,
-        }
-        .with_key(key);
+        let command = PlacementCommand::ChangeSource { source: source.id, command }.with_key(key);
         let proposed = self.regional.propose(&command, PROPOSE_TIMEOUT);
         let applied = proposed
             .await
@@ -199,9 +191,7 @@ impl SourceOperator {
         let records = records.iter().zip(explanations.map_err(unavailable)?);
         let records =
             records.map(|((partition, record), views)| describe_record(*partition, record, views));
-        Ok(v1::PeekSourceResponse {
-            records: records.collect(),
-        })
+        Ok(v1::PeekSourceResponse { records: records.collect() })
     }
 
     /// Finds a source that this region reads, and for whose project the caller has `permission`. No
@@ -223,9 +213,7 @@ impl SourceOperator {
             caller.can_see(owner) && (project.is_empty() || owner == project)
         };
         let sources = registry.sources.values().filter(is_in_project);
-        let mut named = sources
-            .clone()
-            .filter(|source| source.name.as_str() == name);
+        let mut named = sources.clone().filter(|source| source.name.as_str() == name);
         let invalid =
             |message: String| ApiError::for_field(ErrorReason::InvalidRequest, "source", message);
         let Some(source) = named.next() else {
@@ -284,10 +272,7 @@ impl SourceOperator {
         status.reason = redact(reason);
         let of_source = reports.iter().filter_map(|(node, sources)| {
             let name = placement.nodes.get(node).map(|member| member.name.clone());
-            Some((
-                name.unwrap_or_else(|| node.to_string()),
-                sources.get(&source.id)?,
-            ))
+            Some((name.unwrap_or_else(|| node.to_string()), sources.get(&source.id)?))
         });
         for (node, report) in of_source.clone() {
             add_report(&mut status, &node, report);
@@ -315,8 +300,7 @@ impl SourceOperator {
             }
             let (call, payload) = (PeerCall::Sources as u8, Bytes::new());
             let response =
-                self.mesh
-                    .call(node, TrafficClass::Metadata, call, payload, REPORT_TIMEOUT);
+                self.mesh.call(node, TrafficClass::Metadata, call, payload, REPORT_TIMEOUT);
             let reports = serde_json::from_slice(&response.await.ok()?).ok()?;
             Some((node, reports))
         });
@@ -328,9 +312,7 @@ impl SourceOperator {
     pub fn local_reports(&self) -> BTreeMap<SourceId, SourceReport> {
         let now = self.connector.clock.now().wall_millis();
         let sources = self.table.sources().into_iter();
-        sources
-            .map(|(id, progress)| (id, progress.report(now)))
-            .collect()
+        sources.map(|(id, progress)| (id, progress.report(now))).collect()
     }
 }
 
@@ -405,10 +387,7 @@ fn describe_state(
 /// Adds one node's report to the state of a source.
 fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) {
     status.partitions += report.partitions;
-    status.lag_records = status
-        .lag_records
-        .zip(report.lag_records)
-        .map(|(one, other)| one + other);
+    status.lag_records = status.lag_records.zip(report.lag_records).map(|(one, other)| one + other);
     status.lag_seconds = status.lag_seconds.max(report.lag_seconds);
     status.records_per_second += report.records_per_second;
     for (result, count) in &report.records {
@@ -422,20 +401,13 @@ fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) 
     }
     status.superseded += report.unserved.superseded;
     status.expired += report.unserved.expired;
-    let ages = status
-        .newest_event_age_seconds
-        .into_iter()
-        .chain(report.newest_event_age_seconds);
+    let ages = status.newest_event_age_seconds.into_iter().chain(report.newest_event_age_seconds);
     status.newest_event_age_seconds = ages.reduce(f64::min);
-    let of_topic = report
-        .error
-        .iter()
-        .chain(&report.warnings)
-        .map(|message| v1::SourceProblem {
-            node: node.to_owned(),
-            message: message.clone(),
-            ..Default::default()
-        });
+    let of_topic = report.error.iter().chain(&report.warnings).map(|message| v1::SourceProblem {
+        node: node.to_owned(),
+        message: message.clone(),
+        ..Default::default()
+    });
     status.problems.extend(of_topic);
     let of_partitions = report.problems.iter();
     let of_partitions = of_partitions.map(|problem| describe_problem(node, problem));

@@ -41,9 +41,7 @@ impl SourceProgressTable {
     pub fn sources(&self) -> Vec<(SourceId, Arc<SourceProgress>)> {
         let sources = self.0.lock();
         let sources = sources.iter();
-        sources
-            .map(|(id, progress)| (*id, Arc::clone(progress)))
-            .collect()
+        sources.map(|(id, progress)| (*id, Arc::clone(progress))).collect()
     }
 
     /// The checkpoints that changed since they were last saved.
@@ -186,9 +184,7 @@ impl SourceProgress {
     /// Records why the source cannot be read. Returns whether that is news.
     pub fn set_error(&self, message: &str, now_millis: u64) -> bool {
         let mut present = self.error.lock();
-        let is_new = present
-            .as_ref()
-            .is_none_or(|present| present.message != message);
+        let is_new = present.as_ref().is_none_or(|present| present.message != message);
         let since_millis = present.as_ref().map(|present| present.since_millis);
         *present = Some(SourceError {
             message: message.to_owned(),
@@ -213,21 +209,19 @@ impl SourceProgress {
         partitions
             .retain(|partition, progress| assignments.get(partition) == Some(&progress.assignment));
         for (partition, assignment) in assignments {
-            partitions
-                .entry(*partition)
-                .or_insert_with(|| PartitionProgress {
-                    assignment: assignment.clone(),
-                    known_partitions: known_partitions(*partition),
-                    next_offset: None,
-                    is_saved: true,
-                    end_offset: None,
-                    is_at_end: false,
-                    reached_end: None,
-                    writes_since_millis: None,
-                    behind_since_millis: None,
-                    open_transaction: None,
-                    problem: None,
-                });
+            partitions.entry(*partition).or_insert_with(|| PartitionProgress {
+                assignment: assignment.clone(),
+                known_partitions: known_partitions(*partition),
+                next_offset: None,
+                is_saved: true,
+                end_offset: None,
+                is_at_end: false,
+                reached_end: None,
+                writes_since_millis: None,
+                behind_since_millis: None,
+                open_transaction: None,
+                problem: None,
+            });
         }
     }
 
@@ -351,9 +345,7 @@ impl SourceProgress {
         };
         progress.end_offset = end_offset.or(progress.end_offset);
         if let Some((first_offset, high_watermark)) = end_offset.zip(high_watermark) {
-            let known = progress
-                .open_transaction
-                .filter(|open| open.first_offset == first_offset);
+            let known = progress.open_transaction.filter(|open| open.first_offset == first_offset);
             progress.open_transaction =
                 (high_watermark > first_offset).then_some(OpenTransaction {
                     first_offset,
@@ -394,9 +386,7 @@ impl SourceProgress {
     pub fn next_offsets(&self) -> BTreeMap<SourcePartition, u64> {
         let partitions = self.partitions.lock();
         let offsets = partitions.iter();
-        offsets
-            .filter_map(|(number, progress)| Some((*number, progress.next_offset?)))
-            .collect()
+        offsets.filter_map(|(number, progress)| Some((*number, progress.next_offset?))).collect()
     }
 
     /// The offsets for tools that show the lag of consumers. A reader at the end of its partition is
@@ -416,11 +406,7 @@ impl SourceProgress {
         let observations = self.observations.lock();
         let unsaved = partitions.iter().filter(|(_, progress)| !progress.is_saved);
         let updates = unsaved.filter_map(|(number, progress)| {
-            let PartitionAssignment {
-                token,
-                topic,
-                replay,
-            } = &progress.assignment;
+            let PartitionAssignment { token, topic, replay } = &progress.assignment;
             Some(CheckpointUpdate {
                 source,
                 partition: *number,
@@ -475,9 +461,8 @@ impl SourceProgress {
 
 impl PartitionProgress {
     fn lag_records(&self) -> Option<u64> {
-        let uncommitted = self
-            .open_transaction
-            .map_or(0, |open| open.high_watermark - open.first_offset);
+        let uncommitted =
+            self.open_transaction.map_or(0, |open| open.high_watermark - open.first_offset);
         if self.is_at_end && self.behind_since_millis.is_none() {
             return Some(uncommitted);
         }
@@ -526,11 +511,7 @@ mod tests {
     #[test]
     fn lag_is_the_age_of_the_oldest_record_that_is_not_written() {
         let assignment = PartitionAssignment {
-            token: ReaderToken {
-                shard: ShardId(1),
-                incarnation: Incarnation(1),
-                epoch: Epoch(1),
-            },
+            token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
             topic: TopicIdentity::default(),
             replay: 0,
         };
@@ -560,11 +541,7 @@ mod tests {
         progress.set_end_offset(PARTITION, Some(8), Some(11), 16_500);
         assert_eq!(lag(17_000), (Some(3), 1.0));
         assert_eq!(progress.report(17_000).problems, []);
-        assert!(
-            progress.report(76_000).problems[0]
-                .message
-                .contains("transaction")
-        );
+        assert!(progress.report(76_000).problems[0].message.contains("transaction"));
         progress.pause();
         progress.set_end_offset(PARTITION, Some(9), Some(9), 17_000);
         assert_eq!(lag(18_000), (Some(1), 1.0));

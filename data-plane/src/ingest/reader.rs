@@ -206,28 +206,20 @@ impl PartitionReader {
                 }
                 Ok(Err(error)) => {
                     (position.stream, position.is_at_end) = (None, false);
-                    self.report_and_back_off(position.next_offset(), &error.0)
-                        .await;
+                    self.report_and_back_off(position.next_offset(), &error.0).await;
                 }
                 Err(_) => break Vec::new(),
             }
         };
         let records = Arc::new(records);
-        self.progress
-            .begin_batch(self.partition, &self.assignment, first_timestamp(&records));
-        let offset = records
-            .first()
-            .map_or(position.next_offset(), |first| first.offset);
+        self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
+        let offset = records.first().map_or(position.next_offset(), |first| first.offset);
         let mut decoded = self.decode(&records, offset).await;
         let rows = decoded.changes.iter().map(|change| &change.row.row);
         let rows = rows.filter(|row| row.change.cells().is_some());
         PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
-            deletions: if self
-                .environment
-                .injected_bug
-                .has(InjectedBug::DeletionNotDelayed)
-            {
+            deletions: if self.environment.injected_bug.has(InjectedBug::DeletionNotDelayed) {
                 DeletionExchange::default()
             } else {
                 position.delayed.exchange(&records, &mut decoded, now())
@@ -281,10 +273,7 @@ impl PartitionReader {
                 offsets.start
             }
             StartPosition::Beginning => offsets.start,
-            StartPosition::Time {
-                millis,
-                latest_offset,
-            } => {
+            StartPosition::Time { millis, latest_offset } => {
                 let offset = self.topic.offset_at(self.partition, millis).await?;
                 offset.min(latest_offset.unwrap_or(u64::MAX))
             }
@@ -298,17 +287,9 @@ impl PartitionReader {
         position: &mut ReadPosition,
         rejections: &mut ConsecutiveRejections,
     ) -> Result<(), ReaderExit> {
-        let PendingBatch {
-            records,
-            mut decoded,
-            deletions,
-            ..
-        } = batch;
+        let PendingBatch { records, mut decoded, deletions, .. } = batch;
         let mut results = std::mem::take(&mut decoded.results);
-        results.resize(
-            records.len() + deletions.released.len(),
-            RecordResult::Deleted,
-        );
+        results.resize(records.len() + deletions.released.len(), RecordResult::Deleted);
         let refused = || decoded.refusals.keys();
         for index in refused().filter(|index| !decoded.partly_refused.contains(index)) {
             results[*index] = RecordResult::Refused;
@@ -322,25 +303,17 @@ impl PartitionReader {
             !(processed_count..records.len()).contains(&index)
                 && !deletions.delayed.contains(&index)
         };
-        let letters = decoded
-            .refusals
-            .iter()
-            .filter(|(index, _)| is_processed(**index));
+        let letters = decoded.refusals.iter().filter(|(index, _)| is_processed(**index));
         let letters = letters.map(|(index, refusal)| {
             let released = || &deletions.released[index - records.len()];
             (records.get(*index).unwrap_or_else(released), refusal)
         });
         self.send_dead_letters(letters.collect()).await;
-        let next_offset = records[..processed_count]
-            .last()
-            .map_or(batch.offset, |last| last.offset + 1);
+        let next_offset =
+            records[..processed_count].last().map_or(batch.offset, |last| last.offset + 1);
         position.offset = StartPosition::Offset(next_offset);
-        self.progress
-            .observe(&self.decoder, batch.unserved, batch.newest_event);
-        let results = results
-            .into_iter()
-            .enumerate()
-            .filter(|(index, _)| is_processed(*index));
+        self.progress.observe(&self.decoder, batch.unserved, batch.newest_event);
+        let results = results.into_iter().enumerate().filter(|(index, _)| is_processed(*index));
         self.advance(position, &Vec::from_iter(results.map(|(_, result)| result)));
         if stop_before.is_none() {
             return Ok(());
@@ -386,8 +359,7 @@ impl PartitionReader {
                     if attempts >= SCHEMA_ATTEMPTS {
                         missing.insert(schema, refusal);
                     } else {
-                        self.report_and_back_off(first_offset, &refusal.message)
-                            .await;
+                        self.report_and_back_off(first_offset, &refusal.message).await;
                     }
                 }
             }
@@ -457,12 +429,7 @@ impl PartitionReader {
 
     async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
         loop {
-            match self
-                .environment
-                .admission
-                .admit(class, ADMISSION_TIMEOUT)
-                .await
-            {
+            match self.environment.admission.admit(class, ADMISSION_TIMEOUT).await {
                 Ok(permit) => return permit,
                 Err(error) => {
                     self.report(offset, &error.message);
@@ -516,8 +483,7 @@ impl PartitionReader {
             match self.topic.send_dead_letters(pass, letters.clone()).await {
                 Ok(()) => break,
                 Err(error) => {
-                    self.report_and_back_off(first.record.offset, &error.0)
-                        .await;
+                    self.report_and_back_off(first.record.offset, &error.0).await;
                 }
             }
         }
@@ -535,11 +501,9 @@ impl PartitionReader {
 
     /// Moves the checkpoint to the first record that is not written.
     fn advance(&self, position: &ReadPosition, results: &[RecordResult]) {
-        let next_offset = position
-            .next_offset()
-            .min(position.delayed.first_offset().unwrap_or(u64::MAX));
-        self.progress
-            .advance(self.partition, &self.assignment, next_offset, results);
+        let next_offset =
+            position.next_offset().min(position.delayed.first_offset().unwrap_or(u64::MAX));
+        self.progress.advance(self.partition, &self.assignment, next_offset, results);
     }
 
     /// Reports why the partition makes no progress, and waits.
@@ -549,11 +513,8 @@ impl PartitionReader {
     }
 
     fn report(&self, offset: u64, message: &str) {
-        let problem = PartitionProblem {
-            partition: self.partition,
-            offset,
-            message: message.to_owned(),
-        };
+        let problem =
+            PartitionProblem { partition: self.partition, offset, message: message.to_owned() };
         if self.progress.report_problem(&self.assignment, problem) {
             tracing::warn!(
                 source = %self.plan.source.name,
@@ -593,10 +554,8 @@ mod tests {
             (Some(70_000), RequestClass::Write),
             (None, RequestClass::Write),
         ] {
-            let records = [timestamp_millis, Some(60_000)].map(|timestamp_millis| TopicRecord {
-                timestamp_millis,
-                ..TopicRecord::default()
-            });
+            let records = [timestamp_millis, Some(60_000)]
+                .map(|timestamp_millis| TopicRecord { timestamp_millis, ..TopicRecord::default() });
             assert_eq!(request_class(&records, 60_000), class, "{records:?}");
         }
     }

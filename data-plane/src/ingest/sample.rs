@@ -125,10 +125,8 @@ mod tests {
                 ..SourceState::default()
             };
             let records = read_sample(&*topic, Some(&state), 2).await.unwrap();
-            let places: Vec<_> = records
-                .iter()
-                .map(|(partition, record)| (partition.0, record.offset))
-                .collect();
+            let places: Vec<_> =
+                records.iter().map(|(partition, record)| (partition.0, record.offset)).collect();
             assert_eq!(places, expected, "{next_offsets:?}");
         }
     }

@@ -95,10 +95,7 @@ fn start_node(
     let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
     let environment = ReaderEnvironment {
         injected_bug: Default::default(),
-        writer: Arc::new(SimulatedWriter {
-            region: Arc::clone(region),
-            node,
-        }),
+        writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
         admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
         catalogs: catalogs.clone(),
         clock,
@@ -108,15 +105,9 @@ fn start_node(
     };
     let service = IngestService {
         region: RegionId(1),
-        own_id: PrimaryId {
-            node: NodeId(node as u64),
-            process_run: ProcessRunId(1),
-        },
+        own_id: PrimaryId { node: NodeId(node as u64), process_run: ProcessRunId(1) },
         placements: region.placements(node),
-        proposer: Arc::new(SimulatedProposer {
-            region: Arc::clone(region),
-            node,
-        }),
+        proposer: Arc::new(SimulatedProposer { region: Arc::clone(region), node }),
         connector: SourceConnector {
             region: RegionId(1),
             settings: Arc::new(NoKafka),
@@ -134,10 +125,7 @@ fn start_node(
 
 fn new_record(key: u64, number: u64) -> TopicRecord {
     let value = format!("{{\"id\": {key}, \"at\": 1795000000000, \"n\": {number}}}");
-    TopicRecord {
-        value: Some(value.into()),
-        ..TopicRecord::default()
-    }
+    TopicRecord { value: Some(value.into()), ..TopicRecord::default() }
 }
 
 /// Publishes records, and returns the last one of each key.
@@ -197,10 +185,8 @@ fn simulate(seed: u64, error: Option<InjectedError>) -> Result<(), String> {
         for node in 0..NODES {
             start_node(&region, node, &catalogs, &topics, &mut background);
         }
-        let (last_records, ()) = tokio::join!(
-            publish_records(&region, &topics),
-            region.cause_faults(FAULTS)
-        );
+        let (last_records, ()) =
+            tokio::join!(publish_records(&region, &topics), region.cause_faults(FAULTS));
         let all_written = async {
             while region.written_records(source) < RECORDS {
                 sleep(Duration::from_secs(1)).await;
@@ -278,20 +264,15 @@ async fn partition_waits_until_its_dead_letter_is_sent() {
     let (source, progress) = quiet.table.sources().remove(0);
     let error = SourceTopicError("the topic is not writable".to_owned());
     quiet.topics.set_dead_letter_error("activity", Some(error));
-    let names_a_schema = TopicRecord {
-        value: Some(b"\0\0\0\0\x09\x02"[..].into()),
-        ..TopicRecord::default()
-    };
+    let names_a_schema =
+        TopicRecord { value: Some(b"\0\0\0\0\x09\x02"[..].into()), ..TopicRecord::default() };
     quiet.publish(names_a_schema).await;
     quiet.publish(new_record(1, 2)).await;
     quiet.assert_last_record(1);
     assert_eq!(quiet.region.written_records(source), 1);
     let report = progress.report(0);
     let problem = &report.problems[0];
-    assert_eq!(
-        (problem.offset, &*problem.message),
-        (1, "the topic is not writable")
-    );
+    assert_eq!((problem.offset, &*problem.message), (1, "the topic is not writable"));
     assert_eq!(report.last_refusal, None);
 
     quiet.topics.set_dead_letter_error("activity", None);

@@ -183,8 +183,7 @@ impl SourceSupervisor {
             let high_watermark = self.topic.high_watermark(partition);
             let offsets = self.topic.offsets(partition).await.ok();
             let end_offset = offsets.map(|offsets| offsets.end);
-            self.progress
-                .set_end_offset(partition, end_offset, high_watermark, now);
+            self.progress.set_end_offset(partition, end_offset, high_watermark, now);
         }
         let offsets = self.progress.consumer_offsets();
         if !offsets.is_empty() {
@@ -248,8 +247,7 @@ impl SourceSupervisor {
             self.decoder.record_checkpoint(checkpoint);
         }
         // The reader saves a checkpoint before its first batch.
-        self.progress
-            .observe(&self.decoder, UnservedRows::default(), None);
+        self.progress.observe(&self.decoder, UnservedRows::default(), None);
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
             plan: Arc::clone(&self.plan),
@@ -259,21 +257,10 @@ impl SourceSupervisor {
             partition,
             assignment: assignment.clone(),
             start,
-            error_limit_start_offset: state
-                .accepted_refusals
-                .get(&partition)
-                .copied()
-                .unwrap_or(0),
+            error_limit_start_offset: state.accepted_refusals.get(&partition).copied().unwrap_or(0),
         };
-        let task = self
-            .tasks
-            .spawn(async move { (partition, reader.run(stop_requests).await) });
-        let running = RunningReader {
-            assignment,
-            stop,
-            task,
-            is_fenced: false,
-        };
+        let task = self.tasks.spawn(async move { (partition, reader.run(stop_requests).await) });
+        let running = RunningReader { assignment, stop, task, is_fenced: false };
         self.readers.insert(partition, running);
     }
 
@@ -304,11 +291,7 @@ impl SourceSupervisor {
         let fence = (assignment.token.incarnation, assignment.token.epoch);
         let command = PlacementCommand::ChangeSource {
             source,
-            command: SourceCommand::Stop {
-                partition,
-                fence,
-                reason,
-            },
+            command: SourceCommand::Stop { partition, fence, reason },
         };
         self.service.save_checkpoints().await;
         let has_ended = |placement: &Arc<Placement>| {
@@ -349,9 +332,7 @@ fn is_current(
     assignment: &PartitionAssignment,
 ) -> bool {
     let token = assignment.token;
-    placement
-        .reader_of_source(source, partition)
-        .is_some_and(|(_, config)| {
-            (config.incarnation, config.epoch) == (token.incarnation, token.epoch)
-        })
+    placement.reader_of_source(source, partition).is_some_and(|(_, config)| {
+        (config.incarnation, config.epoch) == (token.incarnation, token.epoch)
+    })
 }

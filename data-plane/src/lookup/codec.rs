@@ -82,13 +82,8 @@ impl FetchVersion {
     ) -> Result<(Self, ByteReader<'a>), DecodeError> {
         let known_versions = Self::ALL.map(|version| version as u16);
         let (number, reader) = read_message_of_versions(bytes, &known_versions, format)?;
-        let version = Self::ALL
-            .into_iter()
-            .find(|version| *version as u16 == number);
-        Ok((
-            version.expect("the header check accepts only known versions"),
-            reader,
-        ))
+        let version = Self::ALL.into_iter().find(|version| *version as u16 == number);
+        Ok((version.expect("the header check accepts only known versions"), reader))
     }
 }
 
@@ -110,28 +105,21 @@ pub fn encode_request(
     cluster: ClusterId,
 ) -> Bytes {
     let fetch = &request.fetch;
-    let mut out = begin_message(
-        version as u16,
-        256 + fetch.groups.iter().map(size_bytes).sum::<usize>(),
-    );
+    let mut out =
+        begin_message(version as u16, 256 + fetch.groups.iter().map(size_bytes).sum::<usize>());
     out.extend(fetch.project.0.to_le_bytes());
     out.extend(fetch.revision.0.to_le_bytes());
     out.extend((request.token_wait.as_micros() as u64).to_le_bytes());
     encode_trace(fetch.trace, &mut out);
     put_token(&request.token, cluster, &mut out);
     out.extend((request.shard_indexes.len() as u16).to_le_bytes());
-    request
-        .shards()
-        .for_each(|shard| out.extend(shard.0.to_le_bytes()));
+    request.shards().for_each(|shard| out.extend(shard.0.to_le_bytes()));
     out.extend((fetch.groups.len() as u16).to_le_bytes());
     for (group, keys) in fetch.groups.iter().zip(request.selection.key_indexes()) {
         out.extend(group.entity.0.to_le_bytes());
         out.extend((group.views.len() as u16).to_le_bytes());
         put_length(keys.len(), &mut out);
-        group
-            .views
-            .iter()
-            .for_each(|layout| put_layout(layout, &mut out));
+        group.views.iter().for_each(|layout| put_layout(layout, &mut out));
         for key in keys {
             let index = request
                 .shard_indexes
@@ -233,9 +221,7 @@ fn read_entity_read(
             );
         }
         let key = reader.take(length)?;
-        group
-            .hashes
-            .push(KeyHash::from_canonical(project, entity, key));
+        group.hashes.push(KeyHash::from_canonical(project, entity, key));
         group.keys.push_canonical(key);
         group.shard_indexes.push(index);
     }
@@ -252,11 +238,9 @@ fn read_layout(
     if features.is_empty() || !features.is_sorted_by(|a, b| a < b) {
         return Err(reader.malformed("a view's features are missing or not in ascending order"));
     }
-    layouts
-        .get((view, version, features))
-        .map_err(|UnknownFeatureError| {
-            reader.malformed("a feature is not in the schema of its view")
-        })
+    layouts.get((view, version, features)).map_err(|UnknownFeatureError| {
+        reader.malformed("a feature is not in the schema of its view")
+    })
 }
 
 /// Reads a count and that many numbers.
@@ -372,25 +356,15 @@ pub fn decode_response(
         shards.push(shard);
     }
     let applied = read_token(&mut reader, cluster)?;
-    let groups = request
-        .fetch
-        .groups
-        .iter()
-        .zip(request.selection.key_indexes());
+    let groups = request.fetch.groups.iter().zip(request.selection.key_indexes());
     let groups = groups.map(|(group, keys)| {
         let mut keys = keys.clone();
         keys.retain(|key| is_read[usize::from(group.shard_indexes[*key as usize])]);
         read_entity_rows(&mut reader, group, keys)
     });
-    let rows = NodeRows {
-        groups: groups.collect::<Result<_, _>>()?,
-    };
+    let rows = NodeRows { groups: groups.collect::<Result<_, _>>()? };
     reader.finish()?;
-    Ok(DecodedResponse::Rows(NodeFetchResponse {
-        rows,
-        shards,
-        token: applied,
-    }))
+    Ok(DecodedResponse::Rows(NodeFetchResponse { rows, shards, token: applied }))
 }
 
 fn read_shard(
@@ -411,12 +385,7 @@ fn read_shard(
             .map(|_| Ok((RegionId(reader.u16()?), read_staleness(reader)?)))
             .collect::<Result<_, DecodeError>>()?,
     };
-    Ok(ShardReadStatus {
-        is_read: is_read == 1,
-        coverage,
-        staleness,
-        staleness_by_origin,
-    })
+    Ok(ShardReadStatus { is_read: is_read == 1, coverage, staleness, staleness_by_origin })
 }
 
 fn read_staleness(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, DecodeError> {
@@ -429,10 +398,7 @@ fn read_entity_rows(
     group: &EntityRead,
     keys: Vec<u32>,
 ) -> Result<EntityRows, DecodeError> {
-    let views = group
-        .views
-        .iter()
-        .map(|layout| read_rows(reader, layout, keys.len()));
+    let views = group.views.iter().map(|layout| read_rows(reader, layout, keys.len()));
     let views = views.collect::<Result<_, _>>()?;
     Ok(EntityRows { keys, views })
 }
@@ -462,11 +428,7 @@ fn put_length(length: usize, out: &mut Vec<u8>) {
 }
 
 fn put_token(token: &ConsistencyToken, cluster: ClusterId, out: &mut Vec<u8>) {
-    let bytes = if token.is_empty() {
-        Vec::new()
-    } else {
-        token.encode_for_node(cluster)
-    };
+    let bytes = if token.is_empty() { Vec::new() } else { token.encode_for_node(cluster) };
     put_length(bytes.len(), out);
     out.extend(bytes);
 }
@@ -506,10 +468,7 @@ impl<S: SchemaProvider> LayoutCache<S> {
     /// An empty cache for these definitions.
     #[must_use]
     pub fn new(schemas: Arc<S>) -> Self {
-        Self {
-            schemas,
-            layouts: RwLock::default(),
-        }
+        Self { schemas, layouts: RwLock::default() }
     }
 
     /// Returns the layout for a key, or `None` if this node does not know the schema.
@@ -521,10 +480,7 @@ impl<S: SchemaProvider> LayoutCache<S> {
         let Some(schema) = self.schemas.schema(*view, *version) else {
             return Ok(None);
         };
-        if features
-            .iter()
-            .any(|feature| schema.column(*feature).is_none())
-        {
+        if features.iter().any(|feature| schema.column(*feature).is_none()) {
             return Err(UnknownFeatureError);
         }
         let columns = features.iter().copied();

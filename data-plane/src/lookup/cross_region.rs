@@ -81,16 +81,10 @@ impl ReplicaFetcher {
     ) -> Result<Vec<NodeFetchResponse>, FetchError> {
         let round_trip = self.other_regions.round_trip(region).unwrap_or_default();
         let time_limit = (timeout / 2).saturating_sub(round_trip).max(timeout / 4);
-        let regions = RegionPair {
-            requesting_region: self.region.id(),
-            answering_region: region,
-        };
-        let responses = self
-            .client
-            .fetch_from_region(node, regions, request, time_limit, timeout)
-            .await?;
-        self.other_regions
-            .record_success(region, CrossRegionCallKind::Lookup);
+        let regions = RegionPair { requesting_region: self.region.id(), answering_region: region };
+        let responses =
+            self.client.fetch_from_region(node, regions, request, time_limit, timeout).await?;
+        self.other_regions.record_success(region, CrossRegionCallKind::Lookup);
         Ok(responses)
     }
 
@@ -118,13 +112,10 @@ impl ReplicaFetcher {
         driver.run().await?;
         let (best_attempts, responses, _) = driver.finish();
         let now_micros = self.now_micros();
-        let node_responses = responses
-            .into_iter()
-            .enumerate()
-            .filter_map(|(attempt, response)| {
-                let is_selected = |index: u16| best_attempts[usize::from(index)] == Some(attempt);
-                response?.into_node_response(is_selected, now_micros)
-            });
+        let node_responses = responses.into_iter().enumerate().filter_map(|(attempt, response)| {
+            let is_selected = |index: u16| best_attempts[usize::from(index)] == Some(attempt);
+            response?.into_node_response(is_selected, now_micros)
+        });
         Ok(node_responses.collect())
     }
 }
@@ -182,10 +173,7 @@ impl PeerCallHandler for CrossRegionFetchHandler {
             deadline: Deadline(self.replicas.now_micros().saturating_add(remaining)),
             ..(*decoded_request.request.fetch).clone()
         });
-        let responses = self
-            .replicas
-            .read_for_region(&fetch, &decoded_request.request.token)
-            .await;
+        let responses = self.replicas.read_for_region(&fetch, &decoded_request.request.token).await;
         let responses =
             responses.map_err(|request_error| PeerHandlerError(request_error.to_string()))?;
         let encoded = responses.iter().map(|response| {
@@ -244,9 +232,7 @@ impl FetchClient {
             return Err(too_large_error());
         }
         let call = PeerCall::FetchFromOtherRegion as u8;
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Request, call, payload, timeout);
+        let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
         decode_counted(&response.await?, &request.fetch.memory, |message| {
             CrossRegionResponse::decode(message, request, regions, self.cluster)
         })
@@ -258,11 +244,8 @@ impl FetchClient {
         remaining: Duration,
         cluster: ClusterId,
     ) -> Bytes {
-        let request = encode_request(
-            node_fetch_request,
-            FetchVersion::AllRegionsStaleness,
-            cluster,
-        );
+        let request =
+            encode_request(node_fetch_request, FetchVersion::AllRegionsStaleness, cluster);
         let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(ANY);
         let mut out = begin_message(VERSION, 16 + request.len());
         out.extend(micros(remaining).to_le_bytes());
@@ -331,17 +314,11 @@ impl RegionPair {
     /// relative to the answering region moves into the list, and that of the requesting region out
     /// of it.
     fn convert_staleness(self, shard: &mut ShardReadStatus) {
-        let staleness = shard
-            .staleness_by_origin
-            .iter()
-            .find(|(origin, _)| *origin == self.requesting_region);
+        let staleness =
+            shard.staleness_by_origin.iter().find(|(origin, _)| *origin == self.requesting_region);
         let staleness = staleness.and_then(|(_, staleness)| *staleness);
-        shard
-            .staleness_by_origin
-            .retain(|(origin, _)| *origin != self.requesting_region);
-        shard
-            .staleness_by_origin
-            .push((self.answering_region, shard.staleness));
+        shard.staleness_by_origin.retain(|(origin, _)| *origin != self.requesting_region);
+        shard.staleness_by_origin.push((self.answering_region, shard.staleness));
         shard.staleness = staleness;
     }
 }
@@ -361,29 +338,16 @@ mod tests {
             staleness: staleness(5),
             staleness_by_origin: vec![(eu, staleness(70)), (ap, None)],
         };
-        RegionPair {
-            requesting_region: eu,
-            answering_region: us,
-        }
-        .convert_staleness(&mut shard);
+        RegionPair { requesting_region: eu, answering_region: us }.convert_staleness(&mut shard);
         assert_eq!(shard.staleness, staleness(70));
         assert_eq!(shard.staleness_by_origin, [(ap, None), (us, staleness(5))]);
         // The staleness relative to the requesting region is unknown if the answering region does
         // not report it.
-        let mut without_origins = ShardReadStatus {
-            staleness_by_origin: Vec::new(),
-            ..shard
-        };
-        RegionPair {
-            requesting_region: ap,
-            answering_region: us,
-        }
-        .convert_staleness(&mut without_origins);
+        let mut without_origins = ShardReadStatus { staleness_by_origin: Vec::new(), ..shard };
+        RegionPair { requesting_region: ap, answering_region: us }
+            .convert_staleness(&mut without_origins);
         assert_eq!(
-            (
-                without_origins.staleness,
-                without_origins.staleness_by_origin
-            ),
+            (without_origins.staleness, without_origins.staleness_by_origin),
             (None, vec![(us, staleness(70))])
         );
     }

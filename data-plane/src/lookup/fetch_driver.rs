@@ -27,11 +27,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// An attempt that ended: its number, its request and the result.
-type EndedAttempt = (
-    usize,
-    NodeFetchRequest,
-    Result<Vec<NodeFetchResponse>, FetchError>,
-);
+type EndedAttempt = (usize, NodeFetchRequest, Result<Vec<NodeFetchResponse>, FetchError>);
 
 /// The state of one fetch.
 pub struct FetchDriver<'a> {
@@ -86,11 +82,8 @@ impl<'a> FetchDriver<'a> {
         target: LookupTarget,
         token: &'a ConsistencyToken,
     ) -> Self {
-        let token_names = |shard: &ShardId| {
-            token
-                .streams()
-                .any(|(stream_id, _)| stream_id.shard == *shard)
-        };
+        let token_names =
+            |shard: &ShardId| token.streams().any(|(stream_id, _)| stream_id.shard == *shard);
         let is_in_token: Vec<bool> = fetch.shards.iter().map(token_names).collect();
         Self {
             replicas,
@@ -112,10 +105,7 @@ impl<'a> FetchDriver<'a> {
         let first = self.selector.start(self.now_micros(), &mut self.context);
         self.send_requests(first);
         while !self.selector.is_settled() && self.now_micros() < self.fetch.deadline.0 {
-            let pause_micros = self
-                .selector
-                .next_timeout()
-                .saturating_sub(self.now_micros());
+            let pause_micros = self.selector.next_timeout().saturating_sub(self.now_micros());
             let ended = tokio::select! {
                 Some(ended) = self.calls.next() => Some(ended),
                 () = sleep(Duration::from_micros(pause_micros)) => None,
@@ -128,8 +118,7 @@ impl<'a> FetchDriver<'a> {
                 Some((attempt, _, Err(error))) => self.handle_failure(attempt, &error),
                 None => {
                     self.context.refresh_if_outdated();
-                    self.selector
-                        .handle_timeout(self.now_micros(), &mut self.context)
+                    self.selector.handle_timeout(self.now_micros(), &mut self.context)
                 }
             };
             self.send_requests(commands);
@@ -141,38 +130,29 @@ impl<'a> FetchDriver<'a> {
     /// responses, and a profile of the attempts.
     pub fn finish(
         self,
-    ) -> (
-        Vec<Option<usize>>,
-        Vec<Option<AttemptResponse>>,
-        Vec<FetchAttemptProfile>,
-    ) {
+    ) -> (Vec<Option<usize>>, Vec<Option<AttemptResponse>>, Vec<FetchAttemptProfile>) {
         let now_micros = self.now_micros();
         let best_attempts = self.selector.best_attempts();
         {
             let mut routing_history = self.replicas.routing_history.lock();
             for (node, started_at_micros) in self.selector.overdue_attempts() {
-                routing_history
-                    .health
-                    .record_failure(node, started_at_micros, now_micros);
+                routing_history.health.record_failure(node, started_at_micros, now_micros);
             }
             if let Some(limit) = self.fetch.max_staleness {
                 let is_from_other_region =
                     |attempt: &usize| self.attempts[*attempt].region.is_some();
                 let used_other_region = best_attempts.iter().flatten().any(is_from_other_region);
                 match (used_other_region, self.was_behind) {
-                    (true, true) => routing_history
-                        .lookup_failover
-                        .start_failover(limit, now_micros),
+                    (true, true) => {
+                        routing_history.lookup_failover.start_failover(limit, now_micros)
+                    }
                     (false, false) => routing_history.lookup_failover.end_failover(limit),
                     (true, false) | (false, true) => {}
                 }
             }
         }
-        for (attempt, _) in self
-            .attempts
-            .iter()
-            .enumerate()
-            .filter(|(_, sent_attempt)| sent_attempt.is_hedge)
+        for (attempt, _) in
+            self.attempts.iter().enumerate().filter(|(_, sent_attempt)| sent_attempt.is_hedge)
         {
             let outcome = if best_attempts.contains(&Some(attempt)) {
                 HedgeOutcome::Won
@@ -187,10 +167,8 @@ impl<'a> FetchDriver<'a> {
     }
 
     fn profile_attempts(&self, best_attempts: &[Option<usize>]) -> Vec<FetchAttemptProfile> {
-        let first_started_at_micros = self
-            .attempts
-            .first()
-            .map_or(0, |sent_attempt| sent_attempt.started_at_micros);
+        let first_started_at_micros =
+            self.attempts.first().map_or(0, |sent_attempt| sent_attempt.started_at_micros);
         let attempt = |(number, sent_attempt): (usize, &SentAttempt)| FetchAttemptProfile {
             node: sent_attempt.node,
             shard_count: sent_attempt.shard_count,
@@ -240,9 +218,8 @@ impl<'a> FetchDriver<'a> {
             let version = self.origins.fetch_version();
             self.calls.push(match region {
                 Some(region) => Box::pin(async move {
-                    let responses = replicas
-                        .fetch_from_region(node, region, &request, remaining)
-                        .await;
+                    let responses =
+                        replicas.fetch_from_region(node, region, &request, remaining).await;
                     (attempt, request, responses)
                 }),
                 None if node == replicas.region.node_id() => Box::pin(async move {
@@ -251,10 +228,7 @@ impl<'a> FetchDriver<'a> {
                     (attempt, request, checked.map(|()| vec![response]))
                 }),
                 None => Box::pin(async move {
-                    let response = replicas
-                        .client
-                        .fetch(node, &request, version, remaining)
-                        .await;
+                    let response = replicas.client.fetch(node, &request, version, remaining).await;
                     (attempt, request, response.map(|response| vec![response]))
                 }),
             });
@@ -289,16 +263,10 @@ impl<'a> FetchDriver<'a> {
         match region {
             None => self.was_behind |= qualities.contains(&ResponseQuality::Behind),
             Some(_) if qualities.contains(&ResponseQuality::Good) => {}
-            Some(_) => self
-                .replicas
-                .routing_history
-                .lock()
-                .lookup_failover
-                .record_wasted_call(),
+            Some(_) => self.replicas.routing_history.lock().lookup_failover.record_wasted_call(),
         }
         self.responses[attempt] = Some(response);
-        self.selector
-            .handle_response(attempt, &qualities, now_micros)
+        self.selector.handle_response(attempt, &qualities, now_micros)
     }
 
     fn handle_failure(&mut self, attempt: usize, error: &FetchError) -> Vec<FetchCommand> {
@@ -307,9 +275,7 @@ impl<'a> FetchDriver<'a> {
         let sent_attempt = &self.attempts[attempt];
         tracing::debug!(node = %sent_attempt.node, %error, "fetch from a node failed");
         if let Some(region) = sent_attempt.region {
-            self.replicas
-                .other_regions
-                .record_node_failure(region, sent_attempt.node);
+            self.replicas.other_regions.record_node_failure(region, sent_attempt.node);
             self.context.has_failed_remote_node = true;
         }
         let routing_history: &Mutex<RoutingHistory> = &self.replicas.routing_history;
@@ -349,12 +315,7 @@ impl<'a> FetchRoutingContext<'a> {
     /// Selects the remote nodes again, and ranks all nodes.
     fn refresh(&mut self) {
         let remote_nodes = match self.eligible_regions.includes_own_region
-            && !self
-                .replicas
-                .routing_history
-                .lock()
-                .lookup_failover
-                .can_try_other_region()
+            && !self.replicas.routing_history.lock().lookup_failover.can_try_other_region()
         {
             true => Vec::new(),
             false => self
@@ -403,15 +364,11 @@ impl RoutingContext for FetchRoutingContext<'_> {
         let in_sync = in_sync.map(|replica| (false, replica.node));
         let joining = joining.map(|replica| (true, replica.node));
         let others = in_sync.chain(joining).filter(|(_, node)| *node != own_node);
-        let own = self
-            .own_candidate(shard)
-            .filter(|_| self.eligible_regions.includes_own_region);
+        let own = self.own_candidate(shard).filter(|_| self.eligible_regions.includes_own_region);
         let remote_nodes = self.remote_nodes.keys().map(|node| (false, *node));
         // A node that was just added to the region has no rank yet.
-        let lowest_rank = NodeRank {
-            order: usize::MAX,
-            hedge_after_micros: DEFAULT_HEDGE_DELAY_MICROS,
-        };
+        let lowest_rank =
+            NodeRank { order: usize::MAX, hedge_after_micros: DEFAULT_HEDGE_DELAY_MICROS };
         // During a failover, other regions are asked first.
         let is_later = |node: &NodeId| {
             self.target == LookupTarget::OtherRegion && !self.remote_nodes.contains_key(node)
@@ -434,10 +391,7 @@ impl RoutingContext for FetchRoutingContext<'_> {
         candidates.sort_unstable_by_key(|(is_later, is_last_choice, order, candidate)| {
             (*is_later, *is_last_choice, *order, candidate.node)
         });
-        candidates
-            .into_iter()
-            .map(|(.., candidate)| candidate)
-            .collect()
+        candidates.into_iter().map(|(.., candidate)| candidate).collect()
     }
 
     fn try_take_hedge(&mut self) -> bool {
@@ -473,33 +427,19 @@ impl ReplicaFetcher {
             Some(member) if Some(&member.zone) == zone => Locality::Zone,
             Some(_) | None => Locality::Region,
         };
-        let others = placement
-            .nodes
-            .keys()
-            .copied()
-            .filter(|node| *node != own_node);
+        let others = placement.nodes.keys().copied().filter(|node| *node != own_node);
         let nodes = others.chain([own_node]).map(|node| (node, locality(node)));
-        let regions = remote_nodes
-            .iter()
-            .copied()
-            .zip((0..).map(Locality::OtherRegion));
+        let regions = remote_nodes.iter().copied().zip((0..).map(Locality::OtherRegion));
         let mut routing_history = self.routing_history.lock();
         let is_member = |node| {
             node == own_node || placement.nodes.contains_key(&node) || remote_nodes.contains(&node)
         };
         routing_history.health.retain(is_member);
-        let order = routing_history
-            .health
-            .order_by_preference(nodes.chain(regions), self.now_micros());
+        let order =
+            routing_history.health.order_by_preference(nodes.chain(regions), self.now_micros());
         let rank = |(node, order)| {
             let hedge_after_micros = routing_history.health.hedge_after_micros(node);
-            (
-                node,
-                NodeRank {
-                    order,
-                    hedge_after_micros,
-                },
-            )
+            (node, NodeRank { order, hedge_after_micros })
         };
         order.into_iter().zip(0..).map(rank).collect()
     }

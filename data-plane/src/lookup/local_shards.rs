@@ -111,14 +111,9 @@ fn filter_token(
     if token.is_empty() {
         return filtered;
     }
-    let shards = shard_indexes
-        .iter()
-        .map(|index| fetch.shards[usize::from(*index)]);
+    let shards = shard_indexes.iter().map(|index| fetch.shards[usize::from(*index)]);
     let shards: std::collections::BTreeSet<ShardId> = shards.collect();
-    for (stream, position) in token
-        .streams()
-        .filter(|(stream, _)| shards.contains(&stream.shard))
-    {
+    for (stream, position) in token.streams().filter(|(stream, _)| shards.contains(&stream.shard)) {
         filtered.advance(stream, position, token.hlc());
     }
     filtered
@@ -160,13 +155,7 @@ impl LocalShardReader {
         clock: Arc<dyn Clock>,
         blocking: BlockingExecutor,
     ) -> Self {
-        Self {
-            store,
-            table,
-            catalogs,
-            clock,
-            blocking,
-        }
+        Self { store, table, catalogs, clock, blocking }
     }
 
     /// The current status of the node's replicas.
@@ -178,10 +167,8 @@ impl LocalShardReader {
     /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
     #[must_use]
     pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
-        let readable = ReadableShard {
-            reset_count: self.table.reset_count(),
-            table: self.table.clone(),
-        };
+        let readable =
+            ReadableShard { reset_count: self.table.reset_count(), table: self.table.clone() };
         let statuses = self.replica_statuses();
         let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
         is_readable.then_some(readable)
@@ -220,11 +207,8 @@ impl LocalShardReader {
                 0 => KeySelection::from_shards(&request.fetch, |_| false),
                 _ => status_before_read.select_readable(request),
             };
-            let (store, fetch, catalog) = (
-                Arc::clone(&self.store),
-                Arc::clone(&request.fetch),
-                self.catalog(),
-            );
+            let (store, fetch, catalog) =
+                (Arc::clone(&self.store), Arc::clone(&request.fetch), self.catalog());
             let read = move || read_rows(&store, &fetch, &selection, &catalog);
             let read = self.blocking.run(read).await;
             if remaining_reads == 0 || self.table.reset_count() == reset_count {
@@ -265,9 +249,7 @@ impl LocalShardReader {
     ) -> NodeFetchResponse {
         let now = self.now_micros();
         let shard = |(index, coverage): (&u16, &TokenCoverage)| {
-            let status = status_before_read
-                .statuses
-                .get(request.fetch.shards[usize::from(*index)]);
+            let status = status_before_read.statuses.get(request.fetch.shards[usize::from(*index)]);
             ShardReadStatus {
                 is_read: read.has_shard[usize::from(*index)],
                 coverage: *coverage,
@@ -276,11 +258,7 @@ impl LocalShardReader {
                     .map_or_else(Vec::new, |status| status.staleness_by_region(now).collect()),
             }
         };
-        let shards = request
-            .shard_indexes
-            .iter()
-            .zip(&status_before_read.coverages)
-            .map(shard);
+        let shards = request.shard_indexes.iter().zip(&status_before_read.coverages).map(shard);
         NodeFetchResponse {
             shards: shards.collect(),
             token: self.applied_token(&read.watermarks),
@@ -314,21 +292,12 @@ impl LocalShardReader {
         // A log that is far ahead of the clock must not move the clocks of other nodes.
         let adoptable_millis =
             self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
-        for ReadWatermark {
-            shard,
-            stream: StreamKey { origin, residency },
-            watermark,
-        } in watermarks
+        for ReadWatermark { shard, stream: StreamKey { origin, residency }, watermark } in
+            watermarks
         {
-            let stream = StreamId {
-                origin: *origin,
-                shard: *shard,
-                residency: *residency,
-            };
-            let position = StreamPosition {
-                incarnation: watermark.incarnation,
-                sequence: watermark.sequence,
-            };
+            let stream = StreamId { origin: *origin, shard: *shard, residency: *residency };
+            let position =
+                StreamPosition { incarnation: watermark.incarnation, sequence: watermark.sequence };
             let hlc = watermark.hlc.min(Hlc::from_millis(adoptable_millis));
             token.advance(stream, position, hlc);
         }
@@ -381,10 +350,7 @@ impl KeySelection {
         let select_keys = |group: &EntityRead| {
             let keys = group.shard_indexes.iter().zip(0..);
             let mut selected = Vec::with_capacity(group.shard_indexes.len());
-            selected.extend(
-                keys.filter(|(index, _)| is_selected(**index))
-                    .map(|(_, key)| key),
-            );
+            selected.extend(keys.filter(|(index, _)| is_selected(**index)).map(|(_, key)| key));
             selected
         };
         Self(fetch.groups.iter().map(select_keys).collect())

@@ -44,11 +44,7 @@ impl EligibleRegions {
     /// Only this region's replicas may answer.
     #[must_use]
     pub fn own_region_only() -> Self {
-        Self {
-            includes_own_region: true,
-            other_regions: BTreeSet::new(),
-            is_cacheable: false,
-        }
+        Self { includes_own_region: true, other_regions: BTreeSet::new(), is_cacheable: false }
     }
 
     /// The regions that may answer for views with this residency, if the gateway is in region
@@ -90,10 +86,7 @@ pub fn own_region_has_all_rows(
     };
     regions.len() < 2
         || (!regions.get(&own_region_id).is_some_and(is_joining)
-            && fetch
-                .groups
-                .iter()
-                .all(|group| group.views.iter().all(holds_view)))
+            && fetch.groups.iter().all(|group| group.views.iter().all(holds_view)))
 }
 
 /// Splits a lookup by the residency of its views. Fails if a view must not be read from this
@@ -105,10 +98,7 @@ pub fn split_by_residency(
 ) -> Result<Vec<(Arc<FetchRequest>, EligibleRegions)>, RequestError> {
     let registry = catalog.registry();
     if registry.regions.len() < 2 {
-        return Ok(vec![(
-            Arc::clone(fetch),
-            EligibleRegions::own_region_only(),
-        )]);
+        return Ok(vec![(Arc::clone(fetch), EligibleRegions::own_region_only())]);
     }
     let mut groups_by_residency: BTreeMap<BTreeSet<RegionId>, Vec<usize>> = BTreeMap::new();
     for (index, group) in fetch.groups.iter().enumerate() {
@@ -119,10 +109,7 @@ pub fn split_by_residency(
             check_readable(view, registry, own_region_id)?;
             residency.retain(|region| view.regions.contains(region));
         }
-        groups_by_residency
-            .entry(residency)
-            .or_default()
-            .push(index);
+        groups_by_residency.entry(residency).or_default().push(index);
     }
     let is_single_part = groups_by_residency.len() == 1;
     let parts = groups_by_residency.into_iter().map(|(residency, groups)| {
@@ -162,19 +149,13 @@ fn check_readable(
     }
     let regions = view.regions.iter();
     let regions = regions.filter_map(|region| registry.regions.get(region));
-    let names: Vec<&str> = regions
-        .map(|region| region.settings.name.as_str())
-        .collect();
+    let names: Vec<&str> = regions.map(|region| region.settings.name.as_str()).collect();
     let label = view.view.label();
     let message = format!(
         "view {label} is held only by {}; send the lookup to a gateway there, or set remote_reads: fetch on the view",
         names.join(", ")
     );
-    Err(RequestError::for_field(
-        ErrorReason::NotHeldHere,
-        label,
-        message,
-    ))
+    Err(RequestError::for_field(ErrorReason::NotHeldHere, label, message))
 }
 
 /// Reduces a lookup to some of its groups. The other groups are kept without keys, so that the
@@ -203,11 +184,7 @@ fn select_groups(fetch: &FetchRequest, groups: &[usize]) -> FetchRequest {
         group
     };
     let groups = fetch.groups.iter().enumerate().map(reduce_group).collect();
-    FetchRequest {
-        groups,
-        shards,
-        ..fetch.clone()
-    }
+    FetchRequest { groups, shards, ..fetch.clone() }
 }
 
 /// The regions that count for the staleness of a response.
@@ -245,10 +222,7 @@ impl OriginRegions {
         let name_of = |region: &Region| region.settings.name.to_string();
         Self {
             own_region: holds_any_view(own_region_id).then_some(own_region_name),
-            other_regions: others
-                .into_iter()
-                .map(|region| (region.id, name_of(region)))
-                .collect(),
+            other_regions: others.into_iter().map(|region| (region.id, name_of(region))).collect(),
             excluded_regions: excluded.into_iter().map(|region| name_of(region)).collect(),
         }
     }
@@ -267,9 +241,7 @@ impl OriginRegions {
             return self.own_region.as_ref();
         };
         let mut others = self.other_regions.iter();
-        others
-            .find(|(other, _)| *other == region)
-            .map(|(_, name)| name)
+        others.find(|(other, _)| *other == region).map(|(_, name)| name)
     }
 
     /// The version of the fetch between nodes whose response has the staleness relative to all of

@@ -122,10 +122,7 @@ impl RemoteRowCache {
         };
         let has_expired =
             |current: &mut OpenCache| now.saturating_sub(current.opened_at) >= lifetime(current);
-        if let Some(OpenCache {
-            cache: Some(cache), ..
-        }) = open_cache.take_if(has_expired)
-        {
+        if let Some(OpenCache { cache: Some(cache), .. }) = open_cache.take_if(has_expired) {
             // An error does not matter, because the folder is deleted next.
             let _ = cache.close().await;
         }
@@ -134,20 +131,13 @@ impl RemoteRowCache {
             if let Err(error) = &created {
                 tracing::warn!(%error, "cannot create the cache for remote rows; every lookup fetches them from other regions");
             }
-            *open_cache = Some(OpenCache {
-                cache: created.ok(),
-                opened_at: now,
-            });
+            *open_cache = Some(OpenCache { cache: created.ok(), opened_at: now });
         }
-        open_cache
-            .as_ref()
-            .and_then(|current| current.cache.clone())
+        open_cache.as_ref().and_then(|current| current.cache.clone())
     }
 
     async fn create(&self) -> anyhow::Result<RowCacheStorage> {
-        let RemoteRowCacheState {
-            capacity, folder, ..
-        } = &*self.0;
+        let RemoteRowCacheState { capacity, folder, .. } = &*self.0;
         let path = folder.clone();
         let recreate_folder = tokio::task::spawn_blocking(move || {
             let _ = fs::remove_dir_all(&path);
@@ -187,10 +177,7 @@ impl RemoteRowCache {
         let Some(cache) = self.open().await.filter(|_| fetch.token.is_empty()) else {
             return all_missing();
         };
-        let limit = fetch
-            .max_staleness
-            .unwrap_or(DEFAULT_MAX_STALENESS)
-            .min(Self::MAX_STALENESS);
+        let limit = fetch.max_staleness.unwrap_or(DEFAULT_MAX_STALENESS).min(Self::MAX_STALENESS);
         let now = self.0.clock.now().monotonic_micros();
         let oldest_allowed = MonotonicInstant(now.saturating_sub(limit.as_micros() as u64));
         let mut groups = Vec::with_capacity(fetch.groups.len());
@@ -201,8 +188,7 @@ impl RemoteRowCache {
             });
             let rows = join_all(rows).await.into_iter().map(|entry| {
                 let row = CachedRow::decode(entry?.value(), &group.views).ok()?;
-                row.is_complete_through(oldest_allowed, origins)
-                    .then_some(row)
+                row.is_complete_through(oldest_allowed, origins).then_some(row)
             });
             groups.push(rows.collect::<Vec<Option<CachedRow>>>());
         }
@@ -252,9 +238,7 @@ impl RemoteRowCache {
             entity_rows.push(EntityRows { keys, views });
         }
         FetchResponse {
-            node_rows: vec![NodeRows {
-                groups: entity_rows,
-            }],
+            node_rows: vec![NodeRows { groups: entity_rows }],
             failed_shards: Vec::new(),
             is_stale: false,
             complete_as_of: complete_as_of
@@ -271,9 +255,8 @@ impl RemoteRowCache {
     /// Caches the rows of a response, if its staleness relative to every origin region is known.
     pub(super) async fn insert(&self, fetch: &FetchRequest, response: &FetchResponse) {
         let complete_as_of = response.complete_as_of.iter();
-        let complete_as_of: Option<Vec<(String, MonotonicInstant)>> = complete_as_of
-            .map(|(origin, instant)| Some((origin.clone(), (*instant)?)))
-            .collect();
+        let complete_as_of: Option<Vec<(String, MonotonicInstant)>> =
+            complete_as_of.map(|(origin, instant)| Some((origin.clone(), (*instant)?))).collect();
         let Some(complete_as_of) =
             complete_as_of.filter(|_| !response.is_stale && response.failed_shards.is_empty())
         else {
@@ -293,11 +276,8 @@ impl RemoteRowCache {
             for (group, rows) in fetch.groups.iter().zip(&part.groups) {
                 let hashes: Vec<u128> = cache_keys(fetch, group).collect();
                 for (row_index, key) in rows.keys.iter().map(|key| *key as usize).enumerate() {
-                    let views: Vec<StagedRows> = rows
-                        .views
-                        .iter()
-                        .map(|view| view.copy_row(row_index))
-                        .collect();
+                    let views: Vec<StagedRows> =
+                        rows.views.iter().map(|view| view.copy_row(row_index)).collect();
                     if views.iter().any(is_unavailable) {
                         continue;
                     }
@@ -315,9 +295,8 @@ impl RemoteRowCache {
 
     fn encode_shard_token(&self, applied_token: &ConsistencyToken, shard: ShardId) -> Bytes {
         let mut token = ConsistencyToken::default();
-        for (stream, position) in applied_token
-            .streams()
-            .filter(|(stream, _)| stream.shard == shard)
+        for (stream, position) in
+            applied_token.streams().filter(|(stream, _)| stream.shard == shard)
         {
             token.advance(stream, position, applied_token.hlc());
         }
@@ -328,9 +307,7 @@ impl RemoteRowCache {
 fn is_unavailable(row: &StagedRows) -> bool {
     let exceptions = row.exceptional_rows().iter();
     row.is_truncated()
-        || exceptions
-            .into_iter()
-            .any(|(_, exception)| *exception == ExceptionalRow::Unavailable)
+        || exceptions.into_iter().any(|(_, exception)| *exception == ExceptionalRow::Unavailable)
 }
 
 /// The cache key of each row in a group. A row with other columns has another cache key.
@@ -377,19 +354,12 @@ fn collect_misses(fetch: &FetchRequest, groups: &[Vec<Option<CachedRow>>]) -> Op
             entity: group.entity,
             keys,
             shard_indexes: missing.iter().map(new_index).collect(),
-            hashes: missing
-                .iter()
-                .map(|key| group.hashes[*key as usize])
-                .collect(),
+            hashes: missing.iter().map(|key| group.hashes[*key as usize]).collect(),
             views: group.views.clone(),
         });
         key_indexes.push(missing);
     }
-    let fetch = Arc::new(FetchRequest {
-        groups: missing_groups,
-        shards,
-        ..fetch.clone()
-    });
+    let fetch = Arc::new(FetchRequest { groups: missing_groups, shards, ..fetch.clone() });
     (!fetch.shards.is_empty()).then_some(CacheMisses { fetch, key_indexes })
 }
 
@@ -450,9 +420,7 @@ impl CachedRow {
             out.extend(at.0.to_le_bytes());
         }
         out.push(self.regions.len() as u8);
-        self.regions
-            .iter()
-            .for_each(|name| put_name(name, &mut out));
+        self.regions.iter().for_each(|name| put_name(name, &mut out));
         put_with_length(&mut out, |out| out.extend_from_slice(&self.applied_token));
         for view in &self.views {
             put_with_length(&mut out, |out| view.encode(out));
@@ -472,18 +440,10 @@ impl CachedRow {
         let applied_token = Bytes::copy_from_slice(read_with_length(&mut reader)?);
         let mut views = Vec::with_capacity(layouts.len());
         for layout in layouts {
-            views.push(StagedRows::decode(
-                Arc::clone(layout),
-                read_with_length(&mut reader)?,
-            )?);
+            views.push(StagedRows::decode(Arc::clone(layout), read_with_length(&mut reader)?)?);
         }
         reader.finish()?;
-        Ok(Self {
-            complete_as_of: instants,
-            regions,
-            applied_token,
-            views,
-        })
+        Ok(Self { complete_as_of: instants, regions, applied_token, views })
     }
 }
 

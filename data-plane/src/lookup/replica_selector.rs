@@ -94,10 +94,7 @@ impl ReplicaSelector {
     pub fn new(is_in_token: &[bool], deadline_micros: u64) -> Self {
         Self {
             deadline_micros,
-            shards: is_in_token
-                .iter()
-                .map(|is_in_token| ShardFetch::new(*is_in_token))
-                .collect(),
+            shards: is_in_token.iter().map(|is_in_token| ShardFetch::new(*is_in_token)).collect(),
             attempts: Vec::new(),
         }
     }
@@ -137,11 +134,7 @@ impl ReplicaSelector {
     pub fn next_timeout(&self) -> u64 {
         let attempts = self.attempts.iter().filter_map(FetchAttempt::next_timeout);
         let retries = self.shards.iter().filter_map(|fetch| fetch.retry_at_micros);
-        attempts
-            .chain(retries)
-            .min()
-            .unwrap_or(self.deadline_micros)
-            .min(self.deadline_micros)
+        attempts.chain(retries).min().unwrap_or(self.deadline_micros).min(self.deadline_micros)
     }
 
     /// Hedges slow attempts, stops waiting for overdue ones, and starts the retries that are due.
@@ -164,9 +157,7 @@ impl ReplicaSelector {
         let due_for_retry: Vec<u16> = (0..)
             .zip(&self.shards)
             .filter(|(_, fetch)| {
-                fetch
-                    .retry_at_micros
-                    .is_some_and(|retry_at_micros| retry_at_micros <= now_micros)
+                fetch.retry_at_micros.is_some_and(|retry_at_micros| retry_at_micros <= now_micros)
             })
             .map(|(index, _)| index)
             .collect();
@@ -237,9 +228,8 @@ impl ReplicaSelector {
         let mut shards_by_node: BTreeMap<NodeId, Vec<(u16, ReplicaCandidate)>> = BTreeMap::new();
         for index in &self.attempts[attempt].shard_indexes {
             let shard = &self.shards[usize::from(*index)];
-            let next_candidate = shard
-                .next_candidate()
-                .filter(|candidate| !candidate.is_other_region);
+            let next_candidate =
+                shard.next_candidate().filter(|candidate| !candidate.is_other_region);
             if let Some(candidate) = next_candidate.filter(|_| shard.has_one_pending_attempt()) {
                 let shards_of_node = shards_by_node.entry(candidate.node).or_default();
                 shards_of_node.push((*index, candidate));
@@ -265,18 +255,11 @@ impl ReplicaSelector {
                 may_wait &= self.shards[usize::from(*index)].add_attempt(candidate);
             }
             let remaining_micros = self.deadline_micros.saturating_sub(now_micros);
-            let wait_micros = if may_wait {
-                TOKEN_WAIT_MICROS.min(remaining_micros / 2)
-            } else {
-                0
-            };
-            let is_other_region = shards
-                .iter()
-                .any(|(_, candidate)| candidate.is_other_region);
-            let hedge_after_micros = shards
-                .iter()
-                .map(|(_, candidate)| candidate.hedge_after_micros)
-                .max();
+            let wait_micros =
+                if may_wait { TOKEN_WAIT_MICROS.min(remaining_micros / 2) } else { 0 };
+            let is_other_region = shards.iter().any(|(_, candidate)| candidate.is_other_region);
+            let hedge_after_micros =
+                shards.iter().map(|(_, candidate)| candidate.hedge_after_micros).max();
             let hedge_after_micros = match is_other_region {
                 true => 0,
                 false => wait_micros + hedge_after_micros.unwrap_or_default(),
@@ -291,13 +274,7 @@ impl ReplicaSelector {
                 is_pending: true,
                 has_ended: false,
             });
-            commands.push(FetchCommand {
-                attempt,
-                node,
-                shard_indexes,
-                wait_micros,
-                is_hedge,
-            });
+            commands.push(FetchCommand { attempt, node, shard_indexes, wait_micros, is_hedge });
         }
         commands
     }
@@ -414,10 +391,7 @@ impl ShardFetch {
             ResponseQuality::Behind => {
                 self.is_behind = true;
                 // Of two responses that are behind, the later one is fresher.
-                if self
-                    .fallback
-                    .is_none_or(|(_, fallback)| fallback == ResponseQuality::Behind)
-                {
+                if self.fallback.is_none_or(|(_, fallback)| fallback == ResponseQuality::Behind) {
                     self.fallback = Some((attempt, quality));
                 }
             }
@@ -459,8 +433,7 @@ impl ShardFetch {
     }
 
     fn best_attempt(&self) -> Option<usize> {
-        self.good_attempt
-            .or_else(|| self.fallback.map(|(attempt, _)| attempt))
+        self.good_attempt.or_else(|| self.fallback.map(|(attempt, _)| attempt))
     }
 }
 
@@ -472,13 +445,11 @@ impl FetchAttempt {
     }
 
     fn is_due_to_hedge(&self, now_micros: u64) -> bool {
-        self.hedge_at_micros
-            .is_some_and(|due_at| due_at <= now_micros)
+        self.hedge_at_micros.is_some_and(|due_at| due_at <= now_micros)
     }
 
     fn is_due_to_give_up(&self, now_micros: u64) -> bool {
-        self.give_up_at_micros
-            .is_some_and(|due_at| due_at <= now_micros)
+        self.give_up_at_micros.is_some_and(|due_at| due_at <= now_micros)
     }
 }
 

@@ -56,8 +56,7 @@ fn complete_times<'a>(
     let others = origins.other_regions.iter();
     let others = others.map(move |(region, _)| staleness_of(*region));
     let own = origins.own_region.iter().map(move |_| shard.staleness);
-    own.chain(others)
-        .map(move |staleness| complete_as_of(staleness, started_at_micros))
+    own.chain(others).map(move |staleness| complete_as_of(staleness, started_at_micros))
 }
 
 /// The status of a shard that no node read.
@@ -109,9 +108,7 @@ impl AttemptResponse {
                 }
             }
             attempt_response.damaged_shards.extend(
-                response
-                    .rows
-                    .shards_with_unavailable_rows(&attempt_response.request.fetch),
+                response.rows.shards_with_unavailable_rows(&attempt_response.request.fetch),
             );
             attempt_response.parts.push(response.rows);
             attempt_response.applied_token.merge(&response.token);
@@ -128,14 +125,7 @@ impl AttemptResponse {
         is_selected: impl Fn(u16) -> bool,
         now_micros: u64,
     ) -> Option<NodeFetchResponse> {
-        let Self {
-            request,
-            parts,
-            started_at_micros,
-            shards,
-            applied_token,
-            ..
-        } = self;
+        let Self { request, parts, started_at_micros, shards, applied_token, .. } = self;
         let age = |staleness: &mut Option<Duration>| {
             let complete_as_of = complete_as_of(*staleness, started_at_micros);
             *staleness = complete_as_of.map(|complete_as_of| complete_as_of.age(now_micros));
@@ -151,14 +141,11 @@ impl AttemptResponse {
         }
         let mut rows = parts.into_iter().next()?;
         rows.retain_shards(&request.fetch, |index| statuses[usize::from(index)].is_read);
-        statuses
-            .iter()
-            .any(|shard| shard.is_read)
-            .then_some(NodeFetchResponse {
-                rows,
-                shards: statuses,
-                token: applied_token,
-            })
+        statuses.iter().any(|shard| shard.is_read).then_some(NodeFetchResponse {
+            rows,
+            shards: statuses,
+            token: applied_token,
+        })
     }
 
     /// The quality for each requested shard. The staleness relative to every origin region must be
@@ -193,9 +180,7 @@ impl AttemptResponse {
     /// Whether the response satisfies the request for every shard.
     pub fn satisfies_request(&self, origins: &OriginRegions, now_micros: u64) -> bool {
         let qualities = self.evaluate(origins, now_micros);
-        qualities
-            .iter()
-            .all(|quality| *quality == ResponseQuality::Good)
+        qualities.iter().all(|quality| *quality == ResponseQuality::Good)
     }
 }
 
@@ -232,11 +217,7 @@ impl<'a> ResponseMerger<'a> {
             regions: BTreeSet::new(),
             complete_as_of: vec![Some(MonotonicInstant(u64::MAX)); origins.region_names().count()],
             is_read: vec![false; shards],
-            is_covered: fetch
-                .shards
-                .iter()
-                .map(|shard| !is_in_token(shard))
-                .collect(),
+            is_covered: fetch.shards.iter().map(|shard| !is_in_token(shard)).collect(),
         }
     }
 
@@ -259,9 +240,7 @@ impl<'a> ResponseMerger<'a> {
                 self.is_read[shard_index] = true;
                 let complete_times = complete_times(&shard, started_at_micros, self.origins);
                 for (oldest, complete_as_of) in self.complete_as_of.iter_mut().zip(complete_times) {
-                    *oldest = oldest
-                        .zip(complete_as_of)
-                        .map(|(one, other)| one.min(other));
+                    *oldest = oldest.zip(complete_as_of).map(|(one, other)| one.min(other));
                 }
                 self.is_covered[shard_index] = shard.coverage == TokenCoverage::Covered;
             }
@@ -296,9 +275,7 @@ impl<'a> ResponseMerger<'a> {
             RequestError::new(ErrorReason::NotReady, message)
         };
         FetchResponse {
-            failed_shards: unread
-                .map(|(shard, _)| (*shard, not_ready_error(shard)))
-                .collect(),
+            failed_shards: unread.map(|(shard, _)| (*shard, not_ready_error(shard))).collect(),
             node_rows: self.parts,
             is_stale: self.is_covered.contains(&false),
             complete_as_of: complete_as_of.collect(),
@@ -335,9 +312,7 @@ pub fn merge_fetch_responses(responses: Vec<FetchResponse>, cluster: ClusterId) 
                 .find(|(merged_origin, _)| *merged_origin == origin)
             {
                 Some((_, oldest)) => {
-                    *oldest = oldest
-                        .zip(complete_as_of)
-                        .map(|(one, other)| one.min(other));
+                    *oldest = oldest.zip(complete_as_of).map(|(one, other)| one.min(other));
                 }
                 None => merged.complete_as_of.push((origin, complete_as_of)),
             }

@@ -97,10 +97,8 @@ impl NodeHealthTable {
             Some(period) => (period.duration_micros * 2).min(MAX_AVOIDANCE_MICROS),
             None => FIRST_AVOIDANCE_MICROS,
         };
-        record.avoidance = Some(AvoidancePeriod {
-            ends_at_micros: now_micros + duration_micros,
-            duration_micros,
-        });
+        record.avoidance =
+            Some(AvoidancePeriod { ends_at_micros: now_micros + duration_micros, duration_micros });
     }
 
     /// Drops nodes that were removed from the cluster.
@@ -136,13 +134,7 @@ impl NodeHealthTable {
             .map(|(node, locality)| {
                 let is_avoided = self.is_avoided(node, now_micros);
                 let slowness = self.latency_class(node);
-                (
-                    is_avoided,
-                    locality,
-                    slowness,
-                    shuffle_key(node, lookup),
-                    node,
-                )
+                (is_avoided, locality, slowness, shuffle_key(node, lookup), node)
             })
             .collect();
         ranked.sort_unstable();
@@ -205,9 +197,7 @@ impl Default for HedgeBudget {
     /// Starts with the full reserve: a gateway that just started does not know which nodes are
     /// slow, and can only hedge.
     fn default() -> Self {
-        Self {
-            lookups: MAX_SAVED_HEDGES * LOOKUPS_PER_HEDGE,
-        }
+        Self { lookups: MAX_SAVED_HEDGES * LOOKUPS_PER_HEDGE }
     }
 }
 
@@ -330,9 +320,7 @@ mod tests {
         let nodes = [1, 2, 3].map(|node| (NodeId(node), Locality::Zone));
         let mut times_first: BTreeMap<NodeId, u32> = BTreeMap::new();
         for _ in 0..300 {
-            *times_first
-                .entry(health.order_by_preference(nodes, 0)[0])
-                .or_default() += 1;
+            *times_first.entry(health.order_by_preference(nodes, 0)[0]).or_default() += 1;
         }
         assert!(
             times_first.len() == 3 && times_first.values().all(|times| *times > 50),

@@ -72,10 +72,7 @@ pub(super) fn start_counting(
 ) -> Result<(), PeerHandlerError> {
     let fetch = Arc::make_mut(&mut request.fetch);
     fetch.memory = LookupMemory::new(responses);
-    fetch
-        .memory
-        .add(fetch.planned_bytes())
-        .map_err(memory_error)
+    fetch.memory.add(fetch.planned_bytes()).map_err(memory_error)
 }
 
 fn memory_error(error: LookupMemoryError) -> PeerHandlerError {
@@ -124,8 +121,7 @@ impl FetchClient {
                 Err(FetchError::Call(PeerCallError::Failed(failure))),
             ) => {
                 tracing::debug!(%node, %failure, "fetch failed; retrying in the older version");
-                self.call(node, request, FetchVersion::OwnRegionStaleness, timeout)
-                    .await
+                self.call(node, request, FetchVersion::OwnRegionStaleness, timeout).await
             }
             (FetchVersion::OwnRegionStaleness | FetchVersion::AllRegionsStaleness, response) => {
                 response
@@ -145,9 +141,7 @@ impl FetchClient {
             return Err(too_large_error());
         }
         let call = PeerCall::Fetch as u8;
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Request, call, payload, timeout);
+        let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
         let decode = |message: &[u8]| match decode_response(message, request, self.cluster)? {
             DecodedResponse::Rows(response) => Ok([response]),
             DecodedResponse::TooLarge => Err(too_large_error()),
@@ -207,31 +201,17 @@ impl PeerCallHandler for FetchHandler {
         let response = self.reader.fetch(&request.request).await;
         let memory = request.request.fetch.memory.clone();
         memory.check().map_err(memory_error)?;
-        let bytes = encode_response(
-            &response,
-            &request.known_views,
-            request.version,
-            self.cluster,
-        );
-        let elapsed_micros = self
-            .clock
-            .now()
-            .monotonic_micros()
-            .saturating_sub(started_at_micros);
-        let (shard_count, trace) = (
-            request.request.shard_indexes.len(),
-            request.request.fetch.trace,
-        );
+        let bytes = encode_response(&response, &request.known_views, request.version, self.cluster);
+        let elapsed_micros = self.clock.now().monotonic_micros().saturating_sub(started_at_micros);
+        let (shard_count, trace) =
+            (request.request.shard_indexes.len(), request.request.fetch.trace);
         self.slow_log.record_shard_read(
             caller,
             shard_count,
             trace,
             Duration::from_micros(elapsed_micros),
         );
-        Ok(Bytes::from_owner(CountedResponse {
-            bytes,
-            _memory: memory,
-        }))
+        Ok(Bytes::from_owner(CountedResponse { bytes, _memory: memory }))
     }
 }
 

@@ -179,13 +179,8 @@ impl ConsistencyChecker {
             else {
                 continue;
             };
-            for member in region_members
-                .members
-                .values()
-                .filter(|member| member.store.is_some())
-            {
-                self.mesh
-                    .suggest_address(member.node, &member.addresses.peer);
+            for member in region_members.members.values().filter(|member| member.store.is_some()) {
+                self.mesh.suggest_address(member.node, &member.addresses.peer);
                 replica_nodes.push(ReplicaNode {
                     region: region.settings.name.to_string(),
                     name: member.name.clone(),
@@ -224,9 +219,8 @@ impl ConsistencyChecker {
             if attempt > 0 {
                 sleep(RECHECK_DELAY).await;
             }
-            let comparison = self
-                .compare_replicas(shard, ignore_cache && attempt == 0, check_started_at)
-                .await;
+            let comparison =
+                self.compare_replicas(shard, ignore_cache && attempt == 0, check_started_at).await;
             last_result = comparison.shard_result;
             let is_finished = comparison.divergent_rows.is_empty()
                 && last_result.result() != VerifyResult::Incomplete;
@@ -237,8 +231,7 @@ impl ConsistencyChecker {
                 self.repair_rows(divergent_rows, &mut shard_repair).await;
             }
         }
-        self.divergent_rows_total
-            .fetch_add(shard_repair.divergent_row_count(), Ordering::Relaxed);
+        self.divergent_rows_total.fetch_add(shard_repair.divergent_row_count(), Ordering::Relaxed);
         shard_repair.into_result(last_result)
     }
 
@@ -253,11 +246,7 @@ impl ConsistencyChecker {
         let replica_nodes = self.list_replicas(shard);
         let regions_by_residency = self.regions_by_residency();
         let responses = self
-            .request_all(
-                shard,
-                &replica_nodes,
-                &ConsistencyRequest::Digests { ignore_cache },
-            )
+            .request_all(shard, &replica_nodes, &ConsistencyRequest::Digests { ignore_cache })
             .await;
         let mut digests: BTreeMap<ReplicaNode, ShardDigest> = BTreeMap::new();
         let mut unavailable = Vec::new();
@@ -285,20 +274,15 @@ impl ConsistencyChecker {
                 .keys()
                 .filter(|replica| is_compared(&regions_by_residency, residency, replica));
             let compared_nodes: Vec<ReplicaNode> = compared.cloned().collect();
-            match self
-                .list_and_compare_rows(shard, &compared_nodes, residency, hash_ranges)
-                .await
-            {
+            match self.list_and_compare_rows(shard, &compared_nodes, residency, hash_ranges).await {
                 Ok(rows) if !rows.comparison.divergent.is_empty() => divergent_rows.push(rows),
                 // All writes up to the start of the check were compared. The check does not wait
                 // for later ones.
                 Ok(rows)
                     if rows.comparison.in_transit == 0
                         || rows.comparison.compared_through >= check_started_at => {}
-                Ok(rows) => incomplete_reasons.push(format!(
-                    "writes to {} rows are in transit",
-                    rows.comparison.in_transit
-                )),
+                Ok(rows) => incomplete_reasons
+                    .push(format!("writes to {} rows are in transit", rows.comparison.in_transit)),
                 Err(reason) => incomplete_reasons.push(reason),
             }
         }
@@ -337,10 +321,7 @@ impl ConsistencyChecker {
         residency: ResidencyId,
         hash_ranges: HashRangeSet,
     ) -> Result<DivergentRows, String> {
-        let request = ConsistencyRequest::Rows {
-            residency,
-            hash_ranges,
-        };
+        let request = ConsistencyRequest::Rows { residency, hash_ranges };
         let mut listings: BTreeMap<ReplicaNode, RowListing> = BTreeMap::new();
         for (replica, response) in self.request_all(shard, replica_nodes, &request).await {
             match response {
@@ -353,9 +334,7 @@ impl ConsistencyChecker {
         }
         let comparison = compare_rows(&listings)?;
         // Only primaries know up to which position they have all writes.
-        let primaries = listings
-            .iter()
-            .filter(|(_, listing)| listing.complete.is_some());
+        let primaries = listings.iter().filter(|(_, listing)| listing.complete.is_some());
         Ok(DivergentRows {
             residency,
             comparison,

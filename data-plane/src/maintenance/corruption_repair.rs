@@ -69,12 +69,7 @@ impl CorruptionRepairer {
         in_sync_peers: InSyncPeers,
         executor: BlockingExecutor,
     ) -> Self {
-        Self {
-            store,
-            mesh,
-            in_sync_peers,
-            blocking: executor,
-        }
+        Self { store, mesh, in_sync_peers, blocking: executor }
     }
 
     /// Runs the repairs until the node stops.
@@ -103,10 +98,8 @@ impl CorruptionRepairer {
     /// Repairs some rows. Returns whether an immediate next round can make progress.
     async fn repair_some(&self) -> io::Result<bool> {
         let store = Arc::clone(&self.store);
-        let candidates = self
-            .blocking
-            .run(move || store.repair_candidates(ROWS_PER_REQUEST))
-            .await?;
+        let candidates =
+            self.blocking.run(move || store.repair_candidates(ROWS_PER_REQUEST)).await?;
         let mut by_shard: BTreeMap<ShardId, Vec<RepairCandidate>> = BTreeMap::new();
         for candidate in candidates {
             let shard = candidate.row.shard;
@@ -129,9 +122,7 @@ impl CorruptionRepairer {
     ) -> io::Result<bool> {
         let peers = (self.in_sync_peers)(shard);
         if peers.is_empty() {
-            candidates
-                .iter()
-                .for_each(|candidate| self.store.abandon_repair(candidate.row));
+            candidates.iter().for_each(|candidate| self.store.abandon_repair(candidate.row));
             return Ok(false);
         }
         let requested = candidates.len();
@@ -143,9 +134,7 @@ impl CorruptionRepairer {
             let is_corrupt = self.replace_rows(copies, peer).await?;
             candidates.retain(|candidate| is_corrupt.get(&candidate.row).copied().unwrap_or(true));
         }
-        candidates
-            .iter()
-            .for_each(|candidate| self.store.record_repair_failure(candidate.row));
+        candidates.iter().for_each(|candidate| self.store.record_repair_failure(candidate.row));
         Ok(candidates.len() < requested)
     }
 
@@ -165,9 +154,7 @@ impl CorruptionRepairer {
         };
         let call = PeerCall::RepairRows as u8;
         let payload = encode(&request);
-        let response = self
-            .mesh
-            .call(peer, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
+        let response = self.mesh.call(peer, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
         let copies: RepairResponse = match response.await {
             Ok(response) => decode(&response).unwrap_or_default(),
             Err(error) => {
@@ -175,9 +162,7 @@ impl CorruptionRepairer {
                 Vec::new()
             }
         };
-        let copies = copies
-            .into_iter()
-            .filter(|(_, copy)| copy.len() <= ROW_BYTES);
+        let copies = copies.into_iter().filter(|(_, copy)| copy.len() <= ROW_BYTES);
         copies
             .filter_map(|(index, copy)| Some((*candidates.get(usize::from(index))?, copy)))
             .collect()

@@ -52,9 +52,7 @@ pub fn start(
                 while is_running(maintenance.step()) {}
             };
             let thread = std::thread::Builder::new().name("maintenance".into());
-            thread
-                .spawn(run)
-                .expect("the operating system can start a thread");
+            thread.spawn(run).expect("the operating system can start a thread");
             let stopping = background.wait_for_stop();
             background.spawn(async move {
                 stopping.await;
@@ -83,12 +81,7 @@ struct MaintenanceLoop {
 
 impl MaintenanceLoop {
     fn new(store: Arc<Store>, table: ShardStatusTable) -> Self {
-        Self {
-            store,
-            table,
-            maintenance: StoreMaintenance::default(),
-            checked_bytes: 0,
-        }
+        Self { store, table, maintenance: StoreMaintenance::default(), checked_bytes: 0 }
     }
 
     /// Runs one step, and returns the pause before the next one.
@@ -133,16 +126,12 @@ impl StoreMaintenance {
     /// Fills the file of the next segment with zeros, so that the writer need not do it.
     fn prepare_segment(&mut self, store: &Store) -> bool {
         let prepared = store.prepare_spare_step();
-        let prepared = self
-            .prepare_failures
-            .handle_result("prepare a segment", prepared);
+        let prepared = self.prepare_failures.handle_result("prepare a segment", prepared);
         prepared.unwrap_or(false)
     }
 
     fn write_hint_file(&mut self, store: &Store) -> bool {
-        let written = self
-            .hint_failures
-            .handle_result("write a hint file", store.hint_step());
+        let written = self.hint_failures.handle_result("write a hint file", store.hint_step());
         written.unwrap_or(false)
     }
 
@@ -158,16 +147,12 @@ impl StoreMaintenance {
         let Some(compacted) = self.compact_failures.handle_result("compact", compacted) else {
             return false;
         };
-        self.compaction_budget = self
-            .compaction_budget
-            .saturating_sub(compacted.copied_bytes);
+        self.compaction_budget = self.compaction_budget.saturating_sub(compacted.copied_bytes);
         compacted.copied_bytes > 0 || compacted.freed_bytes > 0
     }
 
     fn sweep(&mut self, store: &Store) -> bool {
-        let swept = self
-            .sweep_failures
-            .handle_result("sweep", store.sweep_step(SWEEP_STEP_ROWS));
+        let swept = self.sweep_failures.handle_result("sweep", store.sweep_step(SWEEP_STEP_ROWS));
         let removed = swept.map_or(0, |swept| swept.removed);
         if removed > 0 {
             tracing::debug!(removed, "removed rows that can no longer be read");

@@ -95,12 +95,7 @@ struct StateQuery {
 impl StateQuery {
     /// Asks only for the voters and the leader.
     fn without_state(timeout: Duration) -> Self {
-        Self {
-            caller: None,
-            known: Revision(u64::MAX),
-            wait: Duration::ZERO,
-            timeout,
-        }
+        Self { caller: None, known: Revision(u64::MAX), wait: Duration::ZERO, timeout }
     }
 }
 
@@ -213,13 +208,8 @@ impl<S: StateMachine> MetadataGroup<S> {
         };
         let call = PeerCall::State as u8;
         let calls = nodes.into_iter().map(|node| {
-            let response = self.0.mesh.call(
-                node,
-                TrafficClass::Metadata,
-                call,
-                request.encode(),
-                timeout,
-            );
+            let response =
+                self.0.mesh.call(node, TrafficClass::Metadata, call, request.encode(), timeout);
             // Any response or error ends the wait for this node.
             async move { drop(response.await) }
         });
@@ -240,10 +230,7 @@ impl<S: StateMachine> MetadataGroup<S> {
     pub async fn find_answering_voters(&self, timeout: Duration) -> BTreeSet<NodeId> {
         let calls = self.voters().into_keys().map(|voter| async move {
             let answers = voter == self.0.me
-                || (self
-                    .query_peer(voter, StateQuery::without_state(timeout))
-                    .await)
-                    .is_some();
+                || (self.query_peer(voter, StateQuery::without_state(timeout)).await).is_some();
             answers.then_some(voter)
         });
         join_all(calls).await.into_iter().flatten().collect()
@@ -545,9 +532,7 @@ impl PeerCallHandler for MetadataStateHandler {
             respond(&self.regional, from, request).await
         } else {
             let group = request.group;
-            return Err(PeerHandlerError(format!(
-                "this node is no member of group {group}"
-            )));
+            return Err(PeerHandlerError(format!("this node is no member of group {group}")));
         };
         let json =
             serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;

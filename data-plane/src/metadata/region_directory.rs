@@ -84,10 +84,8 @@ impl RegionMembers {
 /// The id and the address of a node.
 #[must_use]
 pub fn peer_address(member: &RegisteredNode) -> (NodeId, PeerAddress) {
-    let address = PeerAddress {
-        address: member.addresses.peer.clone(),
-        location: member.zone.clone(),
-    };
+    let address =
+        PeerAddress { address: member.addresses.peer.clone(), location: member.zone.clone() };
     (member.node, address)
 }
 
@@ -108,12 +106,7 @@ impl RegionDirectory {
         global: MetadataGroup<Registry>,
         regional: MetadataGroup<Placement>,
     ) -> Self {
-        Self {
-            global,
-            regional,
-            region,
-            others: Arc::default(),
-        }
+        Self { global, regional, region, others: Arc::default() }
     }
 
     #[must_use]
@@ -150,9 +143,7 @@ impl RegionDirectory {
     #[must_use]
     pub fn own_region_peers(&self, me: NodeId) -> BTreeMap<NodeId, PeerAddress> {
         let members = self.own_region();
-        let all = members
-            .iter()
-            .flat_map(|region_members| region_members.members.values());
+        let all = members.iter().flat_map(|region_members| region_members.members.values());
         let (own_nodes, others): (Vec<_>, Vec<_>) = all.partition(|member| member.node == me);
         let contacts = own_nodes.into_iter().chain(others).take(MAX_CONTACTS);
         contacts.map(|member| peer_address(member)).collect()
@@ -174,8 +165,7 @@ impl RegionDirectory {
 
     fn versions(&self) -> BTreeMap<RegionId, RegionMembersVersion> {
         let all = self.all_regions().into_iter();
-        all.map(|region_members| (region_members.region, region_members.version))
-            .collect()
+        all.map(|region_members| (region_members.region, region_members.version)).collect()
     }
 
     /// Stores a newer member list from another node. Ignores lists of this region, which this node

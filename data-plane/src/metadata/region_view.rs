@@ -37,12 +37,7 @@ impl RegionView {
         name: String,
         placement: watch::Receiver<Arc<Placement>>,
     ) -> Self {
-        Self {
-            me,
-            id,
-            name,
-            placement,
-        }
+        Self { me, id, name, placement }
     }
 
     #[must_use]
@@ -119,10 +114,7 @@ impl RegionView {
 fn find_write_target(placement: &Placement, shard: ShardId) -> Option<WriteTarget> {
     let config = placement.shards.get(&shard)?;
     Some(WriteTarget {
-        primary: PrimaryId {
-            node: config.primary.node,
-            process_run: config.process_run,
-        },
+        primary: PrimaryId { node: config.primary.node, process_run: config.process_run },
         fence: fence(config),
     })
 }
@@ -130,10 +122,7 @@ fn find_write_target(placement: &Placement, shard: ShardId) -> Option<WriteTarge
 /// The fencing token of a configuration.
 #[must_use]
 pub fn fence(config: &ShardConfig) -> FencingToken {
-    FencingToken {
-        incarnation: config.incarnation,
-        epoch: config.epoch,
-    }
+    FencingToken { incarnation: config.incarnation, epoch: config.epoch }
 }
 
 /// The read replicas of a shard. Only reference shards have any: all other nodes that store rows
@@ -144,9 +133,8 @@ pub fn read_replicas(
     config: &ShardConfig,
     placement: &Placement,
 ) -> Vec<ReplicaId> {
-    let first_reference = placement.policy.map_or(u16::MAX, |policy| {
-        policy.shards.saturating_sub(REFERENCE_SHARDS)
-    });
+    let first_reference =
+        placement.policy.map_or(u16::MAX, |policy| policy.shards.saturating_sub(REFERENCE_SHARDS));
     if shard.0 < first_reference {
         return Vec::new();
     }
@@ -157,9 +145,7 @@ pub fn read_replicas(
     let others = placement.nodes.values();
     let others = others.filter(|other| !other.draining && !is_replica(other.node));
     let replicas = others.filter_map(|other| placement.replica_of(other.node));
-    replicas
-        .filter(|replica| placement.is_current(*replica))
-        .collect()
+    replicas.filter(|replica| placement.is_current(*replica)).collect()
 }
 
 /// Converts a shard's committed configuration to the form that its replicas use.
@@ -172,18 +158,11 @@ pub fn configuration(
     ReplicaSetConfig {
         fence: fence(config),
         revision: placement.revision,
-        primary: PrimaryId {
-            node: config.primary.node,
-            process_run: config.process_run,
-        },
+        primary: PrimaryId { node: config.primary.node, process_run: config.process_run },
         in_sync: config.in_sync.iter().copied().collect(),
         committed: config.committed,
-        min_in_sync: placement
-            .policy
-            .map_or(1, |policy| usize::from(policy.min_in_sync)),
-        replication_factor: placement
-            .policy
-            .map_or(1, |policy| usize::from(policy.copies)),
+        min_in_sync: placement.policy.map_or(1, |policy| usize::from(policy.min_in_sync)),
+        replication_factor: placement.policy.map_or(1, |policy| usize::from(policy.copies)),
         joining: config.joining.iter().copied().collect(),
         read_replicas: read_replicas(shard, config, placement),
     }
@@ -215,11 +194,7 @@ mod tests {
     }
 
     fn replica_id(node: u64) -> ReplicaId {
-        ReplicaId {
-            node: NodeId(node),
-            store: StoreId(node),
-            process_run: None,
-        }
+        ReplicaId { node: NodeId(node), store: StoreId(node), process_run: None }
     }
 
     #[test]
@@ -242,10 +217,7 @@ mod tests {
         };
         let placement = Placement {
             policy: Some(policy),
-            nodes: members
-                .into_iter()
-                .map(|member| (member.node, Arc::new(member)))
-                .collect(),
+            nodes: members.into_iter().map(|member| (member.node, Arc::new(member))).collect(),
             retired_stores: [StoreId(6)].into(),
             ..Placement::default()
         };

@@ -34,11 +34,7 @@ impl RegistryClient {
         let first = Catalog::from_registry(&group.latest(), &Catalog::default());
         let (sender, catalogs) = watch::channel(Arc::new(first));
         background.spawn(follow_registry(group.clone(), sender));
-        Self {
-            group,
-            catalogs,
-            clock,
-        }
+        Self { group, catalogs, clock }
     }
 
     /// The global metadata group.
@@ -93,17 +89,9 @@ impl RegistryClient {
         request: RegistryRequest,
     ) -> Result<RegistryOutcome, ApiError> {
         let at_millis = self.clock.now().wall_millis();
-        let command = RegistryCommand {
-            idempotency_key: key,
-            author: author.to_owned(),
-            at_millis,
-            request,
-        };
-        let applied = self
-            .group
-            .propose(&command, PROPOSE_TIMEOUT)
-            .await
-            .map_err(api_error)?;
+        let command =
+            RegistryCommand { idempotency_key: key, author: author.to_owned(), at_millis, request };
+        let applied = self.group.propose(&command, PROPOSE_TIMEOUT).await.map_err(api_error)?;
         if let RegistryOutcome::Done { revision, .. } = &applied.outcome {
             let mut catalogs = self.catalogs.clone();
             let applied = catalogs.wait_for(|catalog| catalog.revision() >= *revision);
@@ -141,10 +129,7 @@ pub fn idempotency_key(
     let request_id = RequestId::from_bytes(request_id).map_err(|error| {
         ApiError::for_field(ErrorReason::InvalidRequest, "request_id", error.to_string())
     })?;
-    Ok(Some(IdempotencyKey {
-        request_id,
-        digest: xxh3_64(&request.encode_to_vec()),
-    }))
+    Ok(Some(IdempotencyKey { request_id, digest: xxh3_64(&request.encode_to_vec()) }))
 }
 
 fn outcome_to_revision(outcome: RegistryOutcome) -> Result<Revision, ApiError> {

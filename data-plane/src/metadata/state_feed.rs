@@ -103,18 +103,12 @@ impl MetadataStateResponse {
     pub(super) fn into_parts<S: StateMachine>(
         self,
     ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
-        let group_info = GroupInfo {
-            voters: self.voters,
-            leader: self.leader,
-            term: self.term,
-        };
+        let group_info = GroupInfo { voters: self.voters, leader: self.leader, term: self.term };
         let Some(entries) = self.parts else {
             return Ok((group_info, None));
         };
-        let entries: StateEntryMap = entries
-            .into_iter()
-            .map(|(key, json)| (key, json.get().as_bytes().to_vec()))
-            .collect();
+        let entries: StateEntryMap =
+            entries.into_iter().map(|(key, json)| (key, json.get().as_bytes().to_vec())).collect();
         Ok((group_info, Some(S::from_entries(&entries)?)))
     }
 }
@@ -135,20 +129,15 @@ mod tests {
             min_in_sync: 1,
             identified_by_process_run: false,
         }));
-        let peer = PeerAddress {
-            address: "127.0.0.1:1".into(),
-            location: "a".into(),
-        };
+        let peer = PeerAddress { address: "127.0.0.1:1".into(), location: "a".into() };
         let group_info = GroupInfo {
             voters: BTreeMap::from([(NodeId(7), peer)]),
             leader: Some(NodeId(7)),
             term: 3,
         };
-        let bytes = serde_json::to_vec(&MetadataStateResponse::new(
-            group_info.clone(),
-            Some(&state),
-        ))
-        .unwrap();
+        let bytes =
+            serde_json::to_vec(&MetadataStateResponse::new(group_info.clone(), Some(&state)))
+                .unwrap();
         let (decoded_info, decoded_state) =
             MetadataStateResponse::decode::<Placement>(&bytes).unwrap();
         assert_eq!(
@@ -158,12 +147,7 @@ mod tests {
         assert_eq!(decoded_state, Some(state));
         let without_state =
             serde_json::to_vec(&MetadataStateResponse::new::<Placement>(group_info, None)).unwrap();
-        assert_eq!(
-            MetadataStateResponse::decode::<Placement>(&without_state)
-                .unwrap()
-                .1,
-            None
-        );
+        assert_eq!(MetadataStateResponse::decode::<Placement>(&without_state).unwrap().1, None);
         assert!(MetadataStateResponse::decode::<Placement>(&bytes[..bytes.len() - 2]).is_err());
     }
 }

@@ -39,9 +39,7 @@ pub fn encode(message: &impl Serialize) -> Bytes {
 }
 
 pub fn decode<Message: DeserializeOwned>(bytes: &[u8]) -> Result<Message, PeerDecodeError> {
-    let bytes = bytes
-        .strip_prefix(&[VERSION])
-        .ok_or(PeerDecodeError::UnknownVersion)?;
+    let bytes = bytes.strip_prefix(&[VERSION]).ok_or(PeerDecodeError::UnknownVersion)?;
     decode_unversioned(bytes)
 }
 
@@ -49,18 +47,14 @@ pub fn decode<Message: DeserializeOwned>(bytes: &[u8]) -> Result<Message, PeerDe
 /// connection: `WIRE_VERSION` in `transport`, or the one in `direct_transport/protocol.rs`.
 pub fn encode_unversioned(message: &impl Serialize) -> Bytes {
     let encoded = postcard::to_extend(message, Vec::new());
-    encoded
-        .expect("the collections of messages know their lengths")
-        .into()
+    encoded.expect("the collections of messages know their lengths").into()
 }
 
 pub fn decode_unversioned<Message: DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<Message, PeerDecodeError> {
     let (message, rest) = postcard::take_from_bytes(bytes)?;
-    rest.is_empty()
-        .then_some(message)
-        .ok_or(PeerDecodeError::TrailingBytes)
+    rest.is_empty().then_some(message).ok_or(PeerDecodeError::TrailingBytes)
 }
 
 #[cfg(test)]
@@ -79,11 +73,7 @@ mod tests {
 
     #[test]
     fn message_survives_a_round_trip_and_truncated_ones_are_refused() {
-        let value = (
-            Some(Duration::MAX),
-            "why".into(),
-            Record(Bytes::from_static(b"record")),
-        );
+        let value = (Some(Duration::MAX), "why".into(), Record(Bytes::from_static(b"record")));
         let message = Message::from([((ShardId(900), NodeId(u64::MAX)), value)]);
         let bytes = encode(&message);
         assert_eq!(decode(&bytes), Ok(message));
@@ -94,13 +84,7 @@ mod tests {
 
     #[test]
     fn other_version_and_trailing_bytes_are_refused() {
-        assert_eq!(
-            decode::<u8>(&[VERSION + 1, 7]),
-            Err(PeerDecodeError::UnknownVersion)
-        );
-        assert_eq!(
-            decode::<u8>(&[VERSION, 7, 0]),
-            Err(PeerDecodeError::TrailingBytes)
-        );
+        assert_eq!(decode::<u8>(&[VERSION + 1, 7]), Err(PeerDecodeError::UnknownVersion));
+        assert_eq!(decode::<u8>(&[VERSION, 7, 0]), Err(PeerDecodeError::TrailingBytes));
     }
 }

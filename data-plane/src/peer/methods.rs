@@ -154,9 +154,7 @@ impl PeerMessage {
     /// Returns the message with this number.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
-        [Self::Replication, Self::Report]
-            .into_iter()
-            .find(|message| *message as u8 == number)
+        [Self::Replication, Self::Report].into_iter().find(|message| *message as u8 == number)
     }
 }
 

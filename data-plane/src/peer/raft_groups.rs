@@ -49,10 +49,8 @@ impl LocalRaftGroups {
     /// has one. A node that joined a group just before all its members stopped knows no voter.
     pub fn voters_without_leader(&self) -> Option<BTreeSet<NodeId>> {
         let global = self.global.get().and_then(Option::as_ref);
-        let statuses = [
-            global.map(RaftGroup::status),
-            self.regional.read().as_ref().map(RaftGroup::status),
-        ];
+        let statuses =
+            [global.map(RaftGroup::status), self.regional.read().as_ref().map(RaftGroup::status)];
         let statuses = statuses.into_iter().flatten();
         let without_leader: Vec<_> = statuses.filter(|status| !status.has_quorum).collect();
         let voters = without_leader.iter().flat_map(|status| {
@@ -82,11 +80,7 @@ impl LocalRaftGroups {
         if let Some(group) = global.filter(|group| group.id() == id) {
             return Some(group.handle_request(request).await);
         }
-        let regional = self
-            .regional
-            .read()
-            .clone()
-            .filter(|group| group.id() == id);
+        let regional = self.regional.read().clone().filter(|group| group.id() == id);
         Some(regional?.handle_request(request).await)
     }
 }

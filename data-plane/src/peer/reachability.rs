@@ -120,10 +120,7 @@ mod tests {
 
     fn region(numbers: &[u64]) -> Placement {
         let entry = |number: &u64| (NodeId(*number), Arc::new(member(*number)));
-        Placement {
-            nodes: numbers.iter().map(entry).collect(),
-            ..Placement::default()
-        }
+        Placement { nodes: numbers.iter().map(entry).collect(), ..Placement::default() }
     }
 
     #[test]

@@ -56,9 +56,7 @@ impl KafkaRegionLogs {
     fn region(&self, id: RegionId) -> Result<Arc<Region>, String> {
         let catalog = self.catalogs.borrow();
         let region = catalog.registry().regions.get(&id);
-        region
-            .cloned()
-            .ok_or_else(|| format!("region {id} is unknown on this node"))
+        region.cloned().ok_or_else(|| format!("region {id} is unknown on this node"))
     }
 
     fn kafka_settings(&self, id: RegionId) -> Result<(Arc<Region>, KafkaConfig), String> {
@@ -71,18 +69,13 @@ impl KafkaRegionLogs {
 
     fn topic(&self, id: RegionId, residency: ResidencyId) -> Result<ResidencyTopic, String> {
         let (region, kafka) = self.kafka_settings(id)?;
-        let cluster = self
-            .catalogs
-            .borrow()
-            .cluster_settings()
-            .map(|founding| founding.name.clone());
+        let cluster =
+            self.catalogs.borrow().cluster_settings().map(|founding| founding.name.clone());
         let cluster = cluster.ok_or("this node does not know the cluster's name yet")?;
         let suffix = (residency != ALL_REGIONS).then(|| format!("p{}", residency.0));
         let name = topic_name(&cluster, region.settings.name.as_str(), suffix.as_deref());
         Ok(ResidencyTopic {
-            brokers: self
-                .settings
-                .region_brokers(region.settings.name.as_str(), &kafka)?,
+            brokers: self.settings.region_brokers(region.settings.name.as_str(), &kafka)?,
             topic: TopicConfig {
                 name,
                 partitions: kafka.partitions,
@@ -124,9 +117,7 @@ impl KafkaRegionLogs {
                     let writer = Box::new(writer);
                     let opened = RegionLinkEvent::WriterOpened { residency, writer };
                     // If the shards have stopped, nobody needs the writer.
-                    let _ = self
-                        .shard_events
-                        .blocking_send(ShardDriverEvent::Link(opened));
+                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(opened));
                     return;
                 }
                 Err(reason) if reason != last_reason => {
@@ -143,9 +134,7 @@ impl KafkaRegionLogs {
                     last_reason.clone_from(&reason);
                     let unavailable = RegionLinkEvent::WriterUnavailable { residency, reason };
                     // If the shards have stopped, the next check ends this thread.
-                    let _ = self
-                        .shard_events
-                        .blocking_send(ShardDriverEvent::Link(unavailable));
+                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(unavailable));
                 }
                 Err(_) => {}
             }

@@ -57,11 +57,7 @@ impl OtherRegions {
     /// Creates the state without any region.
     #[must_use]
     pub fn new(mesh: Arc<Mesh>, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            state: Arc::default(),
-            mesh,
-            clock,
-        }
+        Self { state: Arc::default(), mesh, clock }
     }
 
     /// Sorts regions by the order in which to call them: the nearest first.
@@ -89,12 +85,7 @@ impl OtherRegions {
 
     /// Counts a successful call to a region.
     pub fn record_success(&self, region: RegionId, kind: CrossRegionCallKind) {
-        *self
-            .state
-            .lock()
-            .successes
-            .entry((region, kind))
-            .or_default() += 1;
+        *self.state.lock().successes.entry((region, kind)).or_default() += 1;
     }
 
     /// The number of successful calls to a region.
@@ -135,10 +126,8 @@ impl OtherRegions {
     pub async fn run(self, region_directory: RegionDirectory) {
         for round in 0.. {
             let others = region_directory.others();
-            let regions: BTreeSet<RegionId> = others
-                .iter()
-                .map(|region_members| region_members.region)
-                .collect();
+            let regions: BTreeSet<RegionId> =
+                others.iter().map(|region_members| region_members.region).collect();
             for region_members in &others {
                 let members = region_members.members.values();
                 let members = members.map(|member| (member.node, member.addresses.peer.clone()));
@@ -159,19 +148,10 @@ impl OtherRegions {
         for node in self.nodes_to_measure(region, round) {
             let started_at = self.clock.now().monotonic_micros();
             let call = PeerCall::Clock as u8;
-            let response = self.mesh.call(
-                node,
-                TrafficClass::Request,
-                call,
-                Bytes::new(),
-                CALL_TIMEOUT,
-            );
+            let response =
+                self.mesh.call(node, TrafficClass::Request, call, Bytes::new(), CALL_TIMEOUT);
             let has_answered = response.await.is_ok();
-            let elapsed = self
-                .clock
-                .now()
-                .monotonic_micros()
-                .saturating_sub(started_at);
+            let elapsed = self.clock.now().monotonic_micros().saturating_sub(started_at);
             let mut state = self.state.lock();
             if let Some(nodes) = state.nodes.get_mut(&region) {
                 nodes.retain(|other| *other != node);
@@ -195,10 +175,6 @@ impl OtherRegions {
             return Vec::new();
         };
         let others = nodes.iter().copied().filter(|node| *node != first);
-        [first]
-            .into_iter()
-            .chain(others)
-            .take(NODES_TO_TRY)
-            .collect()
+        [first].into_iter().chain(others).take(NODES_TO_TRY).collect()
     }
 }

@@ -58,10 +58,7 @@ impl StreamStatusCache {
         let previous = previous.unwrap_or_default();
         let region_name = |origin: &RegionId| {
             let region = registry.regions.get(origin);
-            region.map_or_else(
-                || origin.to_string(),
-                |region| region.settings.name.to_string(),
-            )
+            region.map_or_else(|| origin.to_string(), |region| region.settings.name.to_string())
         };
         for (key, problem) in &problems {
             if !previous.contains_key(key) {

@@ -58,13 +58,7 @@ impl BackupReader {
         mesh: Arc<Mesh>,
         region_directory: RegionDirectory,
     ) -> Self {
-        Self {
-            handler,
-            region,
-            global,
-            mesh,
-            region_directory,
-        }
+        Self { handler, region, global, mesh, region_directory }
     }
 
     /// Opens a part on the first node that can read it. The primary of this region comes first if
@@ -105,17 +99,13 @@ impl BackupReader {
                 nodes.extend(secondaries.map(|node| (own_region_id, node)));
             }
         }
-        for region in regions
-            .into_iter()
-            .filter(|region| *region != own_region_id)
-        {
+        for region in regions.into_iter().filter(|region| *region != own_region_id) {
             let Some(region_members) = self.region_directory.members_of(region) else {
                 continue;
             };
             let members = region_members.members.values();
             for member in members.filter(|member| member.store.is_some()) {
-                self.mesh
-                    .suggest_address(member.node, &member.addresses.peer);
+                self.mesh.suggest_address(member.node, &member.addresses.peer);
                 nodes.push((region, member.node));
             }
         }
@@ -131,16 +121,14 @@ impl BackupReader {
     ) -> Result<BackupPartReader, String> {
         // The watermarks are read before the scan begins, so that the rows contain everything that
         // the watermarks cover.
-        let watermarks = match self
-            .send_request(node, ShardScanRequest::Watermarks { shard })
-            .await?
-        {
-            ShardScanResponse::Watermarks(watermarks) => watermarks,
-            ShardScanResponse::Failed(reason) => return Err(reason),
-            ShardScanResponse::Opened { .. }
-            | ShardScanResponse::Page(_)
-            | ShardScanResponse::End => return Err(unexpected_response()),
-        };
+        let watermarks =
+            match self.send_request(node, ShardScanRequest::Watermarks { shard }).await? {
+                ShardScanResponse::Watermarks(watermarks) => watermarks,
+                ShardScanResponse::Failed(reason) => return Err(reason),
+                ShardScanResponse::Opened { .. }
+                | ShardScanResponse::Page(_)
+                | ShardScanResponse::End => return Err(unexpected_response()),
+            };
         let open = ShardScanRequest::OpenResidency { residency, shard };
         match self.send_request(node, open).await? {
             ShardScanResponse::Opened { session, applied } => Ok(BackupPartReader {
@@ -167,9 +155,7 @@ impl BackupReader {
             return Ok(self.handler.handle(node, request).await);
         }
         let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
+        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string())?;
         encoding::decode(&response).map_err(|error| error.to_string())
     }

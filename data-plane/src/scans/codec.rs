@@ -31,10 +31,7 @@ pub enum ShardScanRequest {
     Watermarks { shard: ShardId },
     /// Opens a session that returns the rows of all views with this residency, with tombstones, at
     /// one position.
-    OpenResidency {
-        residency: ResidencyId,
-        shard: ShardId,
-    },
+    OpenResidency { residency: ResidencyId, shard: ShardId },
     /// Asks for the next page of a session.
     Next { session: u64 },
     /// Ends a session.
@@ -148,12 +145,7 @@ pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError>
         }
     }
     reader.finish()?;
-    Ok(ReplicaWatermarks {
-        revision,
-        applied,
-        streams,
-        deletions,
-    })
+    Ok(ReplicaWatermarks { revision, applied, streams, deletions })
 }
 
 #[cfg(test)]
@@ -177,10 +169,7 @@ mod tests {
                 start: Bytes::from_static(b"go"),
                 transport_position: 10,
             }],
-            deletions: tombstone::TombstoneWatermarks {
-                complete: Hlc(9),
-                collected: Hlc(7),
-            },
+            deletions: tombstone::TombstoneWatermarks { complete: Hlc(9), collected: Hlc(7) },
         };
         let first_release: &[u8] = b"\x01\x05\x04\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x01\0\0\0\
             \x02\0\x03\0\x01\0\0\0\x06\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x02\0\0\0go";

@@ -70,13 +70,7 @@ impl ScanHandler {
         clock: Arc<dyn Clock>,
         executor: BlockingExecutor,
     ) -> Self {
-        Self {
-            store,
-            reader,
-            clock,
-            blocking: executor,
-            sessions: Mutex::default(),
-        }
+        Self { store, reader, clock, blocking: executor, sessions: Mutex::default() }
     }
 
     fn now_micros(&self) -> u64 {
@@ -92,29 +86,23 @@ impl ScanHandler {
             ShardScanRequest::Watermarks { shard } => self.watermarks(shard).await,
             ShardScanRequest::Open { view, shard } => {
                 let views = BTreeSet::from([view]);
-                self.open_scan(from, shard, views, TombstoneMode::Omitted)
-                    .await
+                self.open_scan(from, shard, views, TombstoneMode::Omitted).await
             }
             ShardScanRequest::OpenCopy { view, shard } => {
                 let views = BTreeSet::from([view]);
-                self.open_scan(from, shard, views, TombstoneMode::Included)
-                    .await
+                self.open_scan(from, shard, views, TombstoneMode::Included).await
             }
             ShardScanRequest::OpenResidency { residency, shard } => {
                 let catalog = self.reader.catalog();
                 let views = catalog.views().map(|catalog_view| &catalog_view.view);
                 let views_in_residency = views.filter(|view| view.residency == residency);
                 let views = views_in_residency.map(|view| view.id).collect();
-                self.open_scan(from, shard, views, TombstoneMode::Included)
-                    .await
+                self.open_scan(from, shard, views, TombstoneMode::Included).await
             }
             ShardScanRequest::Next { session } => self.read_page(from, session).await,
             ShardScanRequest::Close { session } => {
                 let sessions = &mut self.sessions.lock().by_number;
-                if sessions
-                    .get(&session)
-                    .is_some_and(|scan_session| scan_session.owner == from)
-                {
+                if sessions.get(&session).is_some_and(|scan_session| scan_session.owner == from) {
                     sessions.remove(&session);
                 }
                 ShardScanResponse::End
@@ -162,10 +150,8 @@ impl ScanHandler {
         let revision = self.reader.catalog().revision();
         let read_watermarks = move || {
             // These are read first. So the streams' watermarks include everything at or below them.
-            let (applied, deletions) = (
-                store.applied_position(shard),
-                store.tombstone_watermarks(shard),
-            );
+            let (applied, deletions) =
+                (store.applied_position(shard), store.tombstone_watermarks(shard));
             let stream_watermarks = store.applied_watermarks(shard).into_iter();
             let to_stream_watermark =
                 |(stream, watermark): (StreamKey, StoredWatermark)| StreamWatermark {
@@ -196,9 +182,7 @@ impl ScanHandler {
 
     /// Closes idle sessions, and returns whether one more may be opened.
     fn has_capacity(&self) -> bool {
-        let oldest = self
-            .now_micros()
-            .saturating_sub(IDLE_TIMEOUT.as_micros() as u64);
+        let oldest = self.now_micros().saturating_sub(IDLE_TIMEOUT.as_micros() as u64);
         let sessions = &mut self.sessions.lock().by_number;
         sessions.retain(|_, session| session.scan.is_none() || session.last_used_micros >= oldest);
         sessions.len() < MAX_SESSIONS
@@ -209,16 +193,9 @@ impl ScanHandler {
         let mut sessions = self.sessions.lock();
         sessions.last_number += 1;
         let number = sessions.last_number;
-        let session = ScanSession {
-            owner,
-            last_used_micros,
-            scan: Some(scan),
-        };
+        let session = ScanSession { owner, last_used_micros, scan: Some(scan) };
         sessions.by_number.insert(number, session);
-        ShardScanResponse::Opened {
-            session: number,
-            applied,
-        }
+        ShardScanResponse::Opened { session: number, applied }
     }
 
     /// Reads the next page of a session. The session ends with the last page or an error.

@@ -183,18 +183,11 @@ impl RegionCopyFetcher {
         let Some(region_members) = self.region_directory.members_of(command.source_region) else {
             return Err("this node does not know the region's nodes yet".into());
         };
-        let store_nodes = region_members
-            .members
-            .values()
-            .filter(|member| member.store.is_some());
+        let store_nodes = region_members.members.values().filter(|member| member.store.is_some());
         let mut last_error = "the region has no nodes that store rows".to_owned();
         for member in store_nodes {
-            self.mesh
-                .suggest_address(member.node, &member.addresses.peer);
-            match self
-                .fetch_from(&CopySource::Node(member.node), command)
-                .await
-            {
+            self.mesh.suggest_address(member.node, &member.addresses.peer);
+            match self.fetch_from(&CopySource::Node(member.node), command).await {
                 Ok(rows) => return Ok(rows),
                 Err(RegionCopyError::Superseded) => return Err(RegionCopyError::Superseded),
                 Err(error) => last_error = format!("node {}: {error}", member.node),
@@ -209,26 +202,18 @@ impl RegionCopyFetcher {
         source: &CopySource<'_>,
         command: RegionCopyCommand,
     ) -> Result<usize, RegionCopyError> {
-        let watermarks = self
-            .source_watermarks(source, command, CopyBoundary::Before)
-            .await?;
+        let watermarks = self.source_watermarks(source, command, CopyBoundary::Before).await?;
         let catalog = Arc::clone(&self.catalogs.borrow());
         // The watermarks may cover views that this node does not know yet.
         if catalog.revision() < watermarks.revision {
             return Err("this node does not have the source's definitions yet".into());
         }
         let own_watermarks = self.store.tombstone_watermarks(command.shard);
-        let origins = watermarks
-            .streams
-            .iter()
-            .map(|watermark| watermark.origin)
-            .collect();
+        let origins = watermarks.streams.iter().map(|watermark| watermark.origin).collect();
         let copy = RegionCopy::begin(own_watermarks, watermarks.deletions, origins);
         let copy = Arc::new(copy.map_err(|error| error.to_string())?);
         let streams = streams_after_copy(command, &watermarks, &copy);
-        let requested_stream = streams
-            .iter()
-            .find(|stream| stream.origin == command.origin);
+        let requested_stream = streams.iter().find(|stream| stream.origin == command.origin);
         let Some(requested_stream) = requested_stream else {
             return Err("it has no entries of the stream".into());
         };
@@ -242,26 +227,17 @@ impl RegionCopyFetcher {
         if copy.removes_missing_rows() {
             self.begin_sweep(command, &copy).await?;
         }
-        let views_in_residency = catalog
-            .views()
-            .filter(|view| view.view.residency == command.residency);
+        let views_in_residency =
+            catalog.views().filter(|view| view.view.residency == command.residency);
         let views: Vec<ViewId> = views_in_residency.map(|view| view.view.id).collect();
         let mut rows = 0;
         for view in views {
             rows += self.fetch_view(source, command, view, &copy).await?;
         }
-        let source_watermarks = self
-            .source_watermarks(source, command, CopyBoundary::After)
-            .await?
-            .deletions;
-        let deletions = copy
-            .finish(source_watermarks)
-            .map_err(|error| error.to_string())?;
-        let event = RegionCopyEvent::Complete {
-            streams,
-            tombstone_watermarks: deletions,
-            copy,
-        };
+        let source_watermarks =
+            self.source_watermarks(source, command, CopyBoundary::After).await?.deletions;
+        let deletions = copy.finish(source_watermarks).map_err(|error| error.to_string())?;
+        let event = RegionCopyEvent::Complete { streams, tombstone_watermarks: deletions, copy };
         self.send_event(command, event).await?;
         Ok(rows)
     }
@@ -275,9 +251,7 @@ impl RegionCopyFetcher {
     ) -> Result<(), RegionCopyError> {
         let mut outcome = Ok(());
         for _ in 0..MAX_BEGIN_ATTEMPTS {
-            outcome = self
-                .send_event(command, RegionCopyEvent::Begin(Arc::clone(copy)))
-                .await;
+            outcome = self.send_event(command, RegionCopyEvent::Begin(Arc::clone(copy))).await;
             if matches!(outcome, Ok(()) | Err(RegionCopyError::Superseded)) {
                 break;
             }
@@ -303,10 +277,7 @@ impl RegionCopyFetcher {
                 return Ok(stored.watermarks_after.clone());
             }
         };
-        match self
-            .send_request(node, &ShardScanRequest::Watermarks { shard })
-            .await?
-        {
+        match self.send_request(node, &ShardScanRequest::Watermarks { shard }).await? {
             ShardScanResponse::Watermarks(watermarks) => Ok(watermarks),
             ShardScanResponse::Failed(reason) => Err(reason.into()),
             ShardScanResponse::Opened { .. }
@@ -349,25 +320,21 @@ impl RegionCopyFetcher {
         copy: &Arc<RegionCopy>,
     ) -> Result<Vec<u64>, RegionCopyError> {
         let shard = command.shard;
-        let session = match self
-            .send_request(node, &ShardScanRequest::OpenCopy { view, shard })
-            .await?
-        {
-            ShardScanResponse::Opened { session, .. } => session,
-            ShardScanResponse::Failed(reason) => return Err(reason.into()),
-            ShardScanResponse::Page(_)
-            | ShardScanResponse::Watermarks(_)
-            | ShardScanResponse::End => {
-                return Err("the node sent a response of an unexpected type".into());
-            }
-        };
+        let session =
+            match self.send_request(node, &ShardScanRequest::OpenCopy { view, shard }).await? {
+                ShardScanResponse::Opened { session, .. } => session,
+                ShardScanResponse::Failed(reason) => return Err(reason.into()),
+                ShardScanResponse::Page(_)
+                | ShardScanResponse::Watermarks(_)
+                | ShardScanResponse::End => {
+                    return Err("the node sent a response of an unexpected type".into());
+                }
+            };
         let fetched = self.fetch_pages(node, session, command, copy).await;
         if fetched.is_err() {
             // Without this, the session would occupy one of the node's few sessions until it times
             // out.
-            let _ = self
-                .send_request(node, &ShardScanRequest::Close { session })
-                .await;
+            let _ = self.send_request(node, &ShardScanRequest::Close { session }).await;
         }
         fetched
     }
@@ -382,10 +349,7 @@ impl RegionCopyFetcher {
     ) -> Result<Vec<u64>, RegionCopyError> {
         let mut hashes = Vec::new();
         loop {
-            match self
-                .send_request(node, &ShardScanRequest::Next { session })
-                .await?
-            {
+            match self.send_request(node, &ShardScanRequest::Next { session }).await? {
                 ShardScanResponse::Page(page) => {
                     hashes.extend(self.row_hashes(&page)?);
                     self.send_page(command, &page, copy).await?;
@@ -470,9 +434,7 @@ impl RegionCopyFetcher {
         request: &ShardScanRequest,
     ) -> Result<ShardScanResponse, String> {
         let (call, payload) = (PeerCall::Scan as u8, encoding::encode(request));
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
+        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string())?;
         encoding::decode(&response).map_err(|error| error.to_string())
     }
@@ -485,11 +447,7 @@ impl RegionCopyFetcher {
         event: RegionCopyEvent,
     ) -> Result<(), RegionCopyError> {
         let (done, outcome) = oneshot::channel();
-        let input = RegionLinkEvent::CopyProgress {
-            command,
-            event,
-            reply: done,
-        };
+        let input = RegionLinkEvent::CopyProgress { command, event, reply: done };
         let stopped = |_| "the node stops".to_owned();
         self.shard_events
             .send(ShardDriverEvent::Link(input))
@@ -548,10 +506,5 @@ fn streams_after_copy(
         },
         start: watermark.start.clone(),
     };
-    watermarks
-        .streams
-        .iter()
-        .filter(is_selected)
-        .map(to_copied_stream)
-        .collect()
+    watermarks.streams.iter().filter(is_selected).map(to_copied_stream).collect()
 }

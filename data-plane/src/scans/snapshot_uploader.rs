@@ -69,9 +69,7 @@ impl SnapshotUploader {
         let mut last_error = String::new();
         loop {
             let plan = self.plan_uploads();
-            let check_interval = plan
-                .as_ref()
-                .map_or(CHECK_INTERVAL, |plan| plan.interval / 4);
+            let check_interval = plan.as_ref().map_or(CHECK_INTERVAL, |plan| plan.interval / 4);
             sleep(check_interval.min(CHECK_INTERVAL)).await;
             let Some(plan) = plan else {
                 continue;
@@ -113,9 +111,7 @@ impl SnapshotUploader {
         Some(UploadPlan {
             objects: settings.objects.clone()?,
             interval: self.erase_within.min(retention) / 4,
-            sources: led_shards
-                .flat_map(|(shard, _)| sources_of_shard(*shard))
-                .collect(),
+            sources: led_shards.flat_map(|(shard, _)| sources_of_shard(*shard)).collect(),
         })
     }
 
@@ -161,11 +157,7 @@ impl SnapshotUploader {
     ) -> Result<(), String> {
         let (shard, residency) = source;
         let before = self.watermarks(shard).await?;
-        if !before
-            .streams
-            .iter()
-            .any(|watermark| watermark.residency == residency)
-        {
+        if !before.streams.iter().any(|watermark| watermark.residency == residency) {
             return Ok(());
         }
         let catalog = Arc::clone(&self.catalogs.borrow());
@@ -191,10 +183,7 @@ impl SnapshotUploader {
         shard: ShardId,
         view: ViewId,
     ) -> Result<SnapshotView, String> {
-        let session = match self
-            .send_request(ShardScanRequest::OpenCopy { view, shard })
-            .await
-        {
+        let session = match self.send_request(ShardScanRequest::OpenCopy { view, shard }).await {
             ShardScanResponse::Opened { session, .. } => session,
             other => return Err(response_error(other)),
         };
@@ -213,10 +202,7 @@ impl SnapshotUploader {
                 view_objects.push(put.map_err(|error| error.to_string())?);
             }
             if is_last {
-                return Ok(SnapshotView {
-                    view: view.0,
-                    objects: view_objects,
-                });
+                return Ok(SnapshotView { view: view.0, objects: view_objects });
             }
             sleep(PAGE_PAUSE).await;
         }
@@ -241,10 +227,7 @@ impl SnapshotUploader {
     }
 
     async fn watermarks(&self, shard: ShardId) -> Result<ReplicaWatermarks, String> {
-        match self
-            .send_request(ShardScanRequest::Watermarks { shard })
-            .await
-        {
+        match self.send_request(ShardScanRequest::Watermarks { shard }).await {
             ShardScanResponse::Watermarks(watermarks) => Ok(watermarks),
             other => Err(response_error(other)),
         }

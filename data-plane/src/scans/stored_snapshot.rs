@@ -68,10 +68,7 @@ pub fn folder(
     residency: ResidencyId,
 ) -> Result<ObjectLocation, ObjectStoreError> {
     let location = ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())?;
-    let name = format!(
-        "snapshots/{cluster}/{region}/{:05}-{:05}",
-        shard.0, residency.0
-    );
+    let name = format!("snapshots/{cluster}/{region}/{:05}-{:05}", shard.0, residency.0);
     Ok(location.join(&name))
 }
 
@@ -95,9 +92,7 @@ pub fn parse_object_name(name: &str) -> Option<(u64, bool)> {
 pub async fn newest_snapshot(folder: &ObjectLocation) -> Result<Option<u64>, ObjectStoreError> {
     let names = folder.list().await?;
     let objects = names.iter().filter_map(|name| parse_object_name(name));
-    Ok(objects
-        .filter_map(|(began_at_us, is_manifest)| is_manifest.then_some(began_at_us))
-        .max())
+    Ok(objects.filter_map(|(began_at_us, is_manifest)| is_manifest.then_some(began_at_us)).max())
 }
 
 /// Writes the manifest of a snapshot. Its objects must already be written.
@@ -158,10 +153,8 @@ impl StoredSnapshot {
     /// The objects with the rows of a view. There are none for a view that was defined after the
     /// snapshot.
     pub fn objects(&self, view: ViewId) -> impl Iterator<Item = &BackupObject> {
-        let snapshot_views = self
-            .views
-            .iter()
-            .filter(move |snapshot_view| snapshot_view.view == view.0);
+        let snapshot_views =
+            self.views.iter().filter(move |snapshot_view| snapshot_view.view == view.0);
         snapshot_views.flat_map(|snapshot_view| &snapshot_view.objects)
     }
 
@@ -220,10 +213,7 @@ mod tests {
     }
 
     fn snapshot_folder(url: &str) -> ObjectLocation {
-        let objects = ObjectStoreConfig {
-            url: url.to_owned(),
-            endpoint: None,
-        };
+        let objects = ObjectStoreConfig { url: url.to_owned(), endpoint: None };
         folder(&objects, ClusterId(5), "eu", SOURCE.0, SOURCE.1).unwrap()
     }
 
@@ -234,17 +224,11 @@ mod tests {
         assert_eq!(newest_snapshot(&folder).await.unwrap(), None);
         let views = vec![SnapshotView {
             view: 3,
-            objects: vec![BackupObject {
-                name: "3-0000".into(),
-                bytes: 32,
-                crc32c: 1,
-            }],
+            objects: vec![BackupObject { name: "3-0000".into(), bytes: 32, crc32c: 1 }],
         }];
         for (began_at_us, sequence) in [(5, 1), (1_797_925_597_660_123, 2)] {
             let (before, after) = (watermarks_at(sequence), watermarks_at(sequence + 1));
-            write_manifest(&folder, began_at_us, &before, &after, views.clone())
-                .await
-                .unwrap();
+            write_manifest(&folder, began_at_us, &before, &after, views.clone()).await.unwrap();
         }
         // A snapshot whose upload was interrupted has no manifest.
         let location = folder.join(&format!("{}/3-0000", object_prefix(1_797_925_597_660_124)));
@@ -281,10 +265,7 @@ mod tests {
             // The file has nothing but the sealed text and the seal.
             assert!(read(&damaged).is_err(), "{index}");
         }
-        let newer = SnapshotManifest {
-            format: FORMAT + 1,
-            ..manifest
-        };
+        let newer = SnapshotManifest { format: FORMAT + 1, ..manifest };
         assert!(read(&seal(&newer)).is_err());
     }
 }

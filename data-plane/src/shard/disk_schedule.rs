@@ -57,9 +57,9 @@ impl DiskSchedule {
     pub(super) const fn can_write(&self) -> bool {
         let is_full = match self.sync_policy {
             SyncPolicy::EachBatch => false,
-            SyncPolicy::Periodic {
-                max_unsynced_bytes, ..
-            } => self.syncing_bytes + self.unsynced_bytes >= max_unsynced_bytes,
+            SyncPolicy::Periodic { max_unsynced_bytes, .. } => {
+                self.syncing_bytes + self.unsynced_bytes >= max_unsynced_bytes
+            }
         };
         self.write_started_micros.is_none() && !is_full
     }
@@ -77,11 +77,7 @@ impl DiskSchedule {
 
     /// Whether a sync should start now: half of the byte limit is used, or the interval has passed.
     pub(super) fn is_sync_due(&self, now_micros: u64) -> bool {
-        let SyncPolicy::Periodic {
-            max_delay_micros,
-            max_unsynced_bytes,
-        } = self.sync_policy
-        else {
+        let SyncPolicy::Periodic { max_delay_micros, max_unsynced_bytes } = self.sync_policy else {
             return false;
         };
         let has_waited = |since| now_micros.saturating_sub(since) >= max_delay_micros;
@@ -120,10 +116,7 @@ mod tests {
     use super::*;
 
     fn periodic_schedule() -> DiskSchedule {
-        DiskSchedule::new(SyncPolicy::Periodic {
-            max_delay_micros: 100,
-            max_unsynced_bytes: 1_000,
-        })
+        DiskSchedule::new(SyncPolicy::Periodic { max_delay_micros: 100, max_unsynced_bytes: 1_000 })
     }
 
     #[test]
@@ -152,10 +145,7 @@ mod tests {
         assert!(schedule.is_sync_due(0));
         schedule.start_sync(0);
         schedule.finish_write(499, 1);
-        assert!(
-            schedule.can_write(),
-            "999 bytes are unsynced, including a running sync of 500"
-        );
+        assert!(schedule.can_write(), "999 bytes are unsynced, including a running sync of 500");
         schedule.finish_write(1, 2);
         assert!(!schedule.can_write());
         schedule.finish_sync();

@@ -56,20 +56,13 @@ mod tests {
     /// Whether node 1 accepts writes while the disks of `nodes` are nearly full. Node 2 is in sync
     /// with it, node 3 joins, and node 4 is a read replica.
     fn accepts_writes_with_full_disks(nodes: &[u64]) -> bool {
-        let check = DiskSpaceCheck {
-            nearly_full_nodes: nodes.iter().copied().map(NodeId).collect(),
-        };
+        let check =
+            DiskSpaceCheck { nearly_full_nodes: nodes.iter().copied().map(NodeId).collect() };
         let configuration = ReplicaSetConfig {
             committed: proto::id::Position(0),
-            fence: FencingToken {
-                incarnation: Incarnation(1),
-                epoch: Epoch(1),
-            },
+            fence: FencingToken { incarnation: Incarnation(1), epoch: Epoch(1) },
             revision: Revision(1),
-            primary: PrimaryId {
-                node: NodeId(1),
-                process_run: ProcessRunId(1),
-            },
+            primary: PrimaryId { node: NodeId(1), process_run: ProcessRunId(1) },
             in_sync: members(&[1, 2]),
             min_in_sync: 1,
             replication_factor: 2,
@@ -89,13 +82,7 @@ mod tests {
     fn only_full_disks_of_in_sync_replicas_refuse_writes() {
         assert!(accepts_writes_with_full_disks(&[]));
         assert!(!accepts_writes_with_full_disks(&[2]));
-        assert!(
-            accepts_writes_with_full_disks(&[3, 4, 5]),
-            "writes do not wait for these nodes"
-        );
-        assert!(
-            accepts_writes_with_full_disks(&[1]),
-            "the store checks its own disk"
-        );
+        assert!(accepts_writes_with_full_disks(&[3, 4, 5]), "writes do not wait for these nodes");
+        assert!(accepts_writes_with_full_disks(&[1]), "the store checks its own disk");
     }
 }

@@ -270,25 +270,10 @@ impl ShardDriver {
     }
 
     fn open_replica(&mut self, shard: ShardId, log: replication::RecoveredLog) {
-        let ReplicaHost {
-            region,
-            node,
-            store,
-            process_run,
-        } = self.host;
-        let replica_id = ShardReplicaId {
-            shard,
-            region,
-            node,
-            store,
-            process_run,
-        };
+        let ReplicaHost { region, node, store, process_run } = self.host;
+        let replica_id = ShardReplicaId { shard, region, node, store, process_run };
         let now = step_time(self.now);
-        let mut context = StepContext {
-            now,
-            clock: &mut self.clock,
-            budget: &mut self.budget,
-        };
+        let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
         let mut replica = ReplicaProtocol::open(replica_id, log, &mut context);
         replica.inject_bug(self.injected_bug);
         self.replicas.insert(shard, replica);
@@ -391,12 +376,9 @@ impl ShardDriver {
     fn apply_configurations(&mut self, configurations: Vec<(ShardId, ReplicaSetConfig)>) {
         let own_node = self.host.node;
         let fences = configurations.iter();
-        self.fences
-            .extend(fences.map(|(shard, configuration)| (*shard, configuration.fence)));
+        self.fences.extend(fences.map(|(shard, configuration)| (*shard, configuration.fence)));
         for (shard, configuration) in configurations {
-            let is_member = configuration
-                .members()
-                .any(|(member, _)| member.node == own_node);
+            let is_member = configuration.members().any(|(member, _)| member.node == own_node);
             if !self.replicas.contains_key(&shard) {
                 if !is_member {
                     continue;
@@ -425,10 +407,7 @@ impl ShardDriver {
         is_selected: impl Fn(&ReplicaProtocol) -> bool,
         event: &ReplicaEvent,
     ) {
-        let selected = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| is_selected(replica));
+        let selected = self.replicas.iter().filter(|(_, replica)| is_selected(replica));
         let shards: Vec<ShardId> = selected.map(|(shard, _)| *shard).collect();
         for shard in shards {
             self.step(shard, event.clone());
@@ -455,10 +434,7 @@ impl ShardDriver {
 
     /// Whether a shard of this node has a replica on another one.
     pub(super) fn has_peers(&self) -> bool {
-        let configurations = self
-            .replicas
-            .values()
-            .filter_map(ReplicaProtocol::configuration);
+        let configurations = self.replicas.values().filter_map(ReplicaProtocol::configuration);
         let mut members = configurations.flat_map(ReplicaSetConfig::members);
         members.any(|(member, _)| member.node != self.host.node)
     }
@@ -477,20 +453,16 @@ impl ShardDriver {
     fn update_catalog(&mut self, catalog: Arc<Catalog>) {
         for catalog_view in catalog.views() {
             let view = &catalog_view.view;
-            self.writer
-                .store()
-                .set_longest_lateness(view.id, view.longest_lateness());
+            self.writer.store().set_longest_lateness(view.id, view.longest_lateness());
             if view.expiry_watermark > self.writer.store().expiry_watermark(view.id)
-                && let Err(error) = self
-                    .writer
-                    .raise_expiry_watermark(view.id, view.expiry_watermark)
+                && let Err(error) =
+                    self.writer.raise_expiry_watermark(view.id, view.expiry_watermark)
             {
                 self.fatal_error = Some(error.to_string());
             }
         }
         self.drop_removed_views(&catalog);
-        self.tombstone_collectors
-            .update_catalog(&catalog, self.host.region);
+        self.tombstone_collectors.update_catalog(&catalog, self.host.region);
         self.catalog = catalog;
         self.update_streams();
         self.update_drain_state();
@@ -519,10 +491,8 @@ impl ShardDriver {
             return;
         }
         self.is_stepping = true;
-        while let Some((shard, item)) = self
-            .work_queue
-            .pop_front()
-            .filter(|_| self.fatal_error.is_none())
+        while let Some((shard, item)) =
+            self.work_queue.pop_front().filter(|_| self.fatal_error.is_none())
         {
             match item {
                 WorkItem::Event(event) => self.step_replica(shard, event),
@@ -542,11 +512,7 @@ impl ShardDriver {
         };
         let mut effects = Vec::new();
         let now = step_time(self.now);
-        let mut context = StepContext {
-            now,
-            clock: &mut self.clock,
-            budget: &mut self.budget,
-        };
+        let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
         let before = (replica.role(), replica.committed());
         let complete_before = replica.complete_as_of();
         let (was_outdated, had_lost_entries) = (replica.is_outdated(), replica.has_lost_entries());
@@ -572,8 +538,7 @@ impl ShardDriver {
         self.drop_stale_tombstone_collector(shard);
         // The effects of one step come before all other pending work.
         for effect in effects.into_iter().rev() {
-            self.work_queue
-                .push_front((shard, WorkItem::Effect(effect)));
+            self.work_queue.push_front((shard, WorkItem::Effect(effect)));
         }
     }
 }

@@ -30,10 +30,7 @@ pub enum ShardDriverEvent {
     /// A part of a write. This node should be the shard's primary.
     Write(PartWriteRequest),
     /// Messages from a peer's replicas.
-    Messages {
-        from: NodeId,
-        messages: Vec<(ShardId, ReplicaMessage)>,
-    },
+    Messages { from: NodeId, messages: Vec<(ShardId, ReplicaMessage)> },
     /// Committed configurations of shards.
     Configurations(Vec<(ShardId, ReplicaSetConfig)>),
     /// A newer catalog.

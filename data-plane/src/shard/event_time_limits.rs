@@ -30,11 +30,7 @@ pub fn check_event_time(
             ahead.as_secs(),
             max_future.as_secs()
         );
-        return Err(RequestError::for_field(
-            ErrorReason::EventTimeInFuture,
-            "event_time",
-            message,
-        ));
+        return Err(RequestError::for_field(ErrorReason::EventTimeInFuture, "event_time", message));
     }
     check_lateness(event_time, view, now)
 }
@@ -54,11 +50,7 @@ pub fn check_lateness(
             "the event is older than the view's max_late of {} s; raise max_late to accept it",
             max_late.as_secs()
         );
-        return Err(RequestError::for_field(
-            ErrorReason::EventTimeTooOld,
-            "event_time",
-            message,
-        ));
+        return Err(RequestError::for_field(ErrorReason::EventTimeTooOld, "event_time", message));
     }
     Ok(Some(max_write_time))
 }

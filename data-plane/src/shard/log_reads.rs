@@ -29,16 +29,9 @@ pub(super) struct LocalStreamId {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum LogRequester {
     /// Another replica. The shard's primary requested the entries under this fencing token.
-    Replica {
-        peer: ReplicaId,
-        fence: FencingToken,
-        max_bytes: usize,
-    },
+    Replica { peer: ReplicaId, fence: FencingToken, max_bytes: usize },
     /// Other regions, which lack the entries of a stream after this position.
-    OtherRegions {
-        stream: LocalStreamId,
-        after: StreamPosition,
-    },
+    OtherRegions { stream: LocalStreamId, after: StreamPosition },
 }
 
 /// A request to read the log.
@@ -91,22 +84,13 @@ impl LogRead {
                 read_stream(&self.store, &mut remaining, stream)
             }
         };
-        LogReadResult {
-            range: self.range,
-            reader: self.reader,
-            entries,
-            next: remaining.from,
-        }
+        LogReadResult { range: self.range, reader: self.reader, entries, next: remaining.from }
     }
 }
 
 /// Reads the first entries of a range. Returns `None` if the log no longer has them.
 fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Option<Vec<LogEntry>> {
-    let CommittedRange {
-        shard,
-        from,
-        through,
-    } = range;
+    let CommittedRange { shard, from, through } = range;
     if from > through {
         return Some(Vec::new());
     }
@@ -121,9 +105,7 @@ fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Opt
     };
     let committed_count = usize::try_from(through.0 - from.0 + 1).unwrap_or(usize::MAX);
     let committed = entries.into_iter().take(committed_count);
-    committed
-        .map(|bytes| LogEntry::decode(bytes).ok())
-        .collect()
+    committed.map(|bytes| LogEntry::decode(bytes).ok()).collect()
 }
 
 /// Reads the next entries of a stream of this region. Removes the entries before them from the

@@ -72,13 +72,10 @@ impl LogRetention {
         from: Position,
     ) {
         let next_consumer_id = &mut self.next_consumer_id;
-        let id = self
-            .stream_holds
-            .entry((shard, residency))
-            .or_insert_with(|| {
-                *next_consumer_id += 1;
-                LogConsumerId(*next_consumer_id)
-            });
+        let id = self.stream_holds.entry((shard, residency)).or_insert_with(|| {
+            *next_consumer_id += 1;
+            LogConsumerId(*next_consumer_id)
+        });
         store.retain_log(*id, shard, from);
     }
 
@@ -104,11 +101,7 @@ impl LogRetention {
     }
 
     fn log_dropped_hold(&self, dropped: LogConsumerId) {
-        for ((shard, peer), _) in self
-            .peer_holds
-            .iter()
-            .filter(|(_, hold)| hold.id == dropped)
-        {
+        for ((shard, peer), _) in self.peer_holds.iter().filter(|(_, hold)| hold.id == dropped) {
             tracing::warn!(
                 %shard,
                 node = %peer.node,

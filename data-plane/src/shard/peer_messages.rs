@@ -29,10 +29,7 @@ impl PeerMessageBuffer {
     /// Creates an empty buffer.
     #[must_use]
     pub fn new(mesh: Arc<Mesh>) -> Self {
-        Self {
-            mesh,
-            frames: BTreeMap::new(),
-        }
+        Self { mesh, frames: BTreeMap::new() }
     }
 
     /// Adds a message to the peer's frame.
@@ -49,8 +46,7 @@ impl PeerMessageBuffer {
     pub fn flush(&mut self) {
         for (to, frame) in std::mem::take(&mut self.frames) {
             if !frame.is_empty() {
-                self.mesh
-                    .send(to, TrafficClass::Replication, METHOD, frame.freeze());
+                self.mesh.send(to, TrafficClass::Replication, METHOD, frame.freeze());
             }
         }
     }
@@ -86,19 +82,12 @@ mod tests {
     #[test]
     fn messages_round_trip_and_a_truncated_frame_is_rejected() {
         let message = |epoch| {
-            let fence = FencingToken {
-                incarnation: Incarnation(1),
-                epoch: Epoch(epoch),
-            };
-            ReplicaMessage {
-                fence,
-                body: ReplicaMessageBody::RequestConfiguration,
-            }
+            let fence = FencingToken { incarnation: Incarnation(1), epoch: Epoch(epoch) };
+            ReplicaMessage { fence, body: ReplicaMessageBody::RequestConfiguration }
         };
         let sent = vec![(ShardId(3), message(1)), (ShardId(900), message(2))];
         let mut out = BytesMut::new();
-        sent.iter()
-            .for_each(|(shard, message)| encode(*shard, message, &mut out));
+        sent.iter().for_each(|(shard, message)| encode(*shard, message, &mut out));
         let frame = out.freeze();
         assert_eq!(decode(&frame).unwrap(), sent);
         assert!(decode(&frame.slice(..frame.len() - 1)).is_err());

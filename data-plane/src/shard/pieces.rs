@@ -126,11 +126,7 @@ fn add_receipt(total: &mut WriteReceipt, other: WriteReceipt) {
     let mut outcome = std::mem::take(&mut total.outcome);
     outcome.add(other.outcome.clone());
     outcome.sort_rejected();
-    let last = if other.position > total.position {
-        other
-    } else {
-        total.clone()
-    };
+    let last = if other.position > total.position { other } else { total.clone() };
     *total = WriteReceipt { outcome, ..last };
 }
 
@@ -228,19 +224,10 @@ mod tests {
     #[test]
     fn part_with_one_piece_gets_the_response_of_that_piece() {
         let receipt = new_receipt(7, &[3]);
-        let expected = PartWriteResponse::Written {
-            receipt: receipt.clone(),
-            copies: 2,
-        };
+        let expected = PartWriteResponse::Written { receipt: receipt.clone(), copies: 2 };
         assert_eq!(part_response(&[PieceResponse::Written(receipt)]), expected);
-        assert!(matches!(
-            part_response(&[refusal()]),
-            PartWriteResponse::Refused { .. }
-        ));
-        assert_eq!(
-            part_response(&[PieceResponse::Unknown]),
-            PartWriteResponse::Unknown
-        );
+        assert!(matches!(part_response(&[refusal()]), PartWriteResponse::Refused { .. }));
+        assert_eq!(part_response(&[PieceResponse::Unknown]), PartWriteResponse::Unknown);
     }
 
     #[test]
@@ -252,10 +239,7 @@ mod tests {
             panic!("every piece was written");
         };
         assert_eq!((receipt.sequence, receipt.hlc), (Sequence(9), Hlc(9)));
-        assert_eq!(
-            (receipt.outcome.accepted, receipt.outcome.superseded),
-            (30, 3)
-        );
+        assert_eq!((receipt.outcome.accepted, receipt.outcome.superseded), (30, 3));
         let rows: Vec<u32> = receipt.outcome.rejected.iter().map(|row| row.row).collect();
         assert_eq!(rows, [2, 12, 22, 23]);
     }
@@ -319,40 +303,23 @@ mod tests {
         let others = [
             vec![row(1, value(6)), row(2, RowChange::Delete)],
             vec![
-                row(
-                    1,
-                    RowChange::Set([(FeatureId(0), CellValue::Null)].into_iter().collect()),
-                ),
+                row(1, RowChange::Set([(FeatureId(0), CellValue::Null)].into_iter().collect())),
                 row(2, RowChange::Delete),
             ],
             vec![row(3, value(5)), row(2, RowChange::Delete)],
             vec![row(2, RowChange::Delete), row(1, value(5))],
-            vec![
-                row(1, value(5)),
-                row(2, RowChange::Set(CellList::default())),
-            ],
+            vec![row(1, value(5)), row(2, RowChange::Set(CellList::default()))],
             vec![row(1, value(5)), row(2, RowChange::Erase)],
-            vec![
-                row(1, value(5)),
-                row(2, RowChange::Delete),
-                row(3, RowChange::Delete),
-            ],
+            vec![row(1, value(5)), row(2, RowChange::Delete), row(3, RowChange::Delete)],
         ];
         for rows in others {
-            assert_ne!(
-                fingerprint_of(rows.clone()),
-                fingerprint(&first, 0..2),
-                "{rows:?}"
-            );
+            assert_ne!(fingerprint_of(rows.clone()), fingerprint(&first, 0..2), "{rows:?}");
         }
     }
 
     #[test]
     fn stored_fingerprint_does_not_change() {
-        let digest = fingerprint(
-            &part(vec![row(1, value(5)), row(2, RowChange::Delete)]),
-            0..2,
-        );
+        let digest = fingerprint(&part(vec![row(1, value(5)), row(2, RowChange::Delete)]), 0..2);
         assert_eq!(digest, 0x5aa0_7341_40b0_dbc5);
     }
 }

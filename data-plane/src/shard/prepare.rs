@@ -61,19 +61,11 @@ pub struct IndexedRowKey<'a> {
 impl<'a> IndexedRowKey<'a> {
     /// Returns the key of a record that the index stores under `hash`.
     pub(super) fn from_record(record: &RecordView<'a>, hash: u64) -> Self {
-        Self {
-            view: record.view(),
-            hash,
-            key: record.key(),
-        }
+        Self { view: record.view(), hash, key: record.key() }
     }
 
     pub(super) fn from_write(row: &'a WriteRow) -> Self {
-        Self {
-            view: row.view,
-            hash: row.hash.with_view(row.view),
-            key: row.key.as_bytes(),
-        }
+        Self { view: row.view, hash: row.hash.with_view(row.view), key: row.key.as_bytes() }
     }
 }
 
@@ -140,11 +132,7 @@ pub fn prepare(
         match admitted {
             Ok(admitted) => admitted.add_to(&mut prepared),
             Err(error) => {
-                let rejection = RowRejection {
-                    write: row.write,
-                    row: row.row,
-                    error,
-                };
+                let rejection = RowRejection { write: row.write, row: row.row, error };
                 if !capacity.reserve_rejection(&rejection) {
                     break;
                 }
@@ -180,10 +168,7 @@ enum RowEffect {
     Served { lost_values: u32 },
     /// The row changed nothing, or is a deletion that left newer values. The stored data has this
     /// event time.
-    Superseded {
-        by: Option<EventTime>,
-        lost_values: u32,
-    },
+    Superseded { by: Option<EventTime>, lost_values: u32 },
     /// The row is older than the view's TTL or its expiry watermark.
     Expired,
 }
@@ -219,10 +204,7 @@ fn admit_row(
     let view = context.catalog.view(row.view).ok_or_else(|| {
         RequestError::new(
             ErrorReason::UnknownView,
-            format!(
-                "view {} does not exist any more; refresh the definitions",
-                row.view
-            ),
+            format!("view {} does not exist any more; refresh the definitions", row.view),
         )
     })?;
     let order = match (view.view.order_by, &row.change) {
@@ -254,9 +236,8 @@ fn admit_row(
         max_write_time =
             check_event_time(event_time, view, context.catalog, context.min_write_time)?;
     }
-    let mut served_time = row
-        .event_time
-        .filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
+    let mut served_time =
+        row.event_time.filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
     let (records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
         Some(record) => (smallvec![record], SERVED),
         None => {
@@ -271,13 +252,7 @@ fn admit_row(
                 }
                 Some(_) | None => {
                     let lost_values = row.change.cells().map_or(0, |cells| cells.count().into());
-                    (
-                        SmallVec::new(),
-                        RowEffect::Superseded {
-                            by: None,
-                            lost_values,
-                        },
-                    )
+                    (SmallVec::new(), RowEffect::Superseded { by: None, lost_values })
                 }
             }
         }
@@ -285,11 +260,7 @@ fn admit_row(
     if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
         effect = RowEffect::Expired;
     }
-    Ok(AdmittedRow {
-        row: PreparedRow { records, order },
-        effect,
-        max_write_time,
-    })
+    Ok(AdmittedRow { row: PreparedRow { records, order }, effect, max_write_time })
 }
 
 /// Reads the row that `sent` is merged with, if there is one and it matters.
@@ -349,11 +320,7 @@ fn new_version(row: &WriteRow, order: WriteOrder, context: &ValidationContext<'_
         // row counts as the newest.
         WriteOrder::WriteTime | WriteOrder::AfterWriteTime(_) => EventTime::MAX,
     };
-    CellVersion {
-        event_time,
-        write_time: UNKNOWN_WRITE_TIME,
-        origin: context.region,
-    }
+    CellVersion { event_time, write_time: UNKNOWN_WRITE_TIME, origin: context.region }
 }
 
 /// Encodes a row that needs no merge with a stored one, directly from the write. Most rows of a bulk
@@ -383,9 +350,7 @@ fn encode_new_row(
         return Ok(None);
     }
     let kind = RecordKind::ImageAndDelta;
-    encode_cells(cells, version, kind, row.key.as_bytes(), schema)
-        .map(Some)
-        .map_err(encode_error)
+    encode_cells(cells, version, kind, row.key.as_bytes(), schema).map(Some).map_err(encode_error)
 }
 
 /// Converts a write to a row with the view's newest schema.
@@ -408,9 +373,7 @@ fn to_row(
         ..Row::default()
     };
     for (feature, content) in cells.to_values() {
-        let combine = schema
-            .column(feature)
-            .map_or(Combine::Latest, |column| column.combine);
+        let combine = schema.column(feature).map_or(Combine::Latest, |column| column.combine);
         sent_row.set(feature, new_cell(version, content, combine, value_region));
     }
     Ok(sent_row.widened(schema, view.newest_schema()))
@@ -435,11 +398,9 @@ fn decode_restored_row(
 fn new_cell(version: CellVersion, content: CellValue, combine: Combine, region: RegionId) -> Cell {
     match combine {
         Combine::Latest => Cell::Latest { version, content },
-        Combine::Sum | Combine::Min | Combine::Max => Cell::Regional(smallvec![RegionalValue {
-            region,
-            version,
-            content
-        }]),
+        Combine::Sum | Combine::Min | Combine::Max => {
+            Cell::Regional(smallvec![RegionalValue { region, version, content }])
+        }
     }
 }
 
@@ -459,18 +420,13 @@ fn encode_records(
     let schema = view.newest_schema();
     let to_record = |content: &Row, kind| encode_row(content, kind, row.key.as_bytes(), schema);
     let Some(current) = current else {
-        return Ok((
-            smallvec![to_record(&sent, RecordKind::ImageAndDelta)?],
-            SERVED,
-        ));
+        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], SERVED));
     };
     let mut merged = merge(current.clone(), sent.clone(), schema);
     merged.drop_expired(view.view.expiry_watermark);
     let lost_values = count_lost_values(&sent, &merged);
-    let superseded = || RowEffect::Superseded {
-        by: latest_event_time(&merged, &sent),
-        lost_values,
-    };
+    let superseded =
+        || RowEffect::Superseded { by: latest_event_time(&merged, &sent), lost_values };
     if merged == current {
         let effect = superseded();
         return Ok((smallvec![to_record(&sent, RecordKind::Delta)?], effect));
@@ -480,21 +436,12 @@ fn encode_records(
     } else {
         RowEffect::Served { lost_values }
     };
-    merged.collect_deletion(
-        current_rows.tombstone_watermark(),
-        view.view.longest_lateness(),
-    );
+    merged.collect_deletion(current_rows.tombstone_watermark(), view.view.longest_lateness());
     if merged == sent {
-        return Ok((
-            smallvec![to_record(&sent, RecordKind::ImageAndDelta)?],
-            effect,
-        ));
+        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], effect));
     }
     Ok((
-        smallvec![
-            to_record(&sent, RecordKind::Delta)?,
-            to_record(&merged, RecordKind::Image)?
-        ],
+        smallvec![to_record(&sent, RecordKind::Delta)?, to_record(&merged, RecordKind::Image)?],
         effect,
     ))
 }
@@ -524,10 +471,7 @@ fn latest_event_time(stored: &Row, sent: &Row) -> Option<EventTime> {
     let versions = cells
         .filter(|(index, _)| is_concerned(*index))
         .filter_map(|(_, cell)| cell.as_ref().map(Cell::version));
-    versions
-        .chain(stored.deletion)
-        .map(|version| version.event_time)
-        .max()
+    versions.chain(stored.deletion).map(|version| version.event_time).max()
 }
 
 pub(super) fn encode_row(
@@ -574,10 +518,7 @@ pub(super) fn current_row(
         );
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
-    let mut current = record
-        .to_row(schema)
-        .map_err(damaged)?
-        .widened(schema, view.newest_schema());
+    let mut current = record.to_row(schema).map_err(damaged)?.widened(schema, view.newest_schema());
     current.drop_expired(view.view.expiry_watermark);
     Ok((!current.is_empty()).then_some(current))
 }

@@ -62,14 +62,8 @@ fn is_dropped(recovered: &RecoveredShard) -> bool {
 
 /// Recovers only the shard's largest HLC timestamp, because the clock must never fall behind it.
 fn recover_damaged_shard(recovered: &RecoveredShard) -> RecoveredLog {
-    let base = ShardCheckpoint {
-        hlc: recovered.state.largest_hlc,
-        ..ShardCheckpoint::default()
-    };
-    RecoveredLog {
-        base,
-        tail: Vec::new(),
-    }
+    let base = ShardCheckpoint { hlc: recovered.state.largest_hlc, ..ShardCheckpoint::default() };
+    RecoveredLog { base, tail: Vec::new() }
 }
 
 fn recover_shard(
@@ -79,13 +73,8 @@ fn recover_shard(
     region: RegionId,
 ) -> Result<RecoveredLog, String> {
     let state = &recovered.state;
-    let tail = recovered
-        .tail
-        .iter()
-        .map(|bytes| LogEntry::decode(bytes.clone()));
-    let tail = tail
-        .collect::<Result<_, _>>()
-        .map_err(|error| format!("shard {shard}: {error}"))?;
+    let tail = recovered.tail.iter().map(|bytes| LogEntry::decode(bytes.clone()));
+    let tail = tail.collect::<Result<_, _>>().map_err(|error| format!("shard {shard}: {error}"))?;
     let checkpoint =
         decode_snapshot_checkpoint(recovered).map_err(|error| format!("shard {shard}: {error}"))?;
     let base = ShardCheckpoint {
@@ -105,9 +94,7 @@ fn decode_snapshot_checkpoint(recovered: &RecoveredShard) -> Result<ShardCheckpo
     recovered
         .snapshot_attachment
         .as_ref()
-        .map_or(Ok(ShardCheckpoint::default()), |attachment| {
-            decode_checkpoint(attachment)
-        })
+        .map_or(Ok(ShardCheckpoint::default()), |attachment| decode_checkpoint(attachment))
 }
 
 /// Restores the heads of this region's own streams. Other streams need none, because their origin
@@ -117,10 +104,7 @@ fn restore_stream_heads(state: &ShardState, region: RegionId) -> StreamHeadMap {
     for (stream, watermark) in &state.streams {
         if stream.origin == region {
             let start = state.stream_starts.get(stream);
-            heads.restore(
-                stream.residency,
-                stream_head(watermark, start.map(AsRef::as_ref)),
-            );
+            heads.restore(stream.residency, stream_head(watermark, start.map(AsRef::as_ref)));
         }
     }
     heads
@@ -132,24 +116,14 @@ fn restore_stream_heads(state: &ShardState, region: RegionId) -> StreamHeadMap {
 pub fn stream_head(watermark: &StoredWatermark, start: Option<&[u8]>) -> StreamHead {
     let (incarnation, sequence) = (watermark.incarnation, watermark.sequence);
     let head = start.and_then(|extras| StreamHead::from_extras(incarnation, sequence, extras).ok());
-    head.unwrap_or_else(|| StreamHead {
-        incarnation,
-        sequence,
-        ..StreamHead::default()
-    })
+    head.unwrap_or_else(|| StreamHead { incarnation, sequence, ..StreamHead::default() })
 }
 
 /// Returns the newest incarnation of the shard. A shard with entries has at least the first one,
 /// even if none of its streams has entries.
 fn find_incarnation(state: &ShardState, region: RegionId) -> Incarnation {
-    let own_streams = state
-        .streams
-        .iter()
-        .filter(|(stream, _)| stream.origin == region);
-    let newest = own_streams
-        .map(|(_, watermark)| watermark.incarnation)
-        .max()
-        .unwrap_or_default();
+    let own_streams = state.streams.iter().filter(|(stream, _)| stream.origin == region);
+    let newest = own_streams.map(|(_, watermark)| watermark.incarnation).max().unwrap_or_default();
     newest.max(Incarnation(u32::from(state.commit.position.0 > 0)))
 }
 
@@ -168,16 +142,11 @@ fn restore_requests(
         .filter(|recent| recent.position <= recovered.state.commit.position);
     let mut requests_by_position: BTreeMap<Position, Vec<&RecentRequest>> = BTreeMap::new();
     for recent in committed {
-        requests_by_position
-            .entry(recent.position)
-            .or_default()
-            .push(recent);
+        requests_by_position.entry(recent.position).or_default().push(recent);
     }
     while let Some((first, _)) = requests_by_position.first_key_value() {
         let first = *first;
-        let read = store
-            .read_log(shard, first, READ_BYTES)
-            .map_err(|error| error.to_string())?;
+        let read = store.read_log(shard, first, READ_BYTES).map_err(|error| error.to_string())?;
         let entries = match read {
             LogReadOutcome::Entries(entries) => entries,
             LogReadOutcome::End | LogReadOutcome::Unavailable => Vec::new(),

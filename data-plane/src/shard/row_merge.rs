@@ -76,13 +76,7 @@ pub(super) fn remove_cells_deleted_at_source(
         return Ok(None);
     };
     let remaining = merge(current, Row::deleted(deletion), view.newest_schema());
-    encode_row(
-        &remaining,
-        RecordKind::Image,
-        record.key(),
-        view.newest_schema(),
-    )
-    .map(Some)
+    encode_row(&remaining, RecordKind::Image, record.key(), view.newest_schema()).map(Some)
 }
 
 /// Merges a received row with the current row. An unreadable current row is an error, and is never
@@ -99,17 +93,12 @@ pub(super) fn merge_row(
     };
     let schema_version = record.schema_version();
     let schema = view.schema(schema_version).ok_or_else(|| {
-        let message = format!(
-            "view {} has no schema {schema_version} on this node yet",
-            view.view.label()
-        );
+        let message =
+            format!("view {} has no schema {schema_version} on this node yet", view.view.label());
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
     let newest_schema = view.newest_schema();
-    let mut received = record
-        .to_row(schema)
-        .map_err(damaged)?
-        .widened(schema, newest_schema);
+    let mut received = record.to_row(schema).map_err(damaged)?.widened(schema, newest_schema);
     received.drop_expired(view.view.expiry_watermark);
     if received.is_empty() {
         return Ok(MergeOutcome::default());
@@ -127,10 +116,7 @@ pub(super) fn merge_row(
     merged.drop_expired(view.view.expiry_watermark);
     let is_unchanged = merged == current;
     if is_unchanged && !options.always_write {
-        return Ok(MergeOutcome {
-            row: None,
-            conflict,
-        });
+        return Ok(MergeOutcome { row: None, conflict });
     }
     let to_record = |row: &Row, kind| encode_row(row, kind, record.key(), newest_schema);
     let recovered_changes = options
@@ -138,10 +124,7 @@ pub(super) fn merge_row(
         .map(|own_region_id| changes_from_region(&current, &merged, own_region_id));
     merged.collect_deletion(rows.tombstone_watermark(), view.view.longest_lateness());
     if is_unchanged && merged.is_empty() {
-        return Ok(MergeOutcome {
-            row: None,
-            conflict,
-        });
+        return Ok(MergeOutcome { row: None, conflict });
     }
     let row = match recovered_changes.filter(|changes| !changes.is_empty()) {
         None => MergedRow::Row(to_record(&merged, RecordKind::Image)?),
@@ -153,10 +136,7 @@ pub(super) fn merge_row(
             to_record(&merged, RecordKind::Image)?
         ]),
     };
-    Ok(MergeOutcome {
-        row: Some(row),
-        conflict,
-    })
+    Ok(MergeOutcome { row: Some(row), conflict })
 }
 
 fn find_conflict(existing: &Row, incoming: &Row) -> Option<MergeConflict> {

@@ -100,11 +100,7 @@ impl LogThreadEvents {
     /// The messages of peers pass through the runtime. If it stalls, ticks must be late too: a
     /// primary then does not count that time as silence of its secondaries. At most one tick waits.
     fn send_tick_through_runtime(&mut self) {
-        if self
-            .tick_task
-            .as_ref()
-            .is_none_or(task::JoinHandle::is_finished)
-        {
+        if self.tick_task.as_ref().is_none_or(task::JoinHandle::is_finished) {
             let sender = self.sender.clone();
             self.tick_task = Some(self.runtime.spawn(async move {
                 // This fails only after the log thread has ended.
@@ -217,9 +213,7 @@ fn run_on_threads(
             }
             if let Some(batch) = driver.take_batch() {
                 let job = DiskJob::from_batch(batch, &driver);
-                disk_jobs
-                    .send(job)
-                    .expect("the disk thread outlives the log thread");
+                disk_jobs.send(job).expect("the disk thread outlives the log thread");
             }
             if let Some(batch) = driver.take_batch_to_sync() {
                 sync_jobs
@@ -263,9 +257,7 @@ fn spawn_disk_thread(
 /// and for the disk.
 fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     let builder = thread::Builder::new().name(name.to_owned());
-    builder
-        .spawn(work)
-        .expect("the operating system can start a thread")
+    builder.spawn(work).expect("the operating system can start a thread")
 }
 
 /// Syncs writes that were acknowledged before they were synced.

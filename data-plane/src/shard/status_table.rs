@@ -60,9 +60,7 @@ impl ReplicaStatus {
 fn staleness_at(complete_as_of: Option<MonotonicMicros>, now_micros: u64) -> Option<Duration> {
     let elapsed_micros = now_micros.saturating_sub(complete_as_of?.0);
     // The clocks of two machines run at slightly different rates.
-    Some(Duration::from_micros(
-        elapsed_micros + elapsed_micros / 1_000 + 1,
-    ))
+    Some(Duration::from_micros(elapsed_micros + elapsed_micros / 1_000 + 1))
 }
 
 /// The status of each shard of this node. It is an array, because each lookup needs dozens of them.
@@ -147,9 +145,7 @@ impl ShardStatusTable {
     }
 
     pub(super) fn add_appended_bytes(&self, bytes: usize) {
-        self.0
-            .appended_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.0.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns the bytes that were read from the log for lagging replicas since the process
@@ -160,9 +156,7 @@ impl ShardStatusTable {
     }
 
     pub(super) fn add_catch_up_bytes(&self, bytes: usize) {
-        self.0
-            .catch_up_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.0.catch_up_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns how many messages the replicas ignored since the process started, by reason.

@@ -64,9 +64,7 @@ impl StorageQuotaCheck {
             let bytes = quota.stored_bytes.filter(|limit| usage.bytes >= *limit);
             let rows = quota.stored_rows.filter(|limit| usage.rows >= *limit);
             // The limit on bytes refuses more.
-            let limit = bytes
-                .map(StorageLimit::Bytes)
-                .or(rows.map(StorageLimit::Rows))?;
+            let limit = bytes.map(StorageLimit::Bytes).or(rows.map(StorageLimit::Rows))?;
             let name = registry.projects.get(&project)?.to_string();
             Some((project, (name, limit)))
         });

@@ -120,9 +120,7 @@ impl WritePreparer {
         }
         let permit = self.large_parts.acquire().await;
         let _permit = permit.expect("the semaphore is never closed");
-        self.blocking
-            .run(move || task.run(DiskAccess::Allowed).ok())
-            .await
+        self.blocking.run(move || task.run(DiskAccess::Allowed).ok()).await
     }
 }
 
@@ -220,12 +218,7 @@ pub struct PrimaryRows<'a> {
 impl<'a> CommittedRows<'a> {
     #[must_use]
     pub const fn new(store: &'a Store, shard: ShardId, access: DiskAccess) -> Self {
-        Self {
-            store,
-            shard,
-            access,
-            has_cold_row: Cell::new(false),
-        }
+        Self { store, shard, access, has_cold_row: Cell::new(false) }
     }
 
     #[must_use]
@@ -237,10 +230,7 @@ impl<'a> CommittedRows<'a> {
 impl<'a> PrimaryRows<'a> {
     #[must_use]
     pub fn new(writer: &'a StoreWriter, shard: ShardId) -> Self {
-        Self {
-            writer,
-            committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed),
-        }
+        Self { writer, committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed) }
     }
 }
 
@@ -259,12 +249,7 @@ impl CurrentRows for CommittedRows<'_> {
 
     fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
         let IndexedRowKey { view, hash, key } = row;
-        let requests = [ReadRequest {
-            shard: self.shard,
-            view_index: 0,
-            hash,
-            key,
-        }];
+        let requests = [ReadRequest { shard: self.shard, view_index: 0, hash, key }];
         let mut staging = StagingBuffer::new();
         let cold = self.store.read_cached(&requests, &[view], &mut staging);
         match self.access {
@@ -309,7 +294,6 @@ impl CurrentRows for PrimaryRows<'_> {
 impl PrimaryRows<'_> {
     fn newest_uncommitted(&self, row: IndexedRowKey<'_>) -> Option<Bytes> {
         let IndexedRowKey { view, hash, key } = row;
-        self.writer
-            .newest_uncommitted(self.committed.shard, view, hash, key)
+        self.writer.newest_uncommitted(self.committed.shard, view, hash, key)
     }
 }

@@ -39,10 +39,7 @@ mod tests {
     fn pieces_survive_a_round_trip_and_truncated_ones_are_refused() {
         let snapshot = SnapshotId {
             shard: ShardId(900),
-            fence: FencingToken {
-                incarnation: Incarnation(2),
-                epoch: Epoch(7),
-            },
+            fence: FencingToken { incarnation: Incarnation(2), epoch: Epoch(7) },
             session: 5,
         };
         let contents = [
@@ -52,11 +49,7 @@ mod tests {
             SnapshotPieceContent::End,
         ];
         for (number, content) in contents.into_iter().enumerate() {
-            let piece = SnapshotPiece {
-                snapshot,
-                number: number as u32,
-                content,
-            };
+            let piece = SnapshotPiece { snapshot, number: number as u32, content };
             let bytes = encode_unversioned(&piece);
             assert_eq!(decode_unversioned(&bytes), Ok(piece));
             for length in 0..bytes.len() {

@@ -49,11 +49,7 @@ impl SnapshotReceiver {
     /// Creates a receiver of snapshots for the shards that `shard_events` leads to.
     #[must_use]
     pub fn new(shard_events: mpsc::Sender<ShardDriverEvent>, executor: BlockingExecutor) -> Self {
-        Self {
-            shard_events,
-            blocking: executor,
-            snapshots: Mutex::default(),
-        }
+        Self { shard_events, blocking: executor, snapshots: Mutex::default() }
     }
 
     /// Returns the channel of the task for a piece. The first piece of a snapshot starts the task,
@@ -66,9 +62,7 @@ impl SnapshotReceiver {
         let mut snapshots = self.snapshots.lock();
         snapshots.retain(|_, (_, pieces)| !pieces.is_closed());
         let snapshot = piece.snapshot;
-        let running = snapshots
-            .get(&snapshot)
-            .filter(|(sender, _)| *sender == from);
+        let running = snapshots.get(&snapshot).filter(|(sender, _)| *sender == from);
         match (&piece.content, running) {
             (SnapshotPieceContent::Begin(_), Some(_)) => {
                 Err("the snapshot has already begun".to_owned())
@@ -109,10 +103,7 @@ impl PeerCallHandler for SnapshotReceiver {
         let (reply, result) = oneshot::channel();
         let aborted = || PeerHandlerError("the snapshot was aborted here; begin a new one".into());
         pieces.send((piece, reply)).await.map_err(|_| aborted())?;
-        result
-            .await
-            .map_err(|_| aborted())?
-            .map_err(PeerHandlerError)?;
+        result.await.map_err(|_| aborted())?.map_err(PeerHandlerError)?;
         Ok(Bytes::new())
     }
 }
@@ -184,11 +175,7 @@ impl ReceiveTask {
 
     async fn begin(&mut self) -> Result<(), String> {
         let (snapshot, process_run) = (self.snapshot, self.process_run);
-        let begin = |reply| SnapshotEvent::Begin {
-            snapshot,
-            process_run,
-            reply,
-        };
+        let begin = |reply| SnapshotEvent::Begin { snapshot, process_run, reply };
         self.installer = Some(self.send_event(begin).await?);
         Ok(())
     }

@@ -81,9 +81,7 @@ impl SnapshotSender {
             let sender = self.clone();
             tokio::spawn(async move {
                 let result = sender.send(request).await;
-                sender
-                    .progress
-                    .remove(request.snapshot.shard, request.to.node);
+                sender.progress.remove(request.snapshot.shard, request.to.node);
                 drop(permit);
                 sender.finish(request, result).await;
             });
@@ -101,32 +99,18 @@ impl SnapshotSender {
         }
         // The thread of the log stops only with the process.
         let event = SnapshotEvent::Ended(request);
-        let _ = self
-            .shard_events
-            .send(ShardDriverEvent::Snapshot(event))
-            .await;
+        let _ = self.shard_events.send(ShardDriverEvent::Snapshot(event)).await;
     }
 
     async fn send(&self, request: SnapshotRequest) -> Result<u64, SnapshotSendError> {
         let snapshot = self.open(request).await?;
-        let mut piece_sender = PieceSender {
-            sender: self,
-            request,
-            number: 0,
-            bytes: 0,
-        };
-        piece_sender
-            .send(SnapshotPieceContent::Begin(request.process_run))
-            .await?;
+        let mut piece_sender = PieceSender { sender: self, request, number: 0, bytes: 0 };
+        piece_sender.send(SnapshotPieceContent::Begin(request.process_run)).await?;
         let base = encode_checkpoint(&snapshot.checkpoint);
         for piece in base.chunks(PIECE_BYTES) {
-            piece_sender
-                .send(SnapshotPieceContent::Base(Bytes::copy_from_slice(piece)))
-                .await?;
+            piece_sender.send(SnapshotPieceContent::Base(Bytes::copy_from_slice(piece))).await?;
         }
-        piece_sender
-            .send(SnapshotPieceContent::Rows(snapshot.header))
-            .await?;
+        piece_sender.send(SnapshotPieceContent::Rows(snapshot.header)).await?;
         let (mut reader, total_rows) = (snapshot.reader, snapshot.rows);
         let mut ticks = interval(PIECE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -143,8 +127,7 @@ impl SnapshotSender {
                 total_rows,
                 bytes: piece_sender.bytes,
             };
-            self.progress
-                .update(request.snapshot.shard, request.to.node, progress);
+            self.progress.update(request.snapshot.shard, request.to.node, progress);
             let Some(chunk) = chunk? else {
                 break;
             };
@@ -178,18 +161,12 @@ struct PieceSender<'a> {
 
 impl PieceSender<'_> {
     async fn send(&mut self, content: SnapshotPieceContent) -> Result<(), PeerCallError> {
-        let piece = SnapshotPiece {
-            snapshot: self.request.snapshot,
-            number: self.number,
-            content,
-        };
+        let piece = SnapshotPiece { snapshot: self.request.snapshot, number: self.number, content };
         let payload = encode_unversioned(&piece);
         self.number += 1;
         self.bytes += payload.len() as u64;
         let (to, method) = (self.request.to.node, PeerCall::Snapshot as u8);
         let mesh = &self.sender.mesh;
-        mesh.call(to, TrafficClass::Bulk, method, payload, PIECE_TIMEOUT)
-            .await
-            .map(drop)
+        mesh.call(to, TrafficClass::Bulk, method, payload, PIECE_TIMEOUT).await.map(drop)
     }
 }

@@ -54,12 +54,7 @@ impl WriteAttempts {
     /// Creates the state of a part that this many regions may accept.
     #[must_use]
     pub fn new(region_count: usize) -> Self {
-        Self {
-            may_be_written: false,
-            backoff: INITIAL_BACKOFF,
-            region_count,
-            region_index: 0,
-        }
+        Self { may_be_written: false, backoff: INITIAL_BACKOFF, region_count, region_index: 0 }
     }
 
     /// The index of the region for the next attempt, in the list of regions that may accept the
@@ -135,10 +130,8 @@ impl WriteAttempts {
 
 /// Whether the same part may be accepted a moment later.
 fn is_transient(reason: ErrorReason) -> bool {
-    !matches!(
-        reason,
-        ErrorReason::NearlyFull | ErrorReason::Quota | ErrorReason::NoWritesHere
-    ) && reason.is_temporary()
+    !matches!(reason, ErrorReason::NearlyFull | ErrorReason::Quota | ErrorReason::NoWritesHere)
+        && reason.is_temporary()
 }
 
 /// Whether the region cannot accept any write for the shard, so that another region may be tried. A
@@ -213,19 +206,14 @@ mod tests {
     #[test]
     fn part_that_no_primary_accepted_is_refused_with_last_reason() {
         let busy = refused(ErrorReason::Overloaded);
-        assert_eq!(
-            outcome(&[refused(ErrorReason::NoPrimary), busy.clone()]),
-            busy
-        );
+        assert_eq!(outcome(&[refused(ErrorReason::NoPrimary), busy.clone()]), busy);
     }
 
     #[test]
     fn refusal_after_unknown_attempt_is_unknown() {
-        for reason in [
-            ErrorReason::NoPrimary,
-            ErrorReason::RequestIdExpired,
-            ErrorReason::NearlyFull,
-        ] {
+        for reason in
+            [ErrorReason::NoPrimary, ErrorReason::RequestIdExpired, ErrorReason::NearlyFull]
+        {
             let attempts = [PartWriteResponse::Unknown, refused(reason)];
             assert_eq!(outcome(&attempts), PartWriteResponse::Unknown, "{reason}");
         }
@@ -244,11 +232,9 @@ mod tests {
 
     #[test]
     fn permanent_refusal_is_returned_at_once() {
-        for reason in [
-            ErrorReason::NearlyFull,
-            ErrorReason::TooLarge,
-            ErrorReason::RequestIdExpired,
-        ] {
+        for reason in
+            [ErrorReason::NearlyFull, ErrorReason::TooLarge, ErrorReason::RequestIdExpired]
+        {
             let next = WriteAttempts::new(1).record_response(refused(reason), LONG);
             assert_eq!(next, RetryDecision::Respond(refused(reason)));
         }
@@ -262,20 +248,15 @@ mod tests {
     fn backoff_doubles_to_limit_and_never_exceeds_deadline() {
         let mut part = WriteAttempts::new(1);
         let backoffs: Vec<u128> = (0..8)
-            .map(
-                |_| match part.record_response(refused(ErrorReason::NoPrimary), LONG) {
-                    RetryDecision::Retry { after } => after.as_millis(),
-                    RetryDecision::Respond(response) => panic!("{response:?}"),
-                },
-            )
+            .map(|_| match part.record_response(refused(ErrorReason::NoPrimary), LONG) {
+                RetryDecision::Retry { after } => after.as_millis(),
+                RetryDecision::Respond(response) => panic!("{response:?}"),
+            })
             .collect();
         assert_eq!(backoffs, [5, 10, 20, 40, 80, 160, 200, 200]);
         let no_time =
             part.record_response(refused(ErrorReason::NoPrimary), remaining_time(200, 200));
-        assert_eq!(
-            no_time,
-            RetryDecision::Respond(refused(ErrorReason::NoPrimary))
-        );
+        assert_eq!(no_time, RetryDecision::Respond(refused(ErrorReason::NoPrimary)));
     }
 
     /// Returns which of three regions is tried after each attempt. The second number of an attempt
@@ -283,10 +264,8 @@ mod tests {
     fn regions_tried(attempts: &[(PartWriteResponse, u64)]) -> Vec<usize> {
         let mut part = WriteAttempts::new(3);
         let regions = attempts.iter().map(|(response, primary_wait_millis)| {
-            let next = part.record_response(
-                response.clone(),
-                remaining_time(5_000, *primary_wait_millis),
-            );
+            let next =
+                part.record_response(response.clone(), remaining_time(5_000, *primary_wait_millis));
             assert!(matches!(next, RetryDecision::Retry { .. }), "{next:?}");
             part.region_index()
         });
@@ -348,15 +327,7 @@ mod tests {
             RetryDecision::Retry { after } => after.as_millis(),
             RetryDecision::Respond(response) => panic!("{response:?}"),
         };
-        assert_eq!(
-            [
-                next_backoff(),
-                next_backoff(),
-                next_backoff(),
-                next_backoff()
-            ],
-            [0, 5, 0, 10]
-        );
+        assert_eq!([next_backoff(), next_backoff(), next_backoff(), next_backoff()], [0, 5, 0, 10]);
     }
 
     #[test]

@@ -49,9 +49,8 @@ pub struct ConfirmationHandler(pub Confirmations);
 impl PeerCallHandler for ConfirmationHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let request: ConfirmationRequest = decode(&payload)?;
-        let regions_by_entry = request
-            .iter()
-            .map(|(stream, entry)| self.0.regions_holding(*stream, *entry));
+        let regions_by_entry =
+            request.iter().map(|(stream, entry)| self.0.regions_holding(*stream, *entry));
         Ok(encode(&regions_by_entry.collect::<Vec<_>>()))
     }
 }
@@ -108,9 +107,8 @@ impl ConfirmationWaiter {
         let registry = catalog.registry();
         let residencies: BTreeSet<ResidencyId> =
             entries.keys().map(|(_, residency)| *residency).collect();
-        let regions = residencies
-            .into_iter()
-            .flat_map(|residency| registry.residency_regions(residency));
+        let regions =
+            residencies.into_iter().flat_map(|residency| registry.residency_regions(residency));
         let is_expected = |id: &RegionId| {
             let region = registry.regions.get(id);
             *id != self.region.id()
@@ -138,16 +136,11 @@ impl ConfirmationWaiter {
         let mut by_node: BTreeMap<NodeId, ConfirmationRequest> = BTreeMap::new();
         for (stream, position) in entries {
             let target = self.region.write_target(stream.0)?;
-            by_node
-                .entry(target.primary.node)
-                .or_default()
-                .push((*stream, *position));
+            by_node.entry(target.primary.node).or_default().push((*stream, *position));
         }
         let responses = by_node.into_iter().map(async |(node, request)| {
-            let residencies: Vec<_> = request
-                .iter()
-                .map(|((_, residency), _)| *residency)
-                .collect();
+            let residencies: Vec<_> =
+                request.iter().map(|((_, residency), _)| *residency).collect();
             let regions_by_entry = self.fetch_confirmations(node, request).await?;
             let with_regions_outside =
                 |(mut regions, residency): (BTreeSet<RegionId>, ResidencyId)| {
@@ -177,9 +170,7 @@ impl ConfirmationWaiter {
             return Some(regions_by_entry.collect());
         }
         let (call, payload) = (PeerCall::Confirmations as u8, encode(&request));
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
+        let response = self.mesh.call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
         let regions_by_entry: Vec<_> = decode(&response.await.ok()?).ok()?;
         (regions_by_entry.len() == request.len()).then_some(regions_by_entry)
     }

@@ -38,12 +38,7 @@ impl ForwardedWriteHandler {
         catalogs: watch::Receiver<Arc<Catalog>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self {
-            in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB),
-            write_router,
-            catalogs,
-            clock,
-        }
+        Self { in_flight_kib: Semaphore::new(MAX_IN_FLIGHT_KIB), write_router, catalogs, clock }
     }
 }
 
@@ -74,15 +69,10 @@ impl PeerCallHandler for ForwardedWriteHandler {
             (Ok(_permits), Ok(())) => {
                 let after_hlc = message.after_hlc;
                 let batch = Arc::new(into_write_batch(message, now));
-                self.write_router
-                    .write_in_own_region(&batch, after_hlc)
-                    .await
+                self.write_router.write_in_own_region(&batch, after_hlc).await
             }
         };
-        Ok(encode_forwarded(
-            &response.response,
-            &response.confirmed_regions,
-        ))
+        Ok(encode_forwarded(&response.response, &response.confirmed_regions))
     }
 }
 

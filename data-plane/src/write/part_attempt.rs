@@ -47,10 +47,7 @@ pub struct LocalShardWriter {
 impl LocalShardWriter {
     #[must_use]
     pub fn new(shards: mpsc::Sender<ShardDriverEvent>, preparer: WritePreparer) -> Self {
-        Self {
-            shards,
-            preparer: Arc::new(preparer),
-        }
+        Self { shards, preparer: Arc::new(preparer) }
     }
 
     /// Passes a part to its shard and waits for the outcome.
@@ -97,10 +94,7 @@ pub fn overloaded_response(message: &str) -> PartWriteResponse {
 }
 
 pub fn refused_response(error: RequestError) -> PartWriteResponse {
-    PartWriteResponse::Refused {
-        error,
-        retry_after: None,
-    }
+    PartWriteResponse::Refused { error, retry_after: None }
 }
 
 pub fn deadline_response() -> PartWriteResponse {
@@ -111,6 +105,5 @@ pub fn deadline_response() -> PartWriteResponse {
 /// The approximate memory that the rows of a batch use.
 pub fn size_bytes(batch: &WriteBatch) -> usize {
     let rows = batch.parts.iter().flat_map(|part| &part.rows);
-    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes())
-        .sum()
+    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes()).sum()
 }

@@ -24,11 +24,7 @@ pub struct RegionWriteResponse {
 impl RegionWriteResponse {
     /// Creates a response whose rows are only known to be in `region`.
     pub fn from_region(region: RegionId, response: PartWriteResponse) -> Self {
-        Self {
-            response,
-            region,
-            confirmed_regions: BTreeSet::from([region]),
-        }
+        Self { response, region, confirmed_regions: BTreeSet::from([region]) }
     }
 
     /// The replication stream and the position of the entry that contains the part, if it was
@@ -37,15 +33,9 @@ impl RegionWriteResponse {
         let PartWriteResponse::Written { receipt, .. } = &self.response else {
             return None;
         };
-        let stream = StreamId {
-            origin: self.region,
-            shard,
-            residency: receipt.residency,
-        };
-        let position = StreamPosition {
-            incarnation: receipt.incarnation,
-            sequence: receipt.sequence,
-        };
+        let stream = StreamId { origin: self.region, shard, residency: receipt.residency };
+        let position =
+            StreamPosition { incarnation: receipt.incarnation, sequence: receipt.sequence };
         Some((stream, position))
     }
 
@@ -102,20 +92,11 @@ pub fn merge_responses(
     }
     let to_names = |regions: BTreeSet<RegionId>| {
         let first = regions.get(&own_region_id).copied();
-        let others = regions
-            .into_iter()
-            .filter(|region| *region != own_region_id);
-        first
-            .into_iter()
-            .chain(others)
-            .filter_map(&region_name)
-            .collect()
+        let others = regions.into_iter().filter(|region| *region != own_region_id);
+        first.into_iter().chain(others).filter_map(&region_name).collect()
     };
     WriteBatchOutcome {
-        parts: responses
-            .into_iter()
-            .map(|part| part_outcome(part.response))
-            .collect(),
+        parts: responses.into_iter().map(|part| part_outcome(part.response)).collect(),
         regions: to_names(regions),
         confirmed: to_names(confirmed.unwrap_or_default()),
         token: bytes::Bytes::new(),
@@ -125,10 +106,9 @@ pub fn merge_responses(
 
 fn part_outcome(response: PartWriteResponse) -> WritePartOutcome {
     match response {
-        PartWriteResponse::Written { receipt, copies } => WritePartOutcome::Durable {
-            outcome: receipt.outcome,
-            copies,
-        },
+        PartWriteResponse::Written { receipt, copies } => {
+            WritePartOutcome::Durable { outcome: receipt.outcome, copies }
+        }
         PartWriteResponse::Refused { error, retry_after } => {
             WritePartOutcome::Refused { error, retry_after }
         }
@@ -203,17 +183,9 @@ mod tests {
         let unknown = RegionWriteResponse::from_region(US, PartWriteResponse::Unknown);
         check(vec![written(US, 1, &[2])], &["us"], &["us"]);
         check(vec![written(EU, 1, &[1, 3])], &["eu"], &["eu", "ap"]);
-        let mixed = vec![
-            written(US, 1, &[1, 2]),
-            written(EU, 1, &[1]),
-            unknown.clone(),
-        ];
+        let mixed = vec![written(US, 1, &[1, 2]), written(EU, 1, &[1]), unknown.clone()];
         check(mixed, &["us", "eu"], &["eu"]);
-        check(
-            vec![written(US, 1, &[2]), written(EU, 1, &[1])],
-            &["us", "eu"],
-            &[],
-        );
+        check(vec![written(US, 1, &[2]), written(EU, 1, &[1])], &["us", "eu"], &[]);
         check(vec![unknown], &[], &[]);
     }
 
@@ -222,9 +194,8 @@ mod tests {
         let mut token = ConsistencyToken::default();
         written(EU, 7, &[1]).add_to_token(ShardId(3), &mut token);
         written(US, 4, &[2]).add_to_token(ShardId(3), &mut token);
-        let streams = token
-            .streams()
-            .map(|(stream, position)| (stream.origin, position.sequence.0));
+        let streams =
+            token.streams().map(|(stream, position)| (stream.origin, position.sequence.0));
         assert_eq!(streams.collect::<Vec<_>>(), [(EU, 7), (US, 4)]);
     }
 
@@ -238,9 +209,8 @@ mod tests {
             written(US, 2, &[2]),
         ];
         let positions = last_positions(US, &parts, &responses);
-        let positions = positions
-            .iter()
-            .map(|((shard, _), position)| (shard.0, position.sequence.0));
+        let positions =
+            positions.iter().map(|((shard, _), position)| (shard.0, position.sequence.0));
         assert_eq!(positions.collect::<Vec<_>>(), [(3, 8), (5, 2)]);
         responses[2].response = PartWriteResponse::Unknown;
         assert!(last_positions(US, &parts, &responses).is_empty());

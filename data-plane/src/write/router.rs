@@ -125,11 +125,7 @@ impl WriteRouter {
             "the token is dated {} ms ahead of this node's clock; correct the clocks",
             ahead.as_millis()
         );
-        Err(RequestError::for_field(
-            ErrorReason::TokenUnknown,
-            "token",
-            message,
-        ))
+        Err(RequestError::for_field(ErrorReason::TokenUnknown, "token", message))
     }
 
     /// Lists the regions that may accept each part of a batch. This region comes first if it holds
@@ -140,24 +136,15 @@ impl WriteRouter {
             let Some(cross_region) = &self.other_regions else {
                 return vec![own_region_id];
             };
-            let mut accepting = cross_region
-                .catalogs
-                .borrow()
-                .registry()
-                .writable_regions(residency);
+            let mut accepting =
+                cross_region.catalogs.borrow().registry().writable_regions(residency);
             let own_region_accepts = accepting.remove(&own_region_id);
             let others = cross_region.forwarder.order_regions(&accepting).into_iter();
-            own_region_accepts
-                .then_some(own_region_id)
-                .into_iter()
-                .chain(others)
-                .collect()
+            own_region_accepts.then_some(own_region_id).into_iter().chain(others).collect()
         };
         let mut accepting_regions = AcceptingRegions::new();
         for part in &batch.parts {
-            accepting_regions
-                .entry(part.residency)
-                .or_insert_with(|| find_regions(part.residency));
+            accepting_regions.entry(part.residency).or_insert_with(|| find_regions(part.residency));
         }
         accepting_regions
     }
@@ -179,9 +166,7 @@ impl WriteRouter {
         let mut repeatable: Option<(ResidencyId, PartWriteResponse)> = None;
         for index in part_indexes {
             let part = &batch.parts[index];
-            let earlier = repeatable
-                .as_ref()
-                .filter(|(residency, _)| *residency == part.residency);
+            let earlier = repeatable.as_ref().filter(|(residency, _)| *residency == part.residency);
             let response = match earlier {
                 Some((_, response)) => {
                     RegionWriteResponse::from_region(self.region.id(), response.clone())
@@ -207,12 +192,7 @@ impl WriteRouter {
     }
 
     fn remaining_time(&self, batch: &WriteBatch) -> Duration {
-        Duration::from_micros(
-            batch
-                .deadline
-                .0
-                .saturating_sub(self.clock.now().monotonic_micros()),
-        )
+        Duration::from_micros(batch.deadline.0.saturating_sub(self.clock.now().monotonic_micros()))
     }
 
     /// Waits until other regions have the rows that this region accepted, if the request asks for
@@ -223,10 +203,8 @@ impl WriteRouter {
         responses: &mut [RegionWriteResponse],
     ) {
         let own_region_id = self.region.id();
-        let Some(cross_region) = self
-            .other_regions
-            .as_ref()
-            .filter(|_| batch.ack != AckLevel::Region)
+        let Some(cross_region) =
+            self.other_regions.as_ref().filter(|_| batch.ack != AckLevel::Region)
         else {
             return;
         };
@@ -235,14 +213,9 @@ impl WriteRouter {
             return;
         }
         let confirmation =
-            cross_region
-                .confirmation_waiter
-                .wait(&positions, batch.ack, batch.deadline);
+            cross_region.confirmation_waiter.wait(&positions, batch.ack, batch.deadline);
         let confirmed_regions = confirmation.await;
-        for part in responses
-            .iter_mut()
-            .filter(|part| part.region == own_region_id)
-        {
+        for part in responses.iter_mut().filter(|part| part.region == own_region_id) {
             part.confirmed_regions.extend(&confirmed_regions);
         }
     }
@@ -288,50 +261,29 @@ impl ShardWriter for WriteRouter {
         };
         let mut part_indexes_by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (index, part) in batch.parts.iter().enumerate() {
-            part_indexes_by_shard
-                .entry(part.shard)
-                .or_default()
-                .push(index);
+            part_indexes_by_shard.entry(part.shard).or_default().push(index);
         }
         let (after_hlc, accepting_regions) = (request_token.hlc(), self.accepting_regions(&batch));
         let token = Mutex::new(request_token);
         let started_at = self.clock.now().monotonic;
         let (batch_ref, accepting_regions, token_ref) = (&batch, &accepting_regions, &token);
-        let writes = part_indexes_by_shard
-            .into_iter()
-            .map(|(shard, part_indexes)| async move {
-                let responses = self.write_shard(
-                    batch_ref,
-                    part_indexes,
-                    after_hlc,
-                    accepting_regions,
-                    token_ref,
-                );
-                (
-                    responses.await,
-                    self.clock.now().monotonic.saturating_sub(started_at),
-                    shard,
-                )
-            });
+        let writes = part_indexes_by_shard.into_iter().map(|(shard, part_indexes)| async move {
+            let responses =
+                self.write_shard(batch_ref, part_indexes, after_hlc, accepting_regions, token_ref);
+            (responses.await, self.clock.now().monotonic.saturating_sub(started_at), shard)
+        });
         let written_shards = join_all(writes).await;
         let slowest = written_shards.iter().max_by_key(|(_, elapsed, _)| *elapsed);
         let slowest = slowest.map(|(_, elapsed, shard)| SlowestShard {
             shard: *shard,
-            primary: self
-                .region
-                .write_target(*shard)
-                .map(|target| target.primary.node),
+            primary: self.region.write_target(*shard).map(|target| target.primary.node),
             elapsed: *elapsed,
         });
-        let mut indexed_responses: Vec<(usize, RegionWriteResponse)> = written_shards
-            .into_iter()
-            .flat_map(|(responses, ..)| responses)
-            .collect();
+        let mut indexed_responses: Vec<(usize, RegionWriteResponse)> =
+            written_shards.into_iter().flat_map(|(responses, ..)| responses).collect();
         indexed_responses.sort_unstable_by_key(|(index, _)| *index);
-        let mut responses: Vec<RegionWriteResponse> = indexed_responses
-            .into_iter()
-            .map(|(_, response)| response)
-            .collect();
+        let mut responses: Vec<RegionWriteResponse> =
+            indexed_responses.into_iter().map(|(_, response)| response).collect();
         self.wait_for_other_regions(&batch, &mut responses).await;
         let mut outcome = region_response::merge_responses(self.region.id(), responses, |region| {
             self.region_name(region)
@@ -453,10 +405,7 @@ impl WriteRouter {
     /// How much of the remaining time is reserved for attempts in other regions.
     fn time_for_other_regions(&self, shard: ShardId, remaining: Duration) -> Duration {
         let now_micros = self.clock.now().monotonic_micros();
-        let primary_wait = self
-            .primary_outages
-            .lock()
-            .wait_limit(shard, remaining, now_micros);
+        let primary_wait = self.primary_outages.lock().wait_limit(shard, remaining, now_micros);
         remaining.saturating_sub(primary_wait)
     }
 

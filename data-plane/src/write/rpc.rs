@@ -54,20 +54,13 @@ impl WriteClient {
         part: PartAttempt<'_>,
         timeout: Duration,
     ) -> PartWriteResponse {
-        let PartAttempt {
-            batch,
-            index,
-            fence,
-            after_hlc,
-        } = part;
+        let PartAttempt { batch, index, fence, after_hlc } = part;
         let payload = match encode_part(batch, index, fence, after_hlc, timeout) {
             Ok(payload) => payload,
             Err(request_error) => return refused_response(request_error),
         };
         let call = PeerCall::Write as u8;
-        let response = self
-            .0
-            .call(node, TrafficClass::Request, call, payload, timeout);
+        let response = self.0.call(node, TrafficClass::Request, call, payload, timeout);
         match response.await {
             Ok(response) => decode_response(&response).unwrap_or_else(|error| {
                 tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
@@ -122,34 +115,27 @@ impl WriteForwarder {
         // The other region must respond before this call times out. Its timeout is therefore
         // shorter by the round trip and a margin.
         let round_trip = self.other_regions.round_trip(region).unwrap_or_default();
-        let remote_timeout = (timeout - timeout / 10)
-            .saturating_sub(round_trip)
-            .max(timeout / 2);
-        let payload = match encode_part(
-            part.batch,
-            part.index,
-            part.fence,
-            part.after_hlc,
-            remote_timeout,
-        ) {
-            Ok(payload) => payload,
-            Err(request_error) => {
-                return RegionWriteResponse::from_region(region, refused_response(request_error));
-            }
-        };
+        let remote_timeout = (timeout - timeout / 10).saturating_sub(round_trip).max(timeout / 2);
+        let payload =
+            match encode_part(part.batch, part.index, part.fence, part.after_hlc, remote_timeout) {
+                Ok(payload) => payload,
+                Err(request_error) => {
+                    return RegionWriteResponse::from_region(
+                        region,
+                        refused_response(request_error),
+                    );
+                }
+            };
         let mut last_response = no_primary_response(
             part.shard(),
             &format!("the gateway knows no node of region {region}"),
         );
         for node in self.other_regions.nodes_to_call(region) {
             let (call, payload) = (PeerCall::ForwardWrite as u8, payload.clone());
-            let response = self
-                .mesh
-                .call(node, TrafficClass::Request, call, payload, timeout);
+            let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
             match response.await {
                 Ok(response) => {
-                    self.other_regions
-                        .record_success(region, CrossRegionCallKind::Write);
+                    self.other_regions.record_success(region, CrossRegionCallKind::Write);
                     return decode_region_response(&response, region, node);
                 }
                 // The part was not sent, or the other node could not accept it. Another node may
@@ -180,11 +166,9 @@ impl WriteForwarder {
 
 fn decode_region_response(response: &[u8], region: RegionId, node: NodeId) -> RegionWriteResponse {
     match decode_forwarded(response) {
-        Ok((response, confirmed_regions)) => RegionWriteResponse {
-            response,
-            region,
-            confirmed_regions,
-        },
+        Ok((response, confirmed_regions)) => {
+            RegionWriteResponse { response, region, confirmed_regions }
+        }
         Err(error) => {
             tracing::warn!(%node, %error, "the response to a forwarded part of a write cannot be decoded; its outcome is unknown");
             RegionWriteResponse::from_region(region, PartWriteResponse::Unknown)
@@ -235,12 +219,7 @@ impl WriteHandler {
         }
         let (fence, after_hlc, timeout) = (message.fence, message.after_hlc, message.timeout);
         let batch = Arc::new(into_write_batch(message, now));
-        let part = PartAttempt {
-            batch: &batch,
-            index: 0,
-            fence,
-            after_hlc,
-        };
+        let part = PartAttempt { batch: &batch, index: 0, fence, after_hlc };
         self.shards.write(part, timeout).await
     }
 }
@@ -258,11 +237,7 @@ pub(crate) fn check_request(
             "the token is dated {} ms ahead of the primary's clock; correct the clocks",
             ahead.as_millis()
         );
-        return Err(RequestError::for_field(
-            ErrorReason::TokenUnknown,
-            "token",
-            message,
-        ));
+        return Err(RequestError::for_field(ErrorReason::TokenUnknown, "token", message));
     }
     check::check_part(part_write_message, catalog)
 }
@@ -295,8 +270,7 @@ impl PeerCallHandler for WriteHandler {
         let started_at = self.clock.now().monotonic;
         let response = self.write(message, payload.len()).await;
         let elapsed = self.clock.now().monotonic.saturating_sub(started_at);
-        self.slow_log
-            .record_shard_write(sender, shard, trace, elapsed);
+        self.slow_log.record_shard_write(sender, shard, trace, elapsed);
         Ok(encode_response(&response))
     }
 }

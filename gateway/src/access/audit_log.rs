@@ -40,10 +40,7 @@ pub enum AuditOutcome {
 
 impl From<&ApiError> for AuditOutcome {
     fn from(failure: &ApiError) -> Self {
-        Self::Refused {
-            reason: failure.reason.as_str().into(),
-            message: failure.message.clone(),
-        }
+        Self::Refused { reason: failure.reason.as_str().into(), message: failure.message.clone() }
     }
 }
 

@@ -106,10 +106,7 @@ const fn grpc_endpoint(path: &'static str, requirement: AccessRequirement) -> En
 }
 
 const fn audited_grpc_endpoint(path: &'static str, requirement: AccessRequirement) -> Endpoint {
-    Endpoint {
-        audit_logging: AuditLogging::Record,
-        ..grpc_endpoint(path, requirement)
-    }
+    Endpoint { audit_logging: AuditLogging::Record, ..grpc_endpoint(path, requirement) }
 }
 
 const ENDPOINTS: &[Endpoint] = &[
@@ -143,10 +140,7 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/DrainNode", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RemoveNode", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/AddRegion", InCluster(Administer)),
-    audited_grpc_endpoint(
-        "/atoll.v1.AdminService/OperateRegion",
-        InCluster(Administer),
-    ),
+    audited_grpc_endpoint("/atoll.v1.AdminService/OperateRegion", InCluster(Administer)),
     // An administrator of a project manages the tokens of that project only.
     audited_grpc_endpoint("/atoll.v1.AdminService/CreateToken", InProject(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RevokeToken", InProject(Administer)),
@@ -155,31 +149,19 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/ListQuotas", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/AuditLog", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/DebugBundle", InCluster(Administer)),
-    audited_grpc_endpoint(
-        "/atoll.v1.AdminService/BackUpRegistry",
-        InCluster(Administer),
-    ),
+    audited_grpc_endpoint("/atoll.v1.AdminService/BackUpRegistry", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BackUpPart", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginRestore", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/RestoreRows", InCluster(Administer)),
-    grpc_endpoint(
-        "/atoll.v1.AdminService/ReportRestoreProgress",
-        InCluster(Administer),
-    ),
+    grpc_endpoint("/atoll.v1.AdminService/ReportRestoreProgress", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/ListSources", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/OperateSource", InProject(Define)),
     // It shows records and changes nothing.
     grpc_endpoint("/atoll.v1.AdminService/PeekSource", InProject(Read)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
-    grpc_endpoint(
-        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-        Open,
-    ),
-    grpc_endpoint(
-        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-        Open,
-    ),
+    grpc_endpoint("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),
+    grpc_endpoint("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Open),
 ];
 
 /// Returns all gRPC methods that a node serves.

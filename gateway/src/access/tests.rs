@@ -41,9 +41,7 @@ fn role_grants_its_permissions_only_in_its_project() {
         let cluster_caller = caller(&[(role, None)]);
         for (permission, is_permitted) in PERMISSIONS.into_iter().zip(expected) {
             assert_eq!(
-                project_caller
-                    .require_in_project(permission, "shop")
-                    .is_ok(),
+                project_caller.require_in_project(permission, "shop").is_ok(),
                 is_permitted,
                 "{role} {permission:?}"
             );
@@ -53,22 +51,15 @@ fn role_grants_its_permissions_only_in_its_project() {
                 "{role} {permission:?}"
             );
             assert!(
-                project_caller
-                    .require_in_project(permission, "other")
-                    .is_err()
+                project_caller.require_in_project(permission, "other").is_err()
                     && project_caller.require_in_project(permission, "").is_err()
             );
             assert!(project_caller.require_in_cluster(permission).is_err());
             assert_eq!(
-                cluster_caller
-                    .require_in_project(permission, "other")
-                    .is_ok(),
+                cluster_caller.require_in_project(permission, "other").is_ok(),
                 is_permitted
             );
-            assert_eq!(
-                cluster_caller.require_in_cluster(permission).is_ok(),
-                is_permitted
-            );
+            assert_eq!(cluster_caller.require_in_cluster(permission).is_ok(), is_permitted);
         }
     }
 }
@@ -88,15 +79,7 @@ fn error_names_caller_role_and_project() {
 #[test]
 fn unauthenticated_has_no_permission_and_unrestricted_has_all() {
     for permission in PERMISSIONS {
-        assert!(
-            Caller::unauthenticated()
-                .require_in_any_project(permission)
-                .is_err()
-        );
-        assert!(
-            Caller::unrestricted()
-                .require_in_cluster(permission)
-                .is_ok()
-        );
+        assert!(Caller::unauthenticated().require_in_any_project(permission).is_err());
+        assert!(Caller::unrestricted().require_in_cluster(permission).is_ok());
     }
 }

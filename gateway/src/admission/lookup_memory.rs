@@ -38,10 +38,7 @@ impl LookupMemory {
     /// Starts to count a lookup.
     #[must_use]
     pub fn new(responses: &Arc<PendingResponses>) -> Self {
-        Self(Some(Arc::new(Account {
-            responses: Arc::clone(responses),
-            state: Mutex::default(),
-        })))
+        Self(Some(Arc::new(Account { responses: Arc::clone(responses), state: Mutex::default() })))
     }
 
     /// Counts more bytes. After one refusal, all further bytes are refused.
@@ -141,10 +138,7 @@ mod tests {
         assert_eq!(responses.bytes(), 7 * MIB);
         assert_eq!(second.check(), Err(LookupMemoryError::Exhausted));
         let limit = 15 * MIB;
-        assert_eq!(
-            start().add(16 * MIB),
-            Err(LookupMemoryError::TooLarge { limit })
-        );
+        assert_eq!(start().add(16 * MIB), Err(LookupMemoryError::TooLarge { limit }));
         drop((first, second));
         assert_eq!(responses.bytes(), 0);
     }

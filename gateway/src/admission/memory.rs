@@ -63,20 +63,13 @@ impl PendingRequests {
     /// Creates the count for requests that may take `limit` bytes together.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        Self {
-            total: Arc::default(),
-            limit,
-        }
+        Self { total: Arc::default(), limit }
     }
 
     /// Starts to count a request.
     #[must_use]
     pub fn start(&self) -> PendingRequest {
-        PendingRequest {
-            total: Arc::clone(&self.total),
-            limit: self.limit,
-            bytes: 0,
-        }
+        PendingRequest { total: Arc::clone(&self.total), limit: self.limit, bytes: 0 }
     }
 
     /// The bytes that count now.
@@ -108,10 +101,8 @@ impl PendingRequest {
             return Ok(());
         }
         if counted > self.limit {
-            let message = format!(
-                "the request needs more than {} bytes of memory; split it",
-                self.limit
-            );
+            let message =
+                format!("the request needs more than {} bytes of memory; split it", self.limit);
             return Err(ApiError::new(ErrorReason::TooLarge, message));
         }
         let message = "this gateway has no memory for another large request; try again later, use another gateway, or \
@@ -126,8 +117,7 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        self.total
-            .fetch_sub(self.counted_bytes(), Ordering::Relaxed);
+        self.total.fetch_sub(self.counted_bytes(), Ordering::Relaxed);
     }
 }
 
@@ -229,11 +219,7 @@ impl PendingResponses {
     /// [`Self::has_capacity`] does.
     pub(super) fn reserve(&self, count: usize) -> bool {
         let add = |bytes: usize| Some(bytes + count).filter(|sum| *sum <= self.lookup_limit());
-        let try_add = || {
-            self.bytes
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
-                .is_ok()
-        };
+        let try_add = || self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         try_add() || {
             self.drop_old_responses(self.clock.now().monotonic_micros());
             try_add()
@@ -264,12 +250,9 @@ impl PendingResponses {
         let mut table = self.table.lock();
         let first_number = table.first_with_permit;
         let old_responses =
-            table
-                .responses
-                .range_mut(first_number..)
-                .take_while(|(_, response)| {
-                    now_micros.saturating_sub(response.created_at_micros) >= MAX_PERMIT_MICROS
-                });
+            table.responses.range_mut(first_number..).take_while(|(_, response)| {
+                now_micros.saturating_sub(response.created_at_micros) >= MAX_PERMIT_MICROS
+            });
         let mut last_number = None;
         let mut permits = Vec::new();
         for (number, response) in old_responses {
@@ -336,14 +319,8 @@ impl TrackedResponseBody {
         let content = ResponseContent::new(body);
         let slot = Arc::new(ResponseSlot(Mutex::new(Some(content))));
         let number =
-            controller
-                .pending_responses()
-                .insert(&slot, bytes, permit, controller.now_micros());
-        Self {
-            controller: Arc::clone(controller),
-            number,
-            slot,
-        }
+            controller.pending_responses().insert(&slot, bytes, permit, controller.now_micros());
+        Self { controller: Arc::clone(controller), number, slot }
     }
 }
 
@@ -355,10 +332,7 @@ impl Drop for TrackedResponseBody {
 
 impl ResponseContent {
     pub(super) const fn new(body: Body) -> Self {
-        Self {
-            body,
-            rest: Bytes::new(),
-        }
+        Self { body, rest: Bytes::new() }
     }
 
     pub(super) fn is_end(&self) -> bool {

@@ -45,11 +45,9 @@ impl Collector for AdmissionMetrics {
             "Maximum number of calls that run at the same time",
             |status| status.limit,
         )?;
-        add_gauge(
-            "atoll_admission_running",
-            "Number of running calls",
-            |status| status.running_calls,
-        )?;
+        add_gauge("atoll_admission_running", "Number of running calls", |status| {
+            status.running_calls
+        })?;
         add_gauge(
             "atoll_admission_queued",
             "Number of calls that wait in the admission queue",

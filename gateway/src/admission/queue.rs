@@ -169,10 +169,8 @@ impl<W> AdmissionQueue<W> {
         {
             return QueueDecision::Full(self.retry_after_micros());
         }
-        let ticket = QueueTicket {
-            deadline_micros: latest_start_micros,
-            number: self.next_number(),
-        };
+        let ticket =
+            QueueTicket { deadline_micros: latest_start_micros, number: self.next_number() };
         self.waiting.insert(ticket, create_notifier());
         QueueDecision::Queued(ticket)
     }
@@ -186,8 +184,7 @@ impl<W> AdmissionQueue<W> {
     /// Takes back the admission of a call that had given up while it waited.
     pub fn release_unused(&mut self, now_micros: u64) -> DequeuedCalls<W> {
         self.running = self.running.saturating_sub(1);
-        self.completion_rate
-            .record_completion(now_micros, !self.waiting.is_empty());
+        self.completion_rate.record_completion(now_micros, !self.waiting.is_empty());
         self.admit_waiting(now_micros)
     }
 
@@ -204,10 +201,7 @@ impl<W> AdmissionQueue<W> {
     }
 
     fn admit_waiting(&mut self, now_micros: u64) -> DequeuedCalls<W> {
-        let mut dequeued = DequeuedCalls {
-            admitted: Vec::new(),
-            expired: Vec::new(),
-        };
+        let mut dequeued = DequeuedCalls { admitted: Vec::new(), expired: Vec::new() };
         while self.running < self.limit()
             && let Some((ticket, call)) = self.waiting.pop_first()
         {
@@ -316,11 +310,7 @@ struct Window {
 impl ConcurrencyLimit {
     /// Creates a limit at its maximum.
     fn new(config: ConcurrencyLimitConfig) -> Self {
-        Self {
-            config,
-            calls: config.max_calls as f64,
-            window: Window::default(),
-        }
+        Self { config, calls: config.max_calls as f64, window: Window::default() }
     }
 
     /// Returns how many calls may run at once.
@@ -342,10 +332,7 @@ impl ConcurrencyLimit {
         let window_micros = now.at_micros.saturating_sub(window_start.at_micros);
         if self.window.calls >= WINDOW_CALLS && window_micros >= WINDOW_MICROS {
             self.adjust(now.busy_since(window_start) >= BUSY_FRACTION * window_micros as f64);
-            self.window = Window {
-                start: Some(now),
-                ..Window::default()
-            };
+            self.window = Window { start: Some(now), ..Window::default() };
         }
     }
 

@@ -157,10 +157,7 @@ impl ProjectBuckets {
     /// Applies a changed quota with full buckets, so that a raised quota helps a project at once.
     fn set_quota(&mut self, quota: Quota) {
         if self.quota != quota {
-            *self = Self {
-                quota,
-                ..Self::default()
-            };
+            *self = Self { quota, ..Self::default() };
         }
     }
 }
@@ -179,11 +176,8 @@ impl TokenBucket {
 
 fn quota_exceeded_error(project: &Name, unit: QuotaUnit, limit: u64, gateways: usize) -> ApiError {
     let unit = unit.as_str();
-    let gateways_text = if gateways > 1 {
-        format!(" over {gateways} gateways")
-    } else {
-        String::new()
-    };
+    let gateways_text =
+        if gateways > 1 { format!(" over {gateways} gateways") } else { String::new() };
     let message = format!(
         "project {project} has exceeded its quota of {limit} {unit} a second{gateways_text}; send less, or raise the quota with `atoll quota set`"
     );
@@ -215,27 +209,13 @@ mod tests {
         gateways: usize,
     ) -> u64 {
         let name = name();
-        let project = ProjectQuota {
-            id: ProjectId(1),
-            name: &name,
-            quota: &QUOTA,
-        };
+        let project = ProjectQuota { id: ProjectId(1), name: &name, quota: &QUOTA };
         let mut admitted = 0;
         for step in 0..attempts {
             let now = from_micros + step * seconds * 1_000_000 / attempts;
-            if quotas
-                .check(
-                    project,
-                    &[QuotaUnit::Lookups, QuotaUnit::Bytes],
-                    now,
-                    gateways,
-                )
-                .is_ok()
+            if quotas.check(project, &[QuotaUnit::Lookups, QuotaUnit::Bytes], now, gateways).is_ok()
             {
-                quotas.consume(
-                    project,
-                    &[(QuotaUnit::Lookups, 1), (QuotaUnit::Bytes, 1 << 40)],
-                );
+                quotas.consume(project, &[(QuotaUnit::Lookups, 1), (QuotaUnit::Bytes, 1 << 40)]);
                 admitted += 1;
             }
         }
@@ -249,10 +229,7 @@ mod tests {
             let share = 100 / gateways as u64;
             let admitted = lookups(&quotas, 0, 10, 20_000, gateways);
             // The initial content of the bucket, and the refill of ten seconds.
-            assert!(
-                (share * 11 - 2..=share * 11 + 2).contains(&admitted),
-                "{admitted}"
-            );
+            assert!((share * 11 - 2..=share * 11 + 2).contains(&admitted), "{admitted}");
         }
     }
 
@@ -264,11 +241,7 @@ mod tests {
     #[test]
     fn call_larger_than_quota_is_admitted_and_delays_the_next() {
         let (quotas, name) = (QuotaLimiter::default(), name());
-        let project = ProjectQuota {
-            id: ProjectId(1),
-            name: &name,
-            quota: &QUOTA,
-        };
+        let project = ProjectQuota { id: ProjectId(1), name: &name, quota: &QUOTA };
         let check = |now| quotas.check(project, &[QuotaUnit::Rows], now, 1);
         check(0).unwrap();
         quotas.consume(project, &[(QuotaUnit::Rows, 10_000)]);
@@ -289,53 +262,26 @@ mod tests {
         let project = ProjectQuota {
             id: ProjectId(1),
             name: &name,
-            quota: &Quota {
-                bytes: Some(1_000),
-                ..QUOTA
-            },
+            quota: &Quota { bytes: Some(1_000), ..QUOTA },
         };
         let delay_at = |second: u64| {
             let delay = quotas.delay_page(project, 11_000, second * 1_000_000, 1);
-            delay
-                .map(|delay| delay.as_secs())
-                .map_err(|error| error.reason)
+            delay.map(|delay| delay.as_secs()).map_err(|error| error.reason)
         };
-        assert_eq!(
-            [0, 0, 0, 5].map(delay_at),
-            [Ok(0), Ok(10), Err(ErrorReason::Quota), Ok(16)]
-        );
-        quotas
-            .check(project, &[QuotaUnit::Bytes], 5_000_000, 1)
-            .unwrap();
+        assert_eq!([0, 0, 0, 5].map(delay_at), [Ok(0), Ok(10), Err(ErrorReason::Quota), Ok(16)]);
+        quotas.check(project, &[QuotaUnit::Bytes], 5_000_000, 1).unwrap();
     }
 
     #[test]
     fn raised_quota_applies_at_once() {
         let (quotas, name) = (QuotaLimiter::default(), name());
-        let project_with = |quota| ProjectQuota {
-            id: ProjectId(1),
-            name: &name,
-            quota,
-        };
-        quotas
-            .check(project_with(&QUOTA), &[QuotaUnit::Rows], 0, 1)
-            .unwrap();
+        let project_with = |quota| ProjectQuota { id: ProjectId(1), name: &name, quota };
+        quotas.check(project_with(&QUOTA), &[QuotaUnit::Rows], 0, 1).unwrap();
         quotas.consume(project_with(&QUOTA), &[(QuotaUnit::Rows, 1 << 40)]);
-        assert!(
-            quotas
-                .check(project_with(&QUOTA), &[QuotaUnit::Rows], 1, 1)
-                .is_err()
-        );
-        let raised = Quota {
-            rows: Some(2_000),
-            ..QUOTA
-        };
-        quotas
-            .check(project_with(&raised), &[QuotaUnit::Rows], 2, 1)
-            .unwrap();
+        assert!(quotas.check(project_with(&QUOTA), &[QuotaUnit::Rows], 1, 1).is_err());
+        let raised = Quota { rows: Some(2_000), ..QUOTA };
+        quotas.check(project_with(&raised), &[QuotaUnit::Rows], 2, 1).unwrap();
         let unlimited = Quota::default();
-        quotas
-            .check(project_with(&unlimited), &[QuotaUnit::Rows], 3, 1)
-            .unwrap();
+        quotas.check(project_with(&unlimited), &[QuotaUnit::Rows], 3, 1).unwrap();
     }
 }

@@ -118,10 +118,7 @@ impl AdmissionController {
         let mut slots = self.scans.slots.lock();
         slots.retain(|slot| slot.strong_count() > 0);
         slots.push(Arc::downgrade(&slot));
-        ScanBody {
-            controller: Arc::clone(self),
-            slot,
-        }
+        ScanBody { controller: Arc::clone(self), slot }
     }
 }
 
@@ -145,8 +142,7 @@ impl HttpBody for ScanBody {
             return Poll::Ready(Some(Err(axum::Error::new(message))));
         };
         scan.read_at_micros = self.controller.now_micros();
-        scan.content
-            .next(self.controller.pending_responses(), context)
+        scan.content.next(self.controller.pending_responses(), context)
     }
 
     fn is_end_stream(&self) -> bool {

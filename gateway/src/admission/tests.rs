@@ -6,22 +6,12 @@ use tokio::time::timeout;
 #[tokio::test(start_paused = true)]
 async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
     let clock = Arc::<SteppedClock>::default();
-    let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn Clock>,
-        RejectionMetrics::default(),
-    );
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
     clock.0.store(1, Ordering::Relaxed);
     let admit = |class| controller.admit(class, Duration::from_secs(10));
-    let permits = [
-        admit(RequestClass::Bulk).await,
-        admit(RequestClass::Bulk).await,
-    ];
-    assert_eq!(
-        controller
-            .concurrency_status(RequestClass::Bulk)
-            .running_calls,
-        2
-    );
+    let permits = [admit(RequestClass::Bulk).await, admit(RequestClass::Bulk).await];
+    assert_eq!(controller.concurrency_status(RequestClass::Bulk).running_calls, 2);
     permits.into_iter().for_each(|permit| drop(permit.unwrap()));
 
     drop(admit(RequestClass::Write).await.unwrap());
@@ -34,52 +24,33 @@ async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
     clock.0.fetch_add(8_000, Ordering::Relaxed);
     drop(first);
     let early_result = timeout(Duration::from_millis(7), &mut second).await;
-    assert!(
-        early_result.is_err(),
-        "the permit is returned after a pause as long as the call"
-    );
+    assert!(early_result.is_err(), "the permit is returned after a pause as long as the call");
     let second = timeout(Duration::from_millis(5), second).await;
     let second = second.unwrap().unwrap();
 
     // No lookup or write arrived for a while.
-    clock
-        .0
-        .fetch_add(FOREGROUND_WINDOW_MICROS, Ordering::Relaxed);
+    clock.0.fetch_add(FOREGROUND_WINDOW_MICROS, Ordering::Relaxed);
     let third = admit(RequestClass::Bulk).await.unwrap();
     drop((second, third));
-    assert_eq!(
-        controller
-            .concurrency_status(RequestClass::Bulk)
-            .running_calls,
-        0
-    );
+    assert_eq!(controller.concurrency_status(RequestClass::Bulk).running_calls, 0);
 }
 
 /// Returns the error of a call that waits with `timeout` until its time limit has passed, after
 /// which another call completes.
 async fn error_after_wait(timeout: Duration) -> ApiError {
     let clock = Arc::<SteppedClock>::default();
-    let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn Clock>,
-        RejectionMetrics::default(),
-    );
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
     let mut permits = Vec::new();
     while permits.len() < controller.concurrency_status(RequestClass::Lookup).limit {
-        permits.push(
-            controller
-                .admit(RequestClass::Lookup, Duration::MAX)
-                .await
-                .unwrap(),
-        );
+        permits.push(controller.admit(RequestClass::Lookup, Duration::MAX).await.unwrap());
     }
     let AdmissionDecision::Queued(queued_call) =
         controller.request_admission(RequestClass::Lookup, timeout)
     else {
         panic!("it should wait");
     };
-    clock
-        .0
-        .store(LOOKUP_QUEUE_CONFIG.max_wait_micros + 1, Ordering::Relaxed);
+    clock.0.store(LOOKUP_QUEUE_CONFIG.max_wait_micros + 1, Ordering::Relaxed);
     permits.pop();
     queued_call.await.map(drop).unwrap_err()
 }

@@ -34,27 +34,15 @@ impl GatewayCatalog {
             .collect();
         let views: BTreeMap<ViewId, Arc<GatewayView>> = catalog
             .views()
-            .map(|source_view| {
-                (
-                    source_view.view.id,
-                    Arc::new(new_view(source_view, &entities)),
-                )
-            })
+            .map(|source_view| (source_view.view.id, Arc::new(new_view(source_view, &entities))))
             .collect();
-        let regions = registry
-            .regions
-            .values()
-            .map(|region| (region.settings.name.clone(), region.id));
+        let regions =
+            registry.regions.values().map(|region| (region.settings.name.clone(), region.id));
         let names = registry.projects.values();
         let projects = names.map(|name| {
             Ok((
                 name.clone(),
-                new_project(
-                    registry,
-                    &**catalog.project(name.as_str())?,
-                    &entities,
-                    &views,
-                ),
+                new_project(registry, &**catalog.project(name.as_str())?, &entities, &views),
             ))
         });
         Ok(Self {
@@ -68,28 +56,19 @@ impl GatewayCatalog {
             sharding: record.sharding,
             regions: regions.collect(),
             projects: projects.collect::<Result<_, ApiError>>()?,
-            restore_message: registry
-                .restore_progress
-                .as_ref()
-                .map(|progress| progress.describe()),
+            restore_message: registry.restore_progress.as_ref().map(|progress| progress.describe()),
         })
     }
 }
 
 fn new_entity(source_entity: &registry::state::Entity) -> GatewayEntity {
-    let keys = source_entity.keys.iter().map(|key| GatewayJoinKey {
-        name: key.name.clone(),
-        ty: key.ty,
-    });
+    let keys =
+        source_entity.keys.iter().map(|key| GatewayJoinKey { name: key.name.clone(), ty: key.ty });
     GatewayEntity {
         id: source_entity.id,
         name: source_entity.name.clone(),
         keys: keys.collect(),
-        shard_by: source_entity
-            .shard_by
-            .iter()
-            .map(|index| usize::from(*index))
-            .collect(),
+        shard_by: source_entity.shard_by.iter().map(|index| usize::from(*index)).collect(),
         distribution: source_entity.distribution,
     }
 }
@@ -100,16 +79,12 @@ fn new_view(
 ) -> GatewayView {
     let view = &source_view.view;
     let feature_ids = || (0..).map(FeatureId);
-    let features = view
-        .features
-        .iter()
-        .zip(feature_ids())
-        .map(|(feature, id)| GatewayFeature {
-            name: feature.name.clone(),
-            default: source_view.default_of(id).map(|bytes| bytes.to_vec()),
-            has_default_for_null: feature.default_for_null,
-            is_deprecated: feature.deprecated,
-        });
+    let features = view.features.iter().zip(feature_ids()).map(|(feature, id)| GatewayFeature {
+        name: feature.name.clone(),
+        default: source_view.default_of(id).map(|bytes| bytes.to_vec()),
+        has_default_for_null: feature.default_for_null,
+        is_deprecated: feature.deprecated,
+    });
     GatewayView {
         id: view.id,
         name: view.name.clone(),

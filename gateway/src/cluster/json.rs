@@ -105,22 +105,10 @@ impl ClusterStatusJson {
             shards: status.shards,
             shards_without_primary: status.shards_without_primary,
             shards_under_replicated: status.shards_under_replicated,
-            nodes: status
-                .nodes
-                .iter()
-                .map(NodeStatusJson::from_status)
-                .collect(),
-            groups: status
-                .groups
-                .iter()
-                .map(MetadataGroupJson::from_status)
-                .collect(),
+            nodes: status.nodes.iter().map(NodeStatusJson::from_status).collect(),
+            groups: status.groups.iter().map(MetadataGroupJson::from_status).collect(),
             safety: status.safety.clone(),
-            moves: status
-                .moves
-                .iter()
-                .map(ReplicaMoveJson::from_move)
-                .collect(),
+            moves: status.moves.iter().map(ReplicaMoveJson::from_move).collect(),
             warnings: status.warnings.clone(),
         }
     }
@@ -218,11 +206,7 @@ impl ShardMapJson {
     pub fn from_response(response: &v1::ShardsResponse) -> Self {
         Self {
             revision: response.revision,
-            shards: response
-                .shards
-                .iter()
-                .map(ShardStatusJson::from_status)
-                .collect(),
+            shards: response.shards.iter().map(ShardStatusJson::from_status).collect(),
         }
     }
 }
@@ -306,11 +290,7 @@ impl TopologyJson {
         Self {
             revision: response.revision,
             region: response.region.clone(),
-            regions: response
-                .regions
-                .iter()
-                .map(RegionStatusJson::from_status)
-                .collect(),
+            regions: response.regions.iter().map(RegionStatusJson::from_status).collect(),
             gateways: gateways.collect(),
         }
     }
@@ -404,10 +384,7 @@ mod tests {
             (gateway["region"].clone(), gateway["reachable"].clone())
         };
         assert_eq!(region_and_reachability(0), ("eu".into(), true.into()));
-        assert_eq!(
-            region_and_reachability(1),
-            ("us".into(), serde_json::Value::Null)
-        );
+        assert_eq!(region_and_reachability(1), ("us".into(), serde_json::Value::Null));
         let listed =
             serde_json::to_value(RegionWithGatewaysJson::from_status(&response.regions[0]))
                 .unwrap();

@@ -79,10 +79,7 @@ impl LagJson {
     #[must_use]
     pub fn from_response(lag: &v1::LagResponse) -> Self {
         let staleness = |origin: &v1::OriginLag| {
-            (
-                origin.origin.clone(),
-                origin.staleness_us.map(format_micros),
-            )
+            (origin.origin.clone(), origin.staleness_us.map(format_micros))
         };
         let other_origins = lag.origins.iter();
         let other_origins = other_origins.filter(|origin| origin.origin != lag.region);
@@ -111,9 +108,7 @@ impl LinkStatusJson {
     fn from_lag(origin: &v1::OriginLag) -> Self {
         let counts = origin.links.iter().filter(|count| count.shards > 0);
         Self {
-            shards: counts
-                .map(|count| (count.state.clone(), count.shards))
-                .collect(),
+            shards: counts.map(|count| (count.state.clone(), count.shards)).collect(),
             blocked: BlockedShardsJson::from_links(&origin.blocked),
         }
     }
@@ -121,10 +116,8 @@ impl LinkStatusJson {
 
 impl BlockedShardsJson {
     fn from_links(links: &[v1::BlockedLinks]) -> Vec<Self> {
-        let to_json = |links: &v1::BlockedLinks| Self {
-            reason: links.reason.clone(),
-            shards: links.shards,
-        };
+        let to_json =
+            |links: &v1::BlockedLinks| Self { reason: links.reason.clone(), shards: links.shards };
         links.iter().map(to_json).collect()
     }
 }
@@ -161,10 +154,7 @@ pub fn describe_blocked_streams(lag: &v1::LagResponse) -> Vec<String> {
     let incoming =
         incoming.flat_map(|origin| describe(format!("from {}", origin.origin), &origin.blocked));
     let outgoing = lag.outboxes.iter().flat_map(|outbox| {
-        let others = outbox
-            .regions
-            .iter()
-            .filter(|region| **region != lag.region);
+        let others = outbox.regions.iter().filter(|region| **region != lag.region);
         let others: Vec<&str> = others.map(String::as_str).collect();
         describe(format!("to {}", others.join(", ")), &outbox.blocked)
     });
@@ -182,10 +172,7 @@ mod tests {
 
     #[test]
     fn unknown_staleness_is_null_and_own_region_has_no_links() {
-        let count = |state: &str, shards| v1::LinkCount {
-            state: state.into(),
-            shards,
-        };
+        let count = |state: &str, shards| v1::LinkCount { state: state.into(), shards };
         let own_lag = v1::OriginLag {
             origin: "eu".into(),
             staleness_us: Some(104_000),
@@ -195,20 +182,14 @@ mod tests {
             origin: "us".into(),
             staleness_us: None,
             links: vec![count("live", 3), count("gap", 0), count("blocked", 1)],
-            blocked: vec![v1::BlockedLinks {
-                reason: "set the clocks".into(),
-                shards: 1,
-            }],
+            blocked: vec![v1::BlockedLinks { reason: "set the clocks".into(), shards: 1 }],
         };
         let age = |origin: &str, micros| v1::NodeStaleness {
             origin: origin.into(),
             staleness_us: micros,
         };
-        let node = |name: &str, ages| v1::NodeLag {
-            node: name.into(),
-            reachable: true,
-            staleness: ages,
-        };
+        let node =
+            |name: &str, ages| v1::NodeLag { node: name.into(), reachable: true, staleness: ages };
         let lag = LagJson::from_response(&v1::LagResponse {
             region: "eu".into(),
             origins: vec![own_lag, other],
@@ -221,10 +202,7 @@ mod tests {
                 shards: 4,
                 entries: None,
                 bytes: Some(7),
-                blocked: vec![v1::BlockedLinks {
-                    reason: "start the brokers".into(),
-                    shards: 4,
-                }],
+                blocked: vec![v1::BlockedLinks { reason: "start the brokers".into(), shards: 4 }],
             }],
             excluded_regions: vec!["ap".into()],
         });

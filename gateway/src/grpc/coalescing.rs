@@ -58,15 +58,9 @@ pub(super) fn coalesce<C>(
         length: 0,
         chunks: chunks.clone(),
         silence_timer: None,
-        read_pause: ReadPause {
-            flag: flag.clone(),
-            until: None,
-        },
+        read_pause: ReadPause { flag: flag.clone(), until: None },
     }));
-    (
-        CoalescingConnection(Arc::clone(&buffer)),
-        CoalescingSender(buffer),
-    )
+    (CoalescingConnection(Arc::clone(&buffer)), CoalescingSender(buffer))
 }
 
 /// The connection that the HTTP/2 library uses. Only [`CoalescingSender::drive`] sends its data,
@@ -316,11 +310,7 @@ mod tests {
     };
 
     fn wrap<C>(connection: C) -> (CoalescingConnection<C>, CoalescingSender<C>) {
-        coalesce(
-            connection,
-            &RejectionFlag::default(),
-            &ResponseChunks::default(),
-        )
+        coalesce(connection, &RejectionFlag::default(), &ResponseChunks::default())
     }
 
     async fn drive<F: Future>(
@@ -328,9 +318,7 @@ mod tests {
         future: F,
     ) -> io::Result<F::Output> {
         let (lookups, limiter) = (InlineLookups::default(), StartLimiter::default());
-        sender
-            .drive(future, InlineRunner::new(&lookups, &limiter))
-            .await
+        sender.drive(future, InlineRunner::new(&lookups, &limiter)).await
     }
 
     /// Records the data of each write to a socket.
@@ -378,16 +366,7 @@ mod tests {
     async fn all_bytes_arrive_in_order_over_a_small_buffer() {
         let (ours, mut theirs) = duplex(100);
         let (mut connection, sender) = wrap(ours);
-        let sizes = [
-            1,
-            90,
-            BUFFER_BYTES,
-            7,
-            BUFFER_BYTES * 3,
-            0,
-            200,
-            BUFFER_BYTES - 1,
-        ];
+        let sizes = [1, 90, BUFFER_BYTES, 7, BUFFER_BYTES * 3, 0, 200, BUFFER_BYTES - 1];
         let all: Vec<u8> = (0..251).cycle().take(sizes.iter().sum()).collect();
         let mut rest = all.clone();
         let connection_future = async move {
@@ -491,15 +470,9 @@ mod tests {
         };
         assert!(reads_at_once(&mut connection).await, "no call was rejected");
         flag.set();
-        assert!(
-            !reads_at_once(&mut connection).await,
-            "the pause is not over"
-        );
+        assert!(!reads_at_once(&mut connection).await, "the pause is not over");
         assert_eq!(connection.read_u8().await.unwrap(), b'2');
-        assert!(
-            reads_at_once(&mut connection).await,
-            "one pause for each rejection"
-        );
+        assert!(reads_at_once(&mut connection).await, "one pause for each rejection");
     }
 
     #[tokio::test]
@@ -512,9 +485,6 @@ mod tests {
             std::future::pending::<()>().await;
         };
         let connection_result = drive(sender, connection_future);
-        assert_eq!(
-            connection_result.await.unwrap_err().kind(),
-            io::ErrorKind::BrokenPipe
-        );
+        assert_eq!(connection_result.await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 }

@@ -33,16 +33,11 @@ impl FeatureService for GrpcFeatureHandler {
         &self,
         request: Request<WriteRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let _pending = self
-            .gateway
-            .count_request(ApiMethod::Write, request.get_ref())
-            .map_err(to_status)?;
+        let _pending =
+            self.gateway.count_request(ApiMethod::Write, request.get_ref()).map_err(to_status)?;
         let timeout = parse_timeout(request.metadata().as_ref());
         let caller = Caller::from_request(&request);
-        let response = self
-            .gateway
-            .write(&caller, request.get_ref(), Vec::new(), timeout)
-            .await;
+        let response = self.gateway.write(&caller, request.get_ref(), Vec::new(), timeout).await;
         response.map(Response::new).map_err(to_status)
     }
 
@@ -86,9 +81,7 @@ impl FeatureService for GrpcFeatureHandler {
         let caller = Caller::from_request(&request);
         let pages = self.gateway.scan(&caller, request.get_ref()).await;
         let pages = pages.map_err(to_status)?;
-        Ok(Response::new(
-            pages.map(|page| page.map_err(to_status)).boxed(),
-        ))
+        Ok(Response::new(pages.map(|page| page.map_err(to_status)).boxed()))
     }
 
     async fn erase(
@@ -112,16 +105,11 @@ impl FeatureService for GrpcFeatureHandler {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let _pending = self
-            .gateway
-            .count_request(ApiMethod::Delete, request.get_ref())
-            .map_err(to_status)?;
+        let _pending =
+            self.gateway.count_request(ApiMethod::Delete, request.get_ref()).map_err(to_status)?;
         let timeout = parse_timeout(request.metadata().as_ref());
         let caller = Caller::from_request(&request);
-        let response = self
-            .gateway
-            .delete(&caller, request.get_ref(), Vec::new(), timeout)
-            .await;
+        let response = self.gateway.delete(&caller, request.get_ref(), Vec::new(), timeout).await;
         response.map(Response::new).map_err(to_status)
     }
 }
@@ -153,9 +141,8 @@ fn acknowledge(batch: WriteRequest, response: Result<WriteResponse, ApiError>) -
 }
 
 fn new_write_error(failure: ApiError) -> WriteError {
-    let retry_after_us = failure
-        .retry_after
-        .map(|wait| u64::try_from(wait.as_micros()).unwrap_or(u64::MAX));
+    let retry_after_us =
+        failure.retry_after.map(|wait| u64::try_from(wait.as_micros()).unwrap_or(u64::MAX));
     WriteError {
         code: to_grpc_code(failure.reason.code()) as i32,
         reason: failure.reason.as_str().to_owned(),

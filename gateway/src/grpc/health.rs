@@ -10,12 +10,8 @@ use tonic_health::pb::{
 };
 
 /// The services that a client can check; the empty name is the entire server.
-const SERVICES: [&str; 4] = [
-    "",
-    FEATURE_SERVICE,
-    "atoll.v1.RegistryService",
-    "atoll.v1.AdminService",
-];
+const SERVICES: [&str; 4] =
+    ["", FEATURE_SERVICE, "atoll.v1.RegistryService", "atoll.v1.AdminService"];
 
 /// Answers health checks.
 pub struct GrpcHealthHandler {
@@ -27,10 +23,7 @@ impl GrpcHealthHandler {
     /// Reports `readiness`. The feature service is never reported as serving if clients' lookups
     /// and writes are refused.
     pub fn new(readiness: &watch::Receiver<Readiness>, client_traffic: ClientTraffic) -> Self {
-        Self {
-            readiness: readiness.clone(),
-            client_traffic,
-        }
+        Self { readiness: readiness.clone(), client_traffic }
     }
 }
 
@@ -44,9 +37,7 @@ fn new_response(readiness: &Readiness, location: ServiceLocation) -> HealthCheck
             ServingStatus::NotServing
         }
     };
-    HealthCheckResponse {
-        status: status.into(),
-    }
+    HealthCheckResponse { status: status.into() }
 }
 
 /// Whether this process provides a service.
@@ -73,15 +64,10 @@ impl health_server::Health for GrpcHealthHandler {
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = &request.get_ref().service;
         if !SERVICES.contains(&service.as_str()) {
-            return Err(Status::not_found(format!(
-                "there is no service {service:?}"
-            )));
+            return Err(Status::not_found(format!("there is no service {service:?}")));
         }
         let location = self.locate_service(service);
-        Ok(Response::new(new_response(
-            &self.readiness.borrow(),
-            location,
-        )))
+        Ok(Response::new(new_response(&self.readiness.borrow(), location)))
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
@@ -92,15 +78,9 @@ impl health_server::Health for GrpcHealthHandler {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.get_ref().service.as_str();
         let (known, location) = (SERVICES.contains(&service), self.locate_service(service));
-        let unknown = HealthCheckResponse {
-            status: ServingStatus::ServiceUnknown.into(),
-        };
+        let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
         let responses = WatchStream::new(self.readiness.clone()).map(move |readiness| {
-            Ok(if known {
-                new_response(&readiness, location)
-            } else {
-                unknown
-            })
+            Ok(if known { new_response(&readiness, location) } else { unknown })
         });
         Ok(Response::new(responses.boxed()))
     }

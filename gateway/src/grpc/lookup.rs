@@ -65,9 +65,7 @@ async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Bo
     let is_large = small_request.as_ref().is_none_or(has_many_rows);
     let mut answer = pin!(async {
         let request = small_request.map_or_else(|| codec::decode_request(message), Ok)?;
-        let _pending = gateway
-            .count_request(ApiMethod::Lookup, &request)
-            .map_err(to_status)?;
+        let _pending = gateway.count_request(ApiMethod::Lookup, &request).map_err(to_status)?;
         let caller = Caller::from_extensions(&head.extensions);
         let timeout = parse_timeout(&head.headers);
         let response = gateway.lookup(&caller, &request, timeout).await;
@@ -83,9 +81,7 @@ async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Bo
     let frame = response?.into_frame();
     let size = ResponseSize(frame.len());
     let mut response = Response::new(new_body(frame));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response.extensions_mut().insert(size);
     Ok(response)
 }
@@ -111,9 +107,9 @@ async fn read_message(mut body: Body) -> Result<Bytes, Status> {
     }
     match end {
         Some(end) if end <= received.len() => Ok(received.freeze().slice(FRAME_HEADER_BYTES..end)),
-        Some(_) | None => Err(Status::invalid_argument(
-            "the call ended before its message was complete",
-        )),
+        Some(_) | None => {
+            Err(Status::invalid_argument("the call ended before its message was complete"))
+        }
     }
 }
 
@@ -141,9 +137,7 @@ fn new_body(frame: Bytes) -> Body {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(&GRPC_STATUS, HeaderValue::from_static("0"));
     let frames = [Frame::data(frame), Frame::trailers(trailers)];
-    Body::new(StreamBody::new(stream::iter(
-        frames.map(Ok::<_, Infallible>),
-    )))
+    Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))
 }
 
 /// The lookups that wait for the connection's own task. Clones share them.
@@ -197,12 +191,7 @@ pub(super) struct InlineRunner<'a> {
 
 impl<'a> InlineRunner<'a> {
     pub(super) fn new(lookups: &'a InlineLookups, limiter: &'a StartLimiter) -> Self {
-        Self {
-            lookups,
-            limiter,
-            has_just_run: false,
-            next_turn: None,
-        }
+        Self { lookups, limiter, has_just_run: false, next_turn: None }
     }
 
     /// Runs each lookup on this task until it is answered or has to wait. In that case it gets a task

@@ -129,12 +129,7 @@ impl Middleware {
         guard: AccessGuard,
         controller: Arc<AdmissionController>,
     ) -> Self {
-        Self {
-            guard,
-            controller,
-            rejections: Arc::default(),
-            services,
-        }
+        Self { guard, controller, rejections: Arc::default(), services }
     }
 
     /// Starts a call, queues it, or rejects it.
@@ -159,9 +154,9 @@ impl Middleware {
             caller.arrived_at = Some(controller.now());
         }
         match controller.request_admission(class, call_timeout) {
-            AdmissionDecision::Full(retry_micros) => Either::Left(ready(Ok(self
-                .rejections
-                .get_or_create_response(class, retry_micros)))),
+            AdmissionDecision::Full(retry_micros) => {
+                Either::Left(ready(Ok(self.rejections.get_or_create_response(class, retry_micros))))
+            }
             AdmissionDecision::Rejected(failure) => {
                 Either::Left(ready(Ok(error_response(failure))))
             }
@@ -218,14 +213,9 @@ async fn run_with_timeout(
 ) -> CallResult {
     let timeout_response = || {
         let message = "the deadline passed before the call completed; it may still take effect";
-        Ok(error_response(ApiError::new(
-            ErrorReason::Deadline,
-            message,
-        )))
+        Ok(error_response(ApiError::new(ErrorReason::Deadline, message)))
     };
-    tokio::time::timeout(timeout, response)
-        .await
-        .unwrap_or_else(|_| timeout_response())
+    tokio::time::timeout(timeout, response).await.unwrap_or_else(|_| timeout_response())
 }
 
 async fn run_scan(
@@ -275,12 +265,7 @@ fn track_response(
     };
     response.map(|body| {
         let body = axum::body::Body::new(body);
-        Body::new(TrackedResponseBody::new(
-            controller,
-            bytes,
-            Some(permit),
-            body,
-        ))
+        Body::new(TrackedResponseBody::new(controller, bytes, Some(permit), body))
     })
 }
 
@@ -293,11 +278,9 @@ struct RejectionCache(Mutex<VecDeque<(RequestClass, u64, HeaderMap)>>);
 impl RejectionCache {
     fn get_or_create_response(&self, class: RequestClass, retry_micros: u64) -> Response<Body> {
         let mut cached_rejections = self.0.lock();
-        let cached = cached_rejections
-            .iter()
-            .find(|(cached_class, cached_retry, _)| {
-                (*cached_class, *cached_retry) == (class, retry_micros)
-            });
+        let cached = cached_rejections.iter().find(|(cached_class, cached_retry, _)| {
+            (*cached_class, *cached_retry) == (class, retry_micros)
+        });
         if let Some((_, _, headers)) = cached {
             let mut response = Response::new(Body::default());
             *response.headers_mut() = headers.clone();
@@ -418,10 +401,7 @@ impl<B> LimitedBody<B> {
         let limit = time_limit(self.received_bytes);
         let (start, timer) = self.timer.get_or_insert_with(|| {
             let sleep_timer = sleep(MIN_TIME_LIMIT);
-            (
-                sleep_timer.deadline() - MIN_TIME_LIMIT,
-                Box::pin(sleep_timer),
-            )
+            (sleep_timer.deadline() - MIN_TIME_LIMIT, Box::pin(sleep_timer))
         });
         let deadline = *start + limit;
         if timer.deadline() != deadline {

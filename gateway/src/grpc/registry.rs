@@ -30,11 +30,7 @@ impl GrpcRegistryHandler {
 impl RegistryService for GrpcRegistryHandler {
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
         let caller = Caller::from_request(&request);
-        let response = self
-            .gateway
-            .registry()
-            .plan(&caller, request.into_inner())
-            .await;
+        let response = self.gateway.registry().plan(&caller, request.into_inner()).await;
         response.map(Response::new).map_err(to_status)
     }
 
@@ -45,31 +41,19 @@ impl RegistryService for GrpcRegistryHandler {
         let caller = Caller::from_request(&request);
         AuditNote::from_request(&request)
             .write(crate::registry::file_names(&request.get_ref().files));
-        let response = self
-            .gateway
-            .registry()
-            .apply(&caller, request.into_inner())
-            .await;
+        let response = self.gateway.registry().apply(&caller, request.into_inner()).await;
         response.map(Response::new).map_err(to_status)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<RegistryObject>, Status> {
         let caller = Caller::from_request(&request);
-        let object = self
-            .gateway
-            .registry()
-            .get(&caller, request.into_inner())
-            .await;
+        let object = self.gateway.registry().get(&caller, request.into_inner()).await;
         object.map(Response::new).map_err(to_status)
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         let caller = Caller::from_request(&request);
-        let response = self
-            .gateway
-            .registry()
-            .list(&caller, request.into_inner())
-            .await;
+        let response = self.gateway.registry().list(&caller, request.into_inner()).await;
         response.map(Response::new).map_err(to_status)
     }
 
@@ -102,11 +86,7 @@ impl RegistryService for GrpcRegistryHandler {
         let caller = Caller::from_request(&request);
         AuditNote::from_request(&request)
             .write(format!("to revision {}", request.get_ref().revision));
-        let response = self
-            .gateway
-            .registry()
-            .rollback(&caller, request.into_inner())
-            .await;
+        let response = self.gateway.registry().rollback(&caller, request.into_inner()).await;
         response.map(Response::new).map_err(to_status)
     }
 

@@ -23,11 +23,7 @@ pub fn to_status(failure: ApiError) -> Status {
     if let Some(wait) = failure.retry_after {
         details.set_retry_info(Some(wait));
     }
-    Status::with_error_details(
-        to_grpc_code(failure.reason.code()),
-        failure.message,
-        details,
-    )
+    Status::with_error_details(to_grpc_code(failure.reason.code()), failure.message, details)
 }
 
 /// Converts a code to tonic's type.
@@ -81,26 +77,14 @@ mod tests {
 
     #[test]
     fn status_has_reason_fields_and_retry_delay() {
-        let error = RequestError::for_field(
-            ErrorReason::NearlyFull,
-            "writes",
-            "the store is nearly full",
-        );
+        let error =
+            RequestError::for_field(ErrorReason::NearlyFull, "writes", "the store is nearly full");
         let status = to_status(ApiError::from(error).retry_after(Duration::from_secs(2)));
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         let details = status.get_error_details();
         let info = details.error_info().unwrap();
-        assert_eq!(
-            (info.reason.as_str(), info.domain.as_str()),
-            ("NEARLY_FULL", "atoll")
-        );
-        assert_eq!(
-            details.bad_request().unwrap().field_violations[0].field,
-            "writes"
-        );
-        assert_eq!(
-            details.retry_info().unwrap().retry_delay,
-            Some(Duration::from_secs(2))
-        );
+        assert_eq!((info.reason.as_str(), info.domain.as_str()), ("NEARLY_FULL", "atoll"));
+        assert_eq!(details.bad_request().unwrap().field_violations[0].field, "writes");
+        assert_eq!(details.retry_info().unwrap().retry_delay, Some(Duration::from_secs(2)));
     }
 }

@@ -29,13 +29,8 @@ pub fn require_access(
     gateway: &Arc<Gateway>,
     operation: HttpOperation,
 ) -> MethodRouter<Arc<Gateway>> {
-    let route_access = RouteAccess {
-        gateway: Arc::clone(gateway),
-        endpoint: operation.endpoint,
-    };
-    operation
-        .handler
-        .route_layer(from_fn_with_state(route_access, authorize))
+    let route_access = RouteAccess { gateway: Arc::clone(gateway), endpoint: operation.endpoint };
+    operation.handler.route_layer(from_fn_with_state(route_access, authorize))
 }
 
 async fn authorize(
@@ -63,12 +58,7 @@ async fn authorize(
     request.extensions_mut().insert(note.clone());
     let response = next.run(request).await;
     let audit_outcome = response.extensions().get::<AuditOutcome>().cloned();
-    guard.write_audit_log(
-        &endpoint,
-        &caller,
-        &note,
-        audit_outcome.unwrap_or(AuditOutcome::Done),
-    );
+    guard.write_audit_log(&endpoint, &caller, &note, audit_outcome.unwrap_or(AuditOutcome::Done));
     response
 }
 
@@ -131,9 +121,7 @@ fn reason_of_status(status: StatusCode) -> Option<ErrorReason> {
     match status {
         StatusCode::TOO_MANY_REQUESTS => Some(ErrorReason::Overloaded),
         StatusCode::REQUEST_TIMEOUT => Some(ErrorReason::TooSlow),
-        status => status
-            .is_client_error()
-            .then_some(ErrorReason::InvalidRequest),
+        status => status.is_client_error().then_some(ErrorReason::InvalidRequest),
     }
 }
 

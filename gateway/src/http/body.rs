@@ -82,10 +82,9 @@ fn parse_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, ApiError> {
                 let message = format!("the body {problem}: {field}: {error}");
                 ApiError::for_field(ErrorReason::InvalidRequest, field, message)
             }
-            None => ApiError::new(
-                ErrorReason::InvalidRequest,
-                format!("the body {problem}: {error}"),
-            ),
+            None => {
+                ApiError::new(ErrorReason::InvalidRequest, format!("the body {problem}: {error}"))
+            }
         }
     })
 }
@@ -106,10 +105,7 @@ pub fn for_each_element<'a>(
     handle: impl FnMut(&'a RawValue) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
     let mut failure = None;
-    let visitor = ElementVisitor {
-        handle,
-        failure: &mut failure,
-    };
+    let visitor = ElementVisitor { handle, failure: &mut failure };
     let mut deserializer = serde_json::Deserializer::from_str(array.get());
     let visited = deserializer.deserialize_seq(visitor);
     match failure {
@@ -229,10 +225,7 @@ impl<V> Default for JsonObject<V> {
 
 impl<V> JsonObject<V> {
     pub fn get(&self, name: &str) -> Option<&V> {
-        self.0
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value)
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 }
 
@@ -256,14 +249,10 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for ObjectVisitor<V> {
         let mut object = JsonObject::default();
         while let Some((name, value)) = map.next_entry::<String, V>()? {
             if names.len() == MAX_NAMES {
-                return Err(A::Error::custom(format!(
-                    "an object has more than {MAX_NAMES} names"
-                )));
+                return Err(A::Error::custom(format!("an object has more than {MAX_NAMES} names")));
             }
             if !names.insert(name.clone()) {
-                return Err(A::Error::custom(format!(
-                    "{name:?} occurs twice in one object"
-                )));
+                return Err(A::Error::custom(format!("{name:?} occurs twice in one object")));
             }
             object.0.push((name, value));
         }
@@ -291,9 +280,7 @@ mod tests {
 
     #[test]
     fn errors_name_line_and_column() {
-        let message = parse::<JsonObject>(b"{\n \"a\": 1,,\n}")
-            .unwrap_err()
-            .message;
+        let message = parse::<JsonObject>(b"{\n \"a\": 1,,\n}").unwrap_err().message;
         assert!(
             message.contains("is not JSON") && message.contains("at line 2 column"),
             "{message}"
@@ -301,9 +288,7 @@ mod tests {
         let deep = [b"{\"a\":".as_slice(), &b"[".repeat(1 << 20)].concat();
         let message = parse::<JsonObject>(&deep).unwrap_err().message;
         assert!(message.contains("is nested too deeply"), "{message}");
-        let message = parse::<JsonObject>(b"{\"a\": 1, \"a\": 2}")
-            .unwrap_err()
-            .message;
+        let message = parse::<JsonObject>(b"{\"a\": 1, \"a\": 2}").unwrap_err().message;
         assert!(message.contains("\"a\" occurs twice"), "{message}");
     }
 
@@ -323,9 +308,8 @@ mod tests {
         let list: ShortList<u8, 3> = parse(b"[1, 2, 3, 4, 5]").unwrap();
         assert_eq!((list.elements, list.length), (vec![1, 2, 3], 5));
         let names: Vec<String> = (0..=MAX_NAMES).map(|n| format!("\"n{n}\":0")).collect();
-        let message = parse::<JsonObject>(format!("{{{}}}", names.join(",")).as_bytes())
-            .unwrap_err()
-            .message;
+        let message =
+            parse::<JsonObject>(format!("{{{}}}", names.join(",")).as_bytes()).unwrap_err().message;
         assert!(message.contains("more than 2057 names"), "{message}");
     }
 }

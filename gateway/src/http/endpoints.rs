@@ -305,10 +305,7 @@ fn process_operations() -> Vec<HttpOperation> {
             axum::routing::get(serve_document),
             "openapi",
             "This document",
-            json_body_with_schema(
-                json!({ "type": "object", "additionalProperties": true }),
-                &[],
-            ),
+            json_body_with_schema(json!({ "type": "object", "additionalProperties": true }), &[]),
             ErrorFormat::NoErrors,
         ),
     ]
@@ -366,10 +363,9 @@ pub const PLAN_RESPONSES: &[&str] = &[r#"{
         "from": null, "to": null, "breaks_readers": false, "read_by": [], "summary": "create entity customer" }],
     "unlisted": [], "errors": [], "mappings": [] }"#];
 pub const APPLY_RESPONSES: &[&str] = &[r#"{ "revision": 42, "changes": [] }"#];
-pub const HISTORIES: &[&str] = &[
-    r#"{ "entries": [{ "revision": 42, "applied_at": "2026-11-20T10:00:00Z",
-    "author": "anonymous", "changes": ["create entity customer"] }] }"#,
-];
+pub const HISTORIES: &[&str] =
+    &[r#"{ "entries": [{ "revision": 42, "applied_at": "2026-11-20T10:00:00Z",
+    "author": "anonymous", "changes": ["create entity customer"] }] }"#];
 pub const LAGS: &[&str] = &[r#"{
     "region": "eu",
     "origins": { "eu": "0.104s", "us": "0.412s", "ap": null },

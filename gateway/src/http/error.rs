@@ -71,21 +71,11 @@ impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         // For the audit log, which cannot read the response body.
         let outcome = AuditOutcome::from(&self.0);
-        let ApiError {
-            reason,
-            message,
-            fields,
-            retry_after,
-        } = self.0;
+        let ApiError { reason, message, fields, retry_after } = self.0;
         let status =
             StatusCode::from_u16(reason.http_status()).expect("reasons have valid statuses");
-        let mut response = error_response(
-            status,
-            code_name(reason.code()),
-            reason.as_str(),
-            &message,
-            &fields,
-        );
+        let mut response =
+            error_response(status, code_name(reason.code()), reason.as_str(), &message, &fields);
         response.extensions_mut().insert(outcome);
         response.extensions_mut().insert(reason);
         let wait_until_ready = (reason == ErrorReason::NotReady).then_some(NOT_READY_RETRY);
@@ -149,10 +139,8 @@ pub async fn path_not_found(uri: axum::http::Uri, headers: HeaderMap) -> Respons
         let failure = ApiError::new(ErrorReason::InvalidRequest, message);
         return to_status(failure).into_http();
     }
-    let message = format!(
-        "there is no endpoint at {}; /openapi.json lists all endpoints",
-        uri.path()
-    );
+    let message =
+        format!("there is no endpoint at {}; /openapi.json lists all endpoints", uri.path());
     error_response(
         StatusCode::NOT_FOUND,
         "NOT_FOUND",
@@ -183,18 +171,9 @@ mod tests {
         let page = include_str!("../../../docs/reference/http.md");
         for reason in ErrorReason::ALL {
             let name = format!("`{reason}`");
-            let numbers = format!(
-                "| {} | `{}` |",
-                reason.http_status(),
-                code_name(reason.code())
-            );
-            let is_listed = page
-                .lines()
-                .any(|row| row.contains(&name) && row.contains(&numbers));
-            assert!(
-                is_listed,
-                "docs/reference/http.md has no row with {name} and {numbers}"
-            );
+            let numbers = format!("| {} | `{}` |", reason.http_status(), code_name(reason.code()));
+            let is_listed = page.lines().any(|row| row.contains(&name) && row.contains(&numbers));
+            assert!(is_listed, "docs/reference/http.md has no row with {name} and {numbers}");
         }
     }
 }

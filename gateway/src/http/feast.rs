@@ -81,11 +81,7 @@ impl FromRequestParts<Arc<Gateway>> for FeastCall {
             None => find_only_project(gateway, &caller, parts.uri.path()),
         };
         match project {
-            Ok(project) => Ok(Self {
-                project,
-                caller,
-                compat,
-            }),
+            Ok(project) => Ok(Self { project, caller, compat }),
             Err(error) => Err(error.into_response(compat)),
         }
     }

@@ -122,11 +122,7 @@ pub async fn lookup(
     let response = gateway.lookup(caller, &request, deadline).await?.decode();
     let _memory = gateway.count_conversion(format.estimate_bytes(&response))?;
     // Without rows, the features of the shared entity are one row.
-    let row_count = if request.rows.is_empty() {
-        1
-    } else {
-        response.row_count as usize
-    };
+    let row_count = if request.rows.is_empty() { 1 } else { response.row_count as usize };
     let body = match format {
         LookupFormat::Json => {
             let json = LookupJsonResponse { response, style }.to_json()?;
@@ -153,9 +149,7 @@ fn parse_lookup(
         (Some(service), None) => Select::Service(service),
         (None, Some(names)) => {
             check_feature_count(names.length)?;
-            Select::Features(packed::Features {
-                names: names.elements,
-            })
+            Select::Features(packed::Features { names: names.elements })
         }
         (Some(_), Some(_)) | (None, None) => {
             return Err(ApiError::new(
@@ -225,11 +219,7 @@ fn parse_row_keys<'a>(name: &str, values: &'a RawValue) -> Result<Vec<&'a RawVal
     let path = format!("rows.{name}");
     if !values.get().starts_with('[') {
         let message = format!("{path} must be a list with one value for each row");
-        return Err(ApiError::for_field(
-            ErrorReason::InvalidRequest,
-            path,
-            message,
-        ));
+        return Err(ApiError::for_field(ErrorReason::InvalidRequest, path, message));
     }
     let (mut keys, mut count) = (Vec::new(), 0);
     for_each_element(values, &path, |key| {
@@ -252,9 +242,7 @@ fn new_key_column(
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
     let Some(ty) = types.get(name).copied() else {
-        let placeholders = values
-            .iter()
-            .map(|_| Ok(Cow::Owned(Json::String(String::new()))));
+        let placeholders = values.iter().map(|_| Ok(Cow::Owned(Json::String(String::new()))));
         return new_typed_key_column(name, placeholders, ScalarType::String, location);
     };
     if ty == ScalarType::String
@@ -302,10 +290,7 @@ pub(super) fn new_typed_key_column<'a>(
     ty: ScalarType,
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
-    let mut column = packed::KeyColumn {
-        name: name.to_owned(),
-        ..Default::default()
-    };
+    let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
     let mut keys = KeyValueBuffer::default();
     for (row, value) in values.enumerate() {
         let value = value.and_then(|value| parse_key_value(&value, ty));
@@ -370,11 +355,7 @@ impl KeyValueBuffer {
     }
 
     pub fn write_to(self, column: &mut packed::KeyColumn) {
-        column.ints = if self.ints.is_empty() {
-            Vec::new()
-        } else {
-            vec![self.ints.into()]
-        };
+        column.ints = if self.ints.is_empty() { Vec::new() } else { vec![self.ints.into()] };
         column.strings = self.texts;
         column.blobs = self.blobs;
     }

@@ -140,16 +140,8 @@ pub fn estimate_converted_bytes(
     let column_bytes = |column: &packed::Column| {
         let is_text = matches!(column.r#type(), packed::Type::String | packed::Type::Bytes);
         let factor = if is_text { 1 } else { number_factor };
-        let row_count = if column.shared {
-            1
-        } else {
-            response.row_count as usize
-        };
-        let time_bytes = if column.times == 0 {
-            0
-        } else {
-            TIME_TEXT_BYTES
-        };
+        let row_count = if column.shared { 1 } else { response.row_count as usize };
+        let time_bytes = if column.times == 0 { 0 } else { TIME_TEXT_BYTES };
         column.encoded_len() * (1 + factor) + row_count * (bytes_per_value + time_bytes)
     };
     2 * response.matrix.len() + response.columns.iter().map(column_bytes).sum::<usize>()
@@ -171,10 +163,7 @@ pub fn encode_npy(
         "{{'descr': '{number_type}', 'fortran_order': False, 'shape': ({row_count}, {row_length}), }}"
     );
     let end = (NPY_PREFIX + header.len() + 1).next_multiple_of(NPY_ALIGNMENT);
-    header.extend(std::iter::repeat_n(
-        ' ',
-        end - NPY_PREFIX - header.len() - 1,
-    ));
+    header.extend(std::iter::repeat_n(' ', end - NPY_PREFIX - header.len() - 1));
     header.push('\n');
     let header_length = u16::try_from(header.len()).expect("the header has two numbers");
     let mut file = Vec::with_capacity(end + response.matrix.len());
@@ -200,10 +189,7 @@ mod tests {
             ("Application/X-NPY, */*", Some(Npy)),
             ("application/x-npy;q=0.5, application/json", Some(Json)),
             ("application/x-npy; q=0, application/*;q=0.1", Some(Json)),
-            (
-                "application/json;q=0.1, application/vnd.apache.arrow.stream",
-                Some(Arrow),
-            ),
+            ("application/json;q=0.1, application/vnd.apache.arrow.stream", Some(Arrow)),
             ("text/csv", None),
             ("application/json;q=0", None),
         ] {

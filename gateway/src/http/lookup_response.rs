@@ -24,10 +24,7 @@ pub struct LookupJsonResponse {
 impl Serialize for LookupJsonResponse {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let response = &self.response;
-        let staleness = response
-            .staleness
-            .iter()
-            .map(|age| (age.origin.as_str(), age.micros));
+        let staleness = response.staleness.iter().map(|age| (age.origin.as_str(), age.micros));
         let by_origin: BTreeMap<&str, Option<u64>> = staleness.collect();
         let worst = by_origin
             .values()
@@ -106,11 +103,7 @@ impl LookupJsonResponse {
         column: &'a packed::Column,
         status_lists: &'a StatusLists,
     ) -> FeatureBody<'a> {
-        let row_count = if column.shared {
-            1
-        } else {
-            self.response.row_count as usize
-        };
+        let row_count = if column.shared { 1 } else { self.response.row_count as usize };
         // Indexes in the response count from 1, and 0 means that there is no array.
         let array_index = |index: u32| (index as usize).checked_sub(1);
         let statuses = array_index(column.statuses).map(|index| &*self.response.statuses[index]);
@@ -138,30 +131,13 @@ fn status_name(byte: u8) -> &'static str {
 fn defaulted_rows(statuses: &[u8]) -> Vec<usize> {
     let is_default =
         |byte: &u8| ValueStatus::from_byte(*byte).is_some_and(|(_, is_defaulted)| is_defaulted);
-    statuses
-        .iter()
-        .enumerate()
-        .filter(|(_, byte)| is_default(byte))
-        .map(|(row, _)| row)
-        .collect()
+    statuses.iter().enumerate().filter(|(_, byte)| is_default(byte)).map(|(row, _)| row).collect()
 }
 
 fn format_event_times(times: &packed::Times) -> Vec<Option<String>> {
     let bytes = wire::codec::concat_pieces(&times.micros);
-    let micros = bytes
-        .as_chunks()
-        .0
-        .iter()
-        .map(|bytes| i64::from_le_bytes(*bytes));
-    micros
-        .map(|micros| {
-            if micros == 0 {
-                None
-            } else {
-                format_timestamp(micros)
-            }
-        })
-        .collect()
+    let micros = bytes.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes));
+    micros.map(|micros| if micros == 0 { None } else { format_timestamp(micros) }).collect()
 }
 
 fn type_name(column: &packed::Column) -> Cow<'static, str> {

@@ -53,16 +53,10 @@ const TOKENS: &str = "A token of the cluster, as `atoll token create` prints it.
 
 const TAGS: &[(&str, &str)] = &[
     ("features", "Lookups, writes and deletions of features"),
-    (
-        "registry",
-        "Definitions of projects, entities, views and services",
-    ),
+    ("registry", "Definitions of projects, entities, views and services"),
     ("cluster", "Nodes, shards and the staleness of reads"),
     ("process", "Health, metrics and this document"),
-    (
-        "feast",
-        "The API of Feast's feature server, for Feast clients",
-    ),
+    ("feast", "The API of Feast's feature server, for Feast clients"),
 ];
 
 /// Requests and responses need different schemas: a field that a request may omit is always present
@@ -98,17 +92,10 @@ fn describe_operation(
     error: &Value,
     schemas: &mut SchemaGenerators,
 ) -> Value {
-    let HttpOperation {
-        endpoint,
-        description: operation_description,
-        ..
-    } = operation;
+    let HttpOperation { endpoint, description: operation_description, .. } = operation;
     let mut responses = Map::new();
     let body = describe_content(&operation_description.response, &mut schemas.responses);
-    responses.insert(
-        "200".into(),
-        json!({ "description": "Done", "content": body }),
-    );
+    responses.insert("200".into(), json!({ "description": "Done", "content": body }));
     let access_errors = access_reasons(endpoint.requirement);
     match operation_description.errors {
         ErrorFormat::Atoll(reasons) => {
@@ -215,9 +202,7 @@ fn error_responses(reasons: &[ErrorReason], error: &Value) -> Map<String, Value>
 }
 
 fn parameters(path: &str) -> Vec<Value> {
-    let names = path
-        .split('/')
-        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     names
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
         .collect()

@@ -43,18 +43,12 @@ pub(super) const fn get(path: &'static str, requirement: AccessRequirement) -> E
 
 /// An endpoint with the method `POST`.
 pub(super) const fn post(path: &'static str, requirement: AccessRequirement) -> Endpoint {
-    Endpoint {
-        method: "POST",
-        ..get(path, requirement)
-    }
+    Endpoint { method: "POST", ..get(path, requirement) }
 }
 
 /// Records the endpoint's calls in the audit log.
 pub(super) const fn with_audit_log(endpoint: Endpoint) -> Endpoint {
-    Endpoint {
-        audit_logging: AuditLogging::Record,
-        ..endpoint
-    }
+    Endpoint { audit_logging: AuditLogging::Record, ..endpoint }
 }
 
 /// The description of a request or response body.
@@ -128,19 +122,14 @@ pub(super) fn with_binary_forms(
     body: BodyDescription,
     binary_forms: &'static [(&'static str, &'static str)],
 ) -> BodyDescription {
-    BodyDescription {
-        binary_forms,
-        ..body
-    }
+    BodyDescription { binary_forms, ..body }
 }
 
 /// The schema of an object with these properties, all of them required.
 pub(super) fn object(properties: &[(&str, Value)]) -> Value {
     let required: Vec<&str> = properties.iter().map(|(name, _)| *name).collect();
-    let properties: serde_json::Map<String, Value> = properties
-        .iter()
-        .map(|(name, schema)| ((*name).to_owned(), schema.clone()))
-        .collect();
+    let properties: serde_json::Map<String, Value> =
+        properties.iter().map(|(name, schema)| ((*name).to_owned(), schema.clone())).collect();
     json!({ "type": "object", "properties": properties, "required": required })
 }
 

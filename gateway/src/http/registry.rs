@@ -57,13 +57,7 @@ pub struct DefinitionsBody {
 }
 
 fn new_definition_files(files: Vec<DefinitionFileBody>) -> Vec<v1::DefinitionFile> {
-    files
-        .into_iter()
-        .map(|file| v1::DefinitionFile {
-            name: file.name,
-            text: file.text,
-        })
-        .collect()
+    files.into_iter().map(|file| v1::DefinitionFile { name: file.name, text: file.text }).collect()
 }
 
 pub async fn plan(
@@ -103,11 +97,7 @@ pub async fn apply(
 pub async fn history(State(gateway): GatewayState) -> JsonResult {
     let request = v1::HistoryRequest { limit: 0 };
     let history = gateway.registry().history(request).await?;
-    let entries: Vec<Value> = history
-        .entries
-        .iter()
-        .map(registry_json::history_entry)
-        .collect();
+    let entries: Vec<Value> = history.entries.iter().map(registry_json::history_entry).collect();
     Ok(Json(json!({ "entries": entries })))
 }
 
@@ -126,19 +116,10 @@ pub async fn objects(
 async fn list(State(gateway): GatewayState, caller: Caller, project: String) -> JsonResult {
     let list = gateway
         .registry()
-        .list(
-            &caller,
-            v1::ListRequest {
-                project,
-                object: String::new(),
-                at_revision: None,
-            },
-        )
+        .list(&caller, v1::ListRequest { project, object: String::new(), at_revision: None })
         .await?;
     let objects: Vec<Value> = list.objects.iter().map(registry_json::object).collect();
-    Ok(Json(
-        json!({ "revision": list.revision, "objects": objects }),
-    ))
+    Ok(Json(json!({ "revision": list.revision, "objects": objects })))
 }
 
 pub async fn object(
@@ -146,11 +127,7 @@ pub async fn object(
     caller: Caller,
     Path((project, name)): Path<(String, String)>,
 ) -> JsonResult {
-    let request = v1::GetRequest {
-        project,
-        object: String::new(),
-        name,
-    };
+    let request = v1::GetRequest { project, object: String::new(), name };
     let object = gateway.registry().get(&caller, request).await?;
     Ok(Json(registry_json::object(&object)))
 }

@@ -32,12 +32,7 @@ pub async fn call_router(
     let request_body = SharedBody(Arc::new(Mutex::new(body)));
     let request = Request::from_parts(head, request_body.clone());
     let response = router.oneshot(request).await?;
-    Ok(response.map(|body| {
-        Body::new(GuardedResponseBody {
-            body,
-            _request_body: request_body,
-        })
-    }))
+    Ok(response.map(|body| Body::new(GuardedResponseBody { body, _request_body: request_body })))
 }
 
 /// The body of a request. Clones share it.

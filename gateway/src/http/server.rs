@@ -80,19 +80,15 @@ async fn serve_connection<C>(
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL)
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION);
-    let connection = TokioIo::new(OpenTimeoutConnection::new(WriteTimeoutConnection::new(
-        connection,
-    )));
+    let connection =
+        TokioIo::new(OpenTimeoutConnection::new(WriteTimeoutConnection::new(connection)));
     let service = service_fn(move |request| {
         slot.mark_used();
         call_router(router.clone(), request)

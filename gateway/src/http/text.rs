@@ -58,11 +58,7 @@ mod tests {
             ("1.9us", Some(1)),
         ];
         for (text, expected) in cases {
-            assert_eq!(
-                parse_duration(text),
-                expected.map(Duration::from_micros),
-                "{text:?}"
-            );
+            assert_eq!(parse_duration(text), expected.map(Duration::from_micros), "{text:?}");
         }
     }
 }

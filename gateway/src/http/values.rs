@@ -52,18 +52,11 @@ impl<'a> ColumnValues<'a> {
         statuses: Option<&'a [u8]>,
         style: JsonStyle,
     ) -> Self {
-        Self {
-            column,
-            fixed_bytes: concat_fixed_bytes(column),
-            row_count,
-            statuses,
-            style,
-        }
+        Self { column, fixed_bytes: concat_fixed_bytes(column), row_count, statuses, style }
     }
 
     fn has_value(&self, row: usize) -> bool {
-        self.statuses
-            .is_none_or(|statuses| has_value(statuses[row]))
+        self.statuses.is_none_or(|statuses| has_value(statuses[row]))
     }
 
     fn scalar(&self, index: usize) -> JsonScalar<'_> {
@@ -103,9 +96,7 @@ impl<'a> ColumnValues<'a> {
     }
 
     fn value_bytes<const WIDTH: usize>(&self, index: usize) -> [u8; WIDTH] {
-        *self.fixed_bytes[index * WIDTH..]
-            .first_chunk()
-            .expect("a column has a value for each row")
+        *self.fixed_bytes[index * WIDTH..].first_chunk().expect("a column has a value for each row")
     }
 }
 
@@ -130,11 +121,7 @@ impl Serialize for ColumnValues<'_> {
             if !self.has_value(row) {
                 values.serialize_element(&())?;
             } else if self.column.list {
-                let start = if row == 0 {
-                    0
-                } else {
-                    self.column.ends[row - 1] as usize
-                };
+                let start = if row == 0 { 0 } else { self.column.ends[row - 1] as usize };
                 values.serialize_element(&ListElements {
                     column_values: self,
                     indexes: start..self.column.ends[row] as usize,
@@ -161,11 +148,7 @@ struct ListElements<'a> {
 
 impl Serialize for ListElements<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(
-            self.indexes
-                .clone()
-                .map(|index| self.column_values.scalar(index)),
-        )
+        serializer.collect_seq(self.indexes.clone().map(|index| self.column_values.scalar(index)))
     }
 }
 
@@ -240,11 +223,7 @@ mod tests {
             ("strings", column.strings.len()),
             ("blobs", column.blobs.len()),
         ];
-        fields
-            .into_iter()
-            .find(|(_, length)| *length > 0)
-            .unwrap()
-            .0
+        fields.into_iter().find(|(_, length)| *length > 0).unwrap().0
     }
 
     /// Each row of the table has a type, its protobuf field, and examples of JSON that is exact, that
@@ -259,9 +238,7 @@ mod tests {
         });
         let examples = |cell: &str| -> Vec<Json> {
             let codes = cell.split('`').skip(1).step_by(2);
-            codes
-                .map(|code| serde_json::from_str(code).unwrap())
-                .collect()
+            codes.map(|code| serde_json::from_str(code).unwrap()).collect()
         };
         let mut types = Vec::new();
         for (ty, cells) in rows {
@@ -269,10 +246,7 @@ mod tests {
             for (is_exact, cell) in [(true, cells[2]), (false, cells[3])] {
                 for json in examples(cell) {
                     let value = convert(ty, &json).unwrap();
-                    assert_eq!(
-                        value_field(&to_column(ty, &value)),
-                        cells[1].trim_matches('`')
-                    );
+                    assert_eq!(value_field(&to_column(ty, &value)), cells[1].trim_matches('`'));
                     let is_unchanged = to_json(ty, &value) == json;
                     assert!(is_exact || !is_unchanged, "{ty} does not round {json}");
                 }
@@ -284,11 +258,7 @@ mod tests {
         }
         let all = ScalarType::ALL.map(ScalarType::as_str);
         assert_eq!(types[..all.len()], all);
-        assert_eq!(
-            types.len(),
-            all.len() + 4,
-            "a list, and vectors of three types"
-        );
+        assert_eq!(types.len(), all.len() + 4, "a list, and vectors of three types");
     }
 
     fn any_value() -> impl Strategy<Value = (FeatureType, TypedValue)> {
@@ -302,9 +272,7 @@ mod tests {
             any::<bool>().prop_map(move |value| typed("bool", TypedValue::Bool(value))),
             any::<i32>().prop_map(move |value| typed("int32", TypedValue::Int32(value))),
             any::<i64>().prop_map(move |value| typed("int64", TypedValue::Int64(value))),
-            float32
-                .clone()
-                .prop_map(move |value| typed("float32", TypedValue::Float32(value))),
+            float32.clone().prop_map(move |value| typed("float32", TypedValue::Float32(value))),
             float64.prop_map(move |value| typed("float64", TypedValue::Float64(value))),
             any::<String>().prop_map(move |value| typed("string", TypedValue::String(value))),
             any::<Vec<u8>>().prop_map(move |value| typed("bytes", TypedValue::Bytes(value))),

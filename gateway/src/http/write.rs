@@ -80,10 +80,7 @@ struct ViewRowsBody<'a> {
 /// its value, while null is stored as a value. Without `event_time`, the time of the write is used.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(
-    dead_code,
-    reason = "only its schema is used: rows are parsed one by one"
-)]
+#[expect(dead_code, reason = "only its schema is used: rows are parsed one by one")]
 struct RowBody(BTreeMap<String, Json>);
 
 /// A deletion of rows in one view, or in all views of an entity.
@@ -147,13 +144,8 @@ pub async fn write(
     let body = guard(|| parse_write(gateway, caller, &text, &mut pending))?;
     // A large text should not wait for the replicas.
     drop(text);
-    let response = gateway
-        .write(caller, &body.request, body.rejected, body.deadline)
-        .await?;
-    Ok(WriteJsonResponse {
-        response,
-        has_several_writes: body.has_several_writes,
-    })
+    let response = gateway.write(caller, &body.request, body.rejected, body.deadline).await?;
+    Ok(WriteJsonResponse { response, has_several_writes: body.has_several_writes })
 }
 
 /// Converts a write into columns, whose memory it adds to `pending`.
@@ -236,13 +228,8 @@ pub async fn delete(
 ) -> Result<WriteJsonResponse, ApiError> {
     let body = guard(|| parse_deletion(gateway, caller, &text))?;
     drop(text);
-    let response = gateway
-        .delete(caller, &body.request, body.rejected, body.deadline)
-        .await?;
-    Ok(WriteJsonResponse {
-        response,
-        has_several_writes: body.has_several_writes,
-    })
+    let response = gateway.delete(caller, &body.request, body.rejected, body.deadline).await?;
+    Ok(WriteJsonResponse { response, has_several_writes: body.has_several_writes })
 }
 
 fn parse_deletion(
@@ -257,19 +244,13 @@ fn parse_deletion(
     let catalog = gateway.catalog()?;
     let project = catalog.project(&body.project)?;
     let (entity, target, views) = match (body.view, body.entity) {
-        (Some(view), None) => (
-            Arc::clone(&project.view(&view)?.entity),
-            DeleteTarget::View(view),
-            1,
-        ),
+        (Some(view), None) => {
+            (Arc::clone(&project.view(&view)?.entity), DeleteTarget::View(view), 1)
+        }
         (None, Some(name)) => {
             let entity = Arc::clone(project.entity(&name)?);
-            let views = project
-                .views
-                .values()
-                .flatten()
-                .filter(|view| view.entity.id == entity.id)
-                .count();
+            let views =
+                project.views.values().flatten().filter(|view| view.entity.id == entity.id).count();
             (entity, DeleteTarget::Entity(name), views)
         }
         _ => {
@@ -304,9 +285,7 @@ fn parse_deletion(
         Ok(())
     })?;
     let event_time = body.event_time.filter(|time| !time.is_null());
-    let event_time = event_time
-        .map(|time| value_json::convert_time(&time))
-        .transpose();
+    let event_time = event_time.map(|time| value_json::convert_time(&time)).transpose();
     let request = packed::DeleteRequest {
         project: body.project,
         what: Some(target),
@@ -344,21 +323,15 @@ fn row_too_large() -> RequestError {
 }
 
 fn new_rejection(write: u32, row: usize, error: RequestError) -> RowRejection {
-    RowRejection {
-        write,
-        row: u32::try_from(row).unwrap_or(u32::MAX),
-        error,
-    }
+    RowRejection { write, row: u32::try_from(row).unwrap_or(u32::MAX), error }
 }
 
 pub(super) fn parse_request_id(text: Option<&str>) -> Result<Bytes, RequestError> {
     let Some(text) = text else {
         return Ok(Bytes::new());
     };
-    let id: RequestId = text
-        .parse()
-        .map_err(|error: proto::request::InvalidRequestIdError| {
-            RequestError::for_field(ErrorReason::InvalidRequest, "request_id", error.to_string())
-        })?;
+    let id: RequestId = text.parse().map_err(|error: proto::request::InvalidRequestIdError| {
+        RequestError::for_field(ErrorReason::InvalidRequest, "request_id", error.to_string())
+    })?;
     Ok(Bytes::copy_from_slice(id.as_bytes()))
 }

@@ -53,10 +53,7 @@ pub(crate) struct EventTimeLimits {
 impl EventTimeLimits {
     pub(crate) fn for_view(catalog: &GatewayCatalog, view: &GatewayView, now: EventTime) -> Self {
         let cutoff = view.ttl.map_or(EventTime::default(), |ttl| now.minus(ttl));
-        Self {
-            expiry_watermark: catalog.expiry_watermark(view.id),
-            cutoff,
-        }
+        Self { expiry_watermark: catalog.expiry_watermark(view.id), cutoff }
     }
 
     /// Returns the status of data with this event time. If the data has not expired, it is
@@ -171,10 +168,7 @@ pub(crate) fn assemble_rows(
         row_count: rows.len(),
         limits,
         options,
-        rows_by_node: &mut [NodeViewRows {
-            row_indexes: &rows,
-            staging: &mut *staging,
-        }],
+        rows_by_node: &mut [NodeViewRows { row_indexes: &rows, staging: &mut *staging }],
     };
     let view = ResolvedView {
         is_shared: false,
@@ -196,9 +190,7 @@ fn view_rows_by_node<'a>(
     selected: &SelectedView,
     node_rows: &'a mut [fetch::NodeRows],
 ) -> Vec<NodeViewRows<'a>> {
-    let groups = node_rows
-        .iter_mut()
-        .map(|part| &mut part.groups[selected.group]);
+    let groups = node_rows.iter_mut().map(|part| &mut part.groups[selected.group]);
     groups
         .map(|rows| NodeViewRows {
             row_indexes: &rows.keys,
@@ -229,11 +221,7 @@ enum ResolvedCells {
     /// All cells have this result. Their staged values are already replaced.
     Same(CellResult),
     /// Each cell has its own state.
-    Separate {
-        node: usize,
-        staged_row: usize,
-        cells: Vec<StagedCell>,
-    },
+    Separate { node: usize, staged_row: usize, cells: Vec<StagedCell> },
 }
 
 /// Replaces what replicas returned for one view by what the response contains: expired and missing
@@ -277,10 +265,7 @@ impl ViewResolver<'_, '_> {
 
     /// Replaces the rows of one node that are absent, unavailable or expired as a whole.
     fn resolve_rows(&mut self, node: usize, resolved_rows: &mut Vec<ResolvedRow>) {
-        let NodeViewRows {
-            row_indexes,
-            staging,
-        } = &mut self.rows_by_node[node];
+        let NodeViewRows { row_indexes, staging } = &mut self.rows_by_node[node];
         let earliest_served_time = self.limits.earliest_served_time();
         let mut exceptions = staging.take_exceptional_rows().into_iter().peekable();
         let mut default_row = None;
@@ -291,11 +276,7 @@ impl ViewResolver<'_, '_> {
                 Some(ExceptionalRow::Cells(cells)) => {
                     resolved_rows.push(ResolvedRow {
                         row: *row as usize,
-                        cells: ResolvedCells::Separate {
-                            node,
-                            staged_row,
-                            cells,
-                        },
+                        cells: ResolvedCells::Separate { node, staged_row, cells },
                     });
                     continue;
                 }
@@ -314,10 +295,8 @@ impl ViewResolver<'_, '_> {
                     .get_or_insert_with(|| build_default_row(self.view, self.options, staging));
                 staging.replace_row(staged_row, default_row);
             }
-            resolved_rows.push(ResolvedRow {
-                row: *row as usize,
-                cells: ResolvedCells::Same(result),
-            });
+            resolved_rows
+                .push(ResolvedRow { row: *row as usize, cells: ResolvedCells::Same(result) });
         }
     }
 
@@ -380,11 +359,7 @@ impl ViewResolver<'_, '_> {
     ) -> CellResult {
         let (node, staged_row, cells) = match &row.cells {
             ResolvedCells::Same(result) => return *result,
-            ResolvedCells::Separate {
-                node,
-                staged_row,
-                cells,
-            } => (*node, *staged_row, cells),
+            ResolvedCells::Separate { node, staged_row, cells } => (*node, *staged_row, cells),
         };
         let staging = &mut self.rows_by_node[node].staging;
         let result = CellResult::from_cell(&cells[column_index], column, self.limits);

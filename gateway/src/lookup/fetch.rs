@@ -134,10 +134,7 @@ impl KeyBatch {
     /// Creates an empty batch with capacity for `count` keys of usual size.
     #[must_use]
     pub fn with_capacity(count: usize) -> Self {
-        Self {
-            bytes: Vec::with_capacity(count * USUAL_KEY_BYTES),
-            ends: Vec::with_capacity(count),
-        }
+        Self { bytes: Vec::with_capacity(count * USUAL_KEY_BYTES), ends: Vec::with_capacity(count) }
     }
 
     #[inline]
@@ -149,8 +146,7 @@ impl KeyBatch {
     #[inline]
     pub fn push_canonical(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
-        self.ends
-            .push(u32::try_from(self.bytes.len()).expect("10,000 keys of 1 KiB fit"));
+        self.ends.push(u32::try_from(self.bytes.len()).expect("10,000 keys of 1 KiB fit"));
     }
 
     /// Returns the size of all keys together.
@@ -178,9 +174,7 @@ impl KeyBatch {
     #[must_use]
     #[inline]
     pub fn get(&self, index: usize) -> &[u8] {
-        let start = index
-            .checked_sub(1)
-            .map_or(0, |previous| self.ends[previous]);
+        let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
         &self.bytes[start as usize..self.ends[index] as usize]
     }
 
@@ -228,8 +222,7 @@ impl NodeRows {
             }
             let flags_by_row: Vec<bool> = rows.keys.iter().map(is_retained).collect();
             let mut remaining_flags = flags_by_row.iter();
-            rows.keys
-                .retain(|_| *remaining_flags.next().expect("one for each key"));
+            rows.keys.retain(|_| *remaining_flags.next().expect("one for each key"));
             for staging in &mut rows.views {
                 staging.retain_rows(&flags_by_row);
             }
@@ -270,13 +263,9 @@ impl EntityRows {
         self.keys.is_sorted_by(|a, b| a < b)
             && self.keys.last().is_none_or(is_in_group)
             && self.views.len() == group.views.len()
-            && self
-                .views
-                .iter()
-                .zip(&group.views)
-                .all(|(staging, layout)| {
-                    staging.layout() == layout && staging.row_count() == self.keys.len()
-                })
+            && self.views.iter().zip(&group.views).all(|(staging, layout)| {
+                staging.layout() == layout && staging.row_count() == self.keys.len()
+            })
     }
 }
 
@@ -290,11 +279,8 @@ pub struct ValidatedRows {
 /// Drops the rows of a node if they do not match the request or repeat a key of another node.
 /// Rows of the wrong shape must never lead to wrong values.
 pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) -> ValidatedRows {
-    let mut received: Vec<Vec<bool>> = fetch
-        .groups
-        .iter()
-        .map(|group| vec![false; group.keys.len()])
-        .collect();
+    let mut received: Vec<Vec<bool>> =
+        fetch.groups.iter().map(|group| vec![false; group.keys.len()]).collect();
     node_rows.retain(|rows| {
         let is_valid = rows.matches_request(fetch) && has_only_new_keys(rows, &received);
         if is_valid {
@@ -304,14 +290,8 @@ pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) 
         }
         is_valid
     });
-    let missing_keys = received
-        .iter()
-        .map(|received_keys| find_missing(received_keys))
-        .collect();
-    ValidatedRows {
-        node_rows,
-        missing_keys,
-    }
+    let missing_keys = received.iter().map(|received_keys| find_missing(received_keys)).collect();
+    ValidatedRows { node_rows, missing_keys }
 }
 
 fn has_only_new_keys(node_rows: &NodeRows, received: &[Vec<bool>]) -> bool {
@@ -321,17 +301,12 @@ fn has_only_new_keys(node_rows: &NodeRows, received: &[Vec<bool>]) -> bool {
 
 fn mark_received(node_rows: &NodeRows, received: &mut [Vec<bool>]) {
     for (rows, received_keys) in node_rows.groups.iter().zip(received) {
-        rows.keys
-            .iter()
-            .for_each(|key| received_keys[*key as usize] = true);
+        rows.keys.iter().for_each(|key| received_keys[*key as usize] = true);
     }
 }
 
 fn find_missing(received: &[bool]) -> Vec<u32> {
-    let missing = received
-        .iter()
-        .zip(0..)
-        .filter(|(is_received, _)| !**is_received);
+    let missing = received.iter().zip(0..).filter(|(is_received, _)| !**is_received);
     missing.map(|(_, key)| key).collect()
 }
 

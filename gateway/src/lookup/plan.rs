@@ -77,17 +77,12 @@ pub fn admit(request: &packed::LookupRequest) -> Result<RequestKeys<'_>, ApiErro
             "matrix must be FLOAT32 or FLOAT64",
         ));
     }
-    let mut keys = RequestKeys {
-        columns: BTreeMap::new(),
-        row_count: 0,
-    };
+    let mut keys = RequestKeys { columns: BTreeMap::new(), row_count: 0 };
     for column in &request.shared {
         let count = keys::count_values(column)?;
         if count != 1 {
-            let message = format!(
-                "shared join key {} has {count} values; give exactly one",
-                column.name
-            );
+            let message =
+                format!("shared join key {} has {count} values; give exactly one", column.name);
             return Err(ApiError::for_field(
                 ErrorReason::UnequalLengths,
                 format!("shared.{}", column.name),
@@ -121,11 +116,7 @@ fn check_length(
         "join key {} has {count} values and {first_column} has {expected}; all lists in rows must have the same length",
         column.name
     );
-    Err(ApiError::for_field(
-        ErrorReason::UnequalLengths,
-        format!("rows.{}", column.name),
-        message,
-    ))
+    Err(ApiError::for_field(ErrorReason::UnequalLengths, format!("rows.{}", column.name), message))
 }
 
 fn insert_key_column<'a>(
@@ -133,22 +124,12 @@ fn insert_key_column<'a>(
     column: &'a packed::KeyColumn,
     source: KeySource,
 ) -> Result<(), ApiError> {
-    if keys
-        .columns
-        .insert(&column.name, (column, source))
-        .is_none()
-    {
+    if keys.columns.insert(&column.name, (column, source)).is_none() {
         return Ok(());
     }
-    let message = format!(
-        "join key {} is given twice; name it once, in shared or in rows",
-        column.name
-    );
-    Err(ApiError::for_field(
-        ErrorReason::InvalidRequest,
-        column.name.clone(),
-        message,
-    ))
+    let message =
+        format!("join key {} is given twice; name it once, in shared or in rows", column.name);
+    Err(ApiError::for_field(ErrorReason::InvalidRequest, column.name.clone(), message))
 }
 
 /// Checks the number of a lookup's rows.
@@ -158,11 +139,7 @@ pub fn check_row_count(row_count: usize) -> Result<(), ApiError> {
     }
     let message =
         format!("a lookup has at most {ROWS_PER_LOOKUP} rows, and {row_count} are given; split it");
-    Err(ApiError::for_field(
-        ErrorReason::TooManyRows,
-        "rows",
-        message,
-    ))
+    Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message))
 }
 
 /// The rows to read, and how they fill the response.
@@ -194,11 +171,7 @@ pub fn plan(
             selection.columns.len(),
             request_keys.row_count
         );
-        return Err(ApiError::for_field(
-            ErrorReason::TooManyRows,
-            "rows",
-            message,
-        ));
+        return Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message));
     }
     let matrix = MatrixLayout::for_request(request, selection, request_keys.row_count)?;
     let mut shards = ShardNumbering::new(sharding);
@@ -208,33 +181,20 @@ pub fn plan(
     let mut is_shared = Vec::with_capacity(selection.groups.len());
     for group in &selection.groups {
         let keys = EntityKeys::find(&group.entity, request_keys)?;
-        let row_count = if keys.is_shared {
-            1
-        } else {
-            request_keys.row_count
-        };
+        let row_count = if keys.is_shared { 1 } else { request_keys.row_count };
         is_shared.push(keys.is_shared);
-        let row_bytes = group
-            .views
-            .iter()
-            .map(|view| selection.views[*view].layout.row_bytes());
+        let row_bytes = group.views.iter().map(|view| selection.views[*view].layout.row_bytes());
         response_bytes += row_count * row_bytes.sum::<usize>();
         if response_bytes > MESSAGE_BYTES {
             return Err(response_too_large_error());
         }
-        let locator = ShardLocator {
-            project: selection.project,
-            entity: &group.entity,
-            sharding,
-        };
+        let locator = ShardLocator { project: selection.project, entity: &group.entity, sharding };
         let mut entity_read = new_entity_read(selection, group, row_count);
         for row in 0..row_count {
             let shard = locator.replace_and_locate(&mut key, |key_index, key| {
                 keys.append_to_key(key_index, row, key)
             })?;
-            entity_read
-                .hashes
-                .push(key.hash(selection.project, group.entity.id));
+            entity_read.hashes.push(key.hash(selection.project, group.entity.id));
             entity_read.keys.push(&key);
             entity_read.shard_indexes.push(shards.index_of(shard));
         }
@@ -278,13 +238,8 @@ impl<'a> EntityKeys<'a> {
             };
             join_keys.push((keys::parse_values(column, join_key.ty)?, source));
         }
-        let is_shared = join_keys
-            .iter()
-            .all(|(_, source)| *source == KeySource::Shared);
-        Ok(Self {
-            join_keys,
-            is_shared,
-        })
+        let is_shared = join_keys.iter().all(|(_, source)| *source == KeySource::Shared);
+        Ok(Self { join_keys, is_shared })
     }
 
     fn append_to_key(
@@ -323,10 +278,8 @@ fn missing_key_error(entity: &GatewayEntity, name: &str, keys: &RequestKeys<'_>)
     } else {
         format!("the request has {}", names.join(", "))
     };
-    let message = format!(
-        "entity {} needs the join key {name} in shared or rows; {given_keys}",
-        entity.name
-    );
+    let message =
+        format!("entity {} needs the join key {name} in shared or rows; {given_keys}", entity.name);
     ApiError::for_field(ErrorReason::MissingKey, name, message)
 }
 
@@ -355,10 +308,7 @@ struct ShardNumbering {
 impl ShardNumbering {
     fn new(sharding: &Sharding) -> Self {
         let shard_count = sharding.shard_ids().count();
-        Self {
-            shards: Vec::with_capacity(shard_count),
-            numbers: vec![0; shard_count],
-        }
+        Self { shards: Vec::with_capacity(shard_count), numbers: vec![0; shard_count] }
     }
 
     /// Returns the index of `shard` in the list of shards, to which it is added if necessary.
@@ -477,28 +427,15 @@ impl MatrixLayout {
             columns.push(column);
         }
         // A request with only shared keys yields one row.
-        let row_count = if request.rows.is_empty() {
-            1
-        } else {
-            row_count
-        };
+        let row_count = if request.rows.is_empty() { 1 } else { row_count };
         if row_count * row_length > VALUES_PER_LOOKUP {
             let message = format!(
                 "a matrix has at most {VALUES_PER_LOOKUP} numbers, and {row_count} rows × {row_length} numbers are \
                  more; request fewer rows or features"
             );
-            return Err(ApiError::for_field(
-                ErrorReason::TooManyRows,
-                "rows",
-                message,
-            ));
+            return Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message));
         }
-        Ok(Some(Self {
-            number_type,
-            row_count,
-            row_length,
-            columns,
-        }))
+        Ok(Some(Self { number_type, row_count, row_length, columns }))
     }
 
     /// The size of the matrix in bytes.

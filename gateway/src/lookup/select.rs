@@ -116,11 +116,7 @@ impl FeatureSelection {
             columns: vec![],
         };
         for column in columns {
-            if !selection
-                .views
-                .iter()
-                .any(|known| known.view.id == column.view.id)
-            {
+            if !selection.views.iter().any(|known| known.view.id == column.view.id) {
                 selection.add_view(&column.view, columns);
             }
         }
@@ -131,10 +127,8 @@ impl FeatureSelection {
     }
 
     fn add_view(&mut self, view: &Arc<GatewayView>, columns: &[GatewayServiceColumn]) {
-        let features = columns
-            .iter()
-            .filter(|column| column.view.id == view.id)
-            .map(|column| column.feature);
+        let features =
+            columns.iter().filter(|column| column.view.id == view.id).map(|column| column.feature);
         let layout = Arc::new(RowLayout::new(Arc::clone(&view.schema), features));
         let index = self.views.len();
         let has_view = |group: &EntityGroup| {
@@ -198,10 +192,7 @@ pub struct SelectionCache {
 
 impl Default for SelectionCache {
     fn default() -> Self {
-        Self {
-            generations: Mutex::default(),
-            generation_capacity: 512,
-        }
+        Self { generations: Mutex::default(), generation_capacity: 512 }
     }
 }
 
@@ -289,11 +280,7 @@ pub(crate) fn check_feature_count(count: usize) -> Result<(), ApiError> {
     let message = format!(
         "a lookup has at most {FEATURES_PER_LOOKUP} features, and {count} are requested; split it"
     );
-    Err(ApiError::for_field(
-        ErrorReason::TooLarge,
-        "features",
-        message,
-    ))
+    Err(ApiError::for_field(ErrorReason::TooLarge, "features", message))
 }
 
 /// The constant part of a column's protobuf message, and the form of its values. It does not depend
@@ -323,10 +310,7 @@ pub enum ValueEncoding {
 impl ColumnEncoding {
     /// Determines the encoding of a column with type `ty`, whose staged values have `staged_type`.
     pub fn new(name: &str, ty: FeatureType, staged_type: FeatureType) -> Self {
-        let named = packed::Column {
-            feature: name.to_owned(),
-            ..Default::default()
-        };
+        let named = packed::Column { feature: name.to_owned(), ..Default::default() };
         let mut head = named.encode_to_vec();
         let name_bytes = head.len();
         let typed = packed::Column {
@@ -355,20 +339,12 @@ impl ColumnEncoding {
                 ValueEncoding::Copied(RAW_FIELD)
             }
         };
-        Self {
-            head,
-            name_bytes,
-            values,
-        }
+        Self { head, name_bytes, values }
     }
 
     /// Returns the encoded fields before `statuses`, with or without the column's name.
     pub(super) fn head(&self, include_name: bool) -> &[u8] {
-        if include_name {
-            &self.head
-        } else {
-            &self.head[self.name_bytes..]
-        }
+        if include_name { &self.head } else { &self.head[self.name_bytes..] }
     }
 }
 

@@ -89,28 +89,13 @@ impl RowLayout {
                 let (offset, width) =
                     (row_bytes, column.ty.width().unwrap_or(VARIABLE_RANGE_BYTES));
                 row_bytes += width;
-                StagedColumn {
-                    feature,
-                    ty: column.ty,
-                    combine: column.combine,
-                    offset,
-                    width,
-                }
+                StagedColumn { feature, ty: column.ty, combine: column.combine, offset, width }
             })
             .collect();
-        let has_regional_values = columns
-            .iter()
-            .any(|column| column.combine != Combine::Latest);
+        let has_regional_values = columns.iter().any(|column| column.combine != Combine::Latest);
         let runs = find_runs(&schema, &columns);
         let has_only_runs = !has_regional_values && !columns.iter().any(StagedColumn::is_variable);
-        Self {
-            schema,
-            columns,
-            runs,
-            row_bytes,
-            has_regional_values,
-            has_only_runs,
-        }
+        Self { schema, columns, runs, row_bytes, has_regional_values, has_only_runs }
     }
 
     #[must_use]
@@ -158,9 +143,7 @@ impl RowLayout {
     /// Returns the index of a feature in [`Self::columns`].
     #[must_use]
     pub fn column_index(&self, feature: FeatureId) -> Option<usize> {
-        self.columns
-            .binary_search_by_key(&feature, |column| column.feature)
-            .ok()
+        self.columns.binary_search_by_key(&feature, |column| column.feature).ok()
     }
 }
 
@@ -408,15 +391,8 @@ impl StagedRows {
     /// If the layout [has other columns](RowLayout::has_only_runs), or the row has the wrong
     /// length.
     pub fn push_runs(&mut self, row: &[u8], time: EventTime) {
-        assert!(
-            self.layout.has_only_runs(),
-            "the layout has columns that runs do not fill"
-        );
-        assert_eq!(
-            row.len(),
-            self.layout.row_bytes(),
-            "a row has the bytes of its layout"
-        );
+        assert!(self.layout.has_only_runs(), "the layout has columns that runs do not fill");
+        assert_eq!(row.len(), self.layout.row_bytes(), "a row has the bytes of its layout");
         self.fixed_bytes.extend_from_slice(row);
         self.times.push(time);
     }
@@ -486,11 +462,7 @@ impl StagedRows {
         }
         if !self.layout.has_only_runs() {
             let layout = Arc::clone(&self.layout);
-            for column in layout
-                .columns()
-                .iter()
-                .filter(|column| column.is_variable())
-            {
+            for column in layout.columns().iter().filter(|column| column.is_variable()) {
                 self.write_value(start, column, cells.bytes(column.feature)?);
             }
         }
@@ -507,8 +479,7 @@ impl StagedRows {
 
     fn push_empty_row(&mut self) -> usize {
         self.times.push(EventTime::default());
-        self.fixed_bytes
-            .resize(self.times.len() * self.layout.row_bytes(), 0);
+        self.fixed_bytes.resize(self.times.len() * self.layout.row_bytes(), 0);
         self.times.len() - 1
     }
 
@@ -523,9 +494,7 @@ impl StagedRows {
             return;
         }
         let encode = |position: usize| {
-            u32::try_from(position)
-                .expect("the variable bytes are limited to 64 MiB")
-                .to_le_bytes()
+            u32::try_from(position).expect("the variable bytes are limited to 64 MiB").to_le_bytes()
         };
         let start = encode(self.variable_bytes.len());
         self.variable_bytes.extend_from_slice(bytes);

@@ -64,12 +64,7 @@ pub fn parse(
     let stored_type = view.type_of(feature);
     let sent_type = find_sent_type(column, stored_type, name)?;
     if !column.cells.is_empty() && column.cells.len() != row_count {
-        return Err(unequal_lengths(
-            name,
-            "cells",
-            column.cells.len(),
-            row_count,
-        ));
+        return Err(unequal_lengths(name, "cells", column.cells.len(), row_count));
     }
     let has_values = column.cells.is_empty() || column.cells.contains(&VALUE);
     let data = parse_data(column, sent_type, name)?;
@@ -102,11 +97,7 @@ fn feature_name<'a>(given: &'a str, view: &GatewayView) -> Result<&'a str, Reque
         return Ok(name);
     }
     let message = format!("{given:?} is not a feature of view {}", view.name);
-    Err(RequestError::for_field(
-        ErrorReason::UnknownFeature,
-        given,
-        message,
-    ))
+    Err(RequestError::for_field(ErrorReason::UnknownFeature, given, message))
 }
 
 fn unequal_lengths(name: &str, unit: &str, count: usize, row_count: usize) -> RequestError {
@@ -129,34 +120,18 @@ fn find_sent_type(
         return Ok(feature_type);
     }
     let message = format!("feature {name} is {stored}, and {feature_type} is given");
-    Err(RequestError::for_field(
-        ErrorReason::WrongType,
-        name,
-        message,
-    ))
+    Err(RequestError::for_field(ErrorReason::WrongType, name, message))
 }
 
 fn declared_type(column: &packed::Column) -> Option<FeatureType> {
     let number = u8::try_from(column.r#type).ok()?;
     if column.dimension > 0 {
-        let elements = [
-            ElementType::Float32,
-            ElementType::Float16,
-            ElementType::Int8,
-        ];
-        let element = elements
-            .into_iter()
-            .find(|element| *element as u8 == number)?;
+        let elements = [ElementType::Float32, ElementType::Float16, ElementType::Int8];
+        let element = elements.into_iter().find(|element| *element as u8 == number)?;
         return Some(FeatureType::Vector(element, column.dimension));
     }
-    let scalar = ScalarType::ALL
-        .into_iter()
-        .find(|scalar| *scalar as u8 == number)?;
-    Some(if column.list {
-        FeatureType::List(scalar)
-    } else {
-        FeatureType::Scalar(scalar)
-    })
+    let scalar = ScalarType::ALL.into_iter().find(|scalar| *scalar as u8 == number)?;
+    Some(if column.list { FeatureType::List(scalar) } else { FeatureType::Scalar(scalar) })
 }
 
 fn parse_data(
@@ -169,20 +144,15 @@ fn parse_data(
         FeatureType::Vector(ElementType::Float32, _) => ValueField::F32,
         FeatureType::Vector(ElementType::Float16 | ElementType::Int8, _) => ValueField::Raw,
     };
-    if let Some(other) = ValueField::ALL
-        .into_iter()
-        .find(|field| *field != expected && field.is_filled(column))
+    if let Some(other) =
+        ValueField::ALL.into_iter().find(|field| *field != expected && field.is_filled(column))
     {
         let message = format!(
             "feature {name} is {feature_type}, whose values belong in {}, but {} is filled",
             expected.as_str(),
             other.as_str()
         );
-        return Err(RequestError::for_field(
-            ErrorReason::WrongType,
-            name,
-            message,
-        ));
+        return Err(RequestError::for_field(ErrorReason::WrongType, name, message));
     }
     let malformed = |error: &str| {
         RequestError::for_field(
@@ -201,9 +171,7 @@ fn parse_data(
         FeatureType::Vector(element, dimension) => {
             let width = element.width() * dimension as usize;
             new_fixed_width_data(expected.bytes(column), width).ok_or_else(|| {
-                malformed(&format!(
-                    "the number of its elements is not a multiple of {dimension}"
-                ))
+                malformed(&format!("the number of its elements is not a multiple of {dimension}"))
             })
         }
         FeatureType::List(scalar) => {
@@ -232,27 +200,17 @@ fn check_lengths(ends: &[u32], feature_type: FeatureType) -> Result<(), String> 
         }
         FeatureType::Vector(_, dimension) => {
             let starts = [0].into_iter().chain(ends.iter().copied());
-            let mut lengths = ends
-                .iter()
-                .zip(starts)
-                .map(|(end, start)| end.wrapping_sub(start));
-            lengths
-                .position(|length| length != dimension)
-                .map_or(Ok(()), |row| {
-                    Err(format!(
-                        "the vector of row {row} does not have {dimension} elements"
-                    ))
-                })
+            let mut lengths = ends.iter().zip(starts).map(|(end, start)| end.wrapping_sub(start));
+            lengths.position(|length| length != dimension).map_or(Ok(()), |row| {
+                Err(format!("the vector of row {row} does not have {dimension} elements"))
+            })
         }
         FeatureType::Scalar(_) | FeatureType::List(_) => Ok(()),
     }
 }
 
 fn new_fixed_width_data(bytes: Bytes, width: usize) -> Option<ColumnData> {
-    bytes
-        .len()
-        .is_multiple_of(width)
-        .then_some(ColumnData::Fixed(bytes, width))
+    bytes.len().is_multiple_of(width).then_some(ColumnData::Fixed(bytes, width))
 }
 
 /// The fields of a protobuf column that hold values.
@@ -306,19 +264,11 @@ impl ValueField {
     }
 
     fn is_filled(self, column: &packed::Column) -> bool {
-        if self == Self::Raw {
-            !column.raw.is_empty()
-        } else {
-            !self.pieces(column).is_empty()
-        }
+        if self == Self::Raw { !column.raw.is_empty() } else { !self.pieces(column).is_empty() }
     }
 
     fn bytes(self, column: &packed::Column) -> Bytes {
-        if self == Self::Raw {
-            column.raw.clone()
-        } else {
-            concat_pieces(self.pieces(column))
-        }
+        if self == Self::Raw { column.raw.clone() } else { concat_pieces(self.pieces(column)) }
     }
 
     fn pieces(self, column: &packed::Column) -> &[Bytes] {
@@ -380,9 +330,7 @@ impl ColumnData {
 /// the concatenated items.
 fn encode_list(items: &[Bytes]) -> Vec<u8> {
     let word = |number: usize| {
-        u32::try_from(number)
-            .expect("a request is limited to 64 MiB")
-            .to_le_bytes()
+        u32::try_from(number).expect("a request is limited to 64 MiB").to_le_bytes()
     };
     let mut stored = Vec::with_capacity(4 + items.iter().map(|item| item.len() + 4).sum::<usize>());
     stored.extend(word(items.len()));
@@ -437,10 +385,8 @@ impl FeatureValues {
     fn value(&self, row: usize) -> Result<Cow<'_, [u8]>, RequestError> {
         let value = self.data.value(row);
         if value.len() > CELL_BYTES {
-            let error = format!(
-                "a value may have {CELL_BYTES} bytes, and this one has {}",
-                value.len()
-            );
+            let error =
+                format!("a value may have {CELL_BYTES} bytes, and this one has {}", value.len());
             return Err(self.error(ErrorReason::TooLarge, &error));
         }
         let is_valid = match self.sent_type {
@@ -452,10 +398,8 @@ impl FeatureValues {
             FeatureType::Scalar(_) | FeatureType::List(_) | FeatureType::Vector(..) => true,
         };
         if !is_valid {
-            let error = format!(
-                "a value is not {}: bools are 0 or 1, strings are UTF-8",
-                self.sent_type
-            );
+            let error =
+                format!("a value is not {}: bools are 0 or 1, strings are UTF-8", self.sent_type);
             return Err(self.error(ErrorReason::WrongType, &error));
         }
         if self.sent_type == self.stored_type {

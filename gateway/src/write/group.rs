@@ -38,10 +38,7 @@ pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
         );
         let hash = row.row.hash.with_view(row.row.view) ^ shard_and_residency;
         let with_same_key = find_or_insert(&mut parts_by_hash, hash);
-        if *open == *with_same_key
-            || !drafts
-                .get(*open)
-                .is_some_and(|part| part.has_space_for(row))
+        if *open == *with_same_key || !drafts.get(*open).is_some_and(|part| part.has_space_for(row))
         {
             *open = drafts.len();
             drafts.push(PartDraft {
@@ -118,12 +115,7 @@ mod tests {
             event_time: None,
             change: RowChange::Delete,
         };
-        RoutedRow {
-            shard: ShardId(shard),
-            residency: ResidencyId(residency),
-            entry_bytes,
-            row,
-        }
+        RoutedRow { shard: ShardId(shard), residency: ResidencyId(residency), entry_bytes, row }
     }
 
     fn row_numbers(part: &WritePart) -> Vec<u32> {
@@ -142,23 +134,11 @@ mod tests {
         ];
         let parts: Vec<_> = group(rows)
             .iter()
-            .map(|part| {
-                (
-                    part.shard.0,
-                    part.residency.0,
-                    part.number.0,
-                    row_numbers(part),
-                )
-            })
+            .map(|part| (part.shard.0, part.residency.0, part.number.0, row_numbers(part)))
             .collect();
         assert_eq!(
             parts,
-            [
-                (1, 0, 0, vec![1]),
-                (2, 0, 0, vec![0]),
-                (2, 0, 1, vec![2, 4]),
-                (2, 1, 2, vec![3])
-            ]
+            [(1, 0, 0, vec![1]), (2, 0, 0, vec![0]), (2, 0, 1, vec![2, 4]), (2, 1, 2, vec![3])]
         );
     }
 

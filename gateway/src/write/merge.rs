@@ -28,10 +28,7 @@ pub fn build_response(
     if let Some(failure) = find_error_of_all_parts(&request, &write_batch_outcome) {
         return Err(failure);
     }
-    let region = write_batch_outcome
-        .regions
-        .first()
-        .map_or(request.region, String::as_str);
+    let region = write_batch_outcome.regions.first().map_or(request.region, String::as_str);
     let mut response = packed::WriteResponse {
         request_id: bytes::Bytes::copy_from_slice(request.id.as_bytes()),
         region: region.to_owned(),
@@ -45,19 +42,13 @@ pub fn build_response(
         token: write_batch_outcome.token,
         ..Default::default()
     };
-    let mut total = WriteOutcome {
-        rejected: request.rejected,
-        ..WriteOutcome::default()
-    };
+    let mut total = WriteOutcome { rejected: request.rejected, ..WriteOutcome::default() };
     let mut copies: Option<u32> = None;
     let mut outcomes = write_batch_outcome.parts.into_iter();
     for part in request.parts {
         // A missing outcome is an unknown outcome.
         match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
-            WritePartOutcome::Durable {
-                outcome,
-                copies: part_copies,
-            } => {
+            WritePartOutcome::Durable { outcome, copies: part_copies } => {
                 total.add(outcome);
                 copies = Some(copies.map_or(part_copies, |fewest| fewest.min(part_copies)));
             }
@@ -70,11 +61,9 @@ pub fn build_response(
                 total.rejected.extend(part.rows.iter().map(new_rejection));
             }
             WritePartOutcome::Unknown => {
-                response.unknown.extend(
-                    part.rows
-                        .iter()
-                        .map(|row| row_number(row, request.row_counts)),
-                );
+                response
+                    .unknown
+                    .extend(part.rows.iter().map(|row| row_number(row, request.row_counts)));
             }
         }
     }
@@ -83,9 +72,8 @@ pub fn build_response(
     response.superseded = total.superseded.into();
     response.superseded_values = total.superseded_values.into();
     response.expired = total.expired.into();
-    response.superseded_by_us = total
-        .superseded_by
-        .and_then(|time| i64::try_from(time.micros()).ok());
+    response.superseded_by_us =
+        total.superseded_by.and_then(|time| i64::try_from(time.micros()).ok());
     total.sort_rejected();
     response.rejected = total.rejected.into_iter().map(encode_rejection).collect();
     response.copies = copies.unwrap_or(0);

@@ -51,15 +51,8 @@ impl ParsedRows {
     /// Starts with the rows that the protocol handler rejected because it could not parse them.
     #[must_use]
     pub fn with_rejected(rejected: Vec<RowRejection>) -> Self {
-        let skipped = rejected
-            .iter()
-            .map(|rejection| (rejection.write, rejection.row))
-            .collect();
-        Self {
-            rows: Vec::new(),
-            rejected,
-            skipped,
-        }
+        let skipped = rejected.iter().map(|rejection| (rejection.write, rejection.row)).collect();
+        Self { rows: Vec::new(), rejected, skipped }
     }
 }
 
@@ -102,17 +95,13 @@ impl RowParser<'_> {
     ) -> Result<(), ApiError> {
         let view = self.project.view_to_write(&rows.view)?;
         let count = count_rows(&rows.keys)?;
-        let columns = rows
-            .features
-            .iter()
-            .map(|column| column::parse(column, view, count));
+        let columns = rows.features.iter().map(|column| column::parse(column, view, count));
         let mut columns = columns.collect::<Result<Vec<_>, _>>()?;
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
         let changes = RowChanges::Set(columns);
-        self.parse_rows(write, view, &rows.keys, &times, &changes, out)
-            .await
+        self.parse_rows(write, view, &rows.keys, &times, &changes, out).await
     }
 
     /// Parses the keys of rows to delete from one view.
@@ -128,8 +117,7 @@ impl RowParser<'_> {
             None => RowEventTimes::None,
             Some(micros) => RowEventTimes::One(parse_event_time(micros)?),
         };
-        self.parse_rows(write, view, keys, &times, &RowChanges::Delete, out)
-            .await
+        self.parse_rows(write, view, keys, &times, &RowChanges::Delete, out).await
     }
 
     /// Parses the keys of rows to erase from one view.
@@ -141,8 +129,7 @@ impl RowParser<'_> {
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
         let times = RowEventTimes::None;
-        self.parse_rows(write, view, keys, &times, &RowChanges::Erase, out)
-            .await
+        self.parse_rows(write, view, keys, &times, &RowChanges::Erase, out).await
     }
 
     fn parse_event_times(
@@ -162,11 +149,7 @@ impl RowParser<'_> {
                     "{} event times are given for {rows} rows; give one for each row, or a single one for all rows",
                     length / 8
                 );
-                Err(ApiError::for_field(
-                    ErrorReason::UnequalLengths,
-                    "event_times_us",
-                    message,
-                ))
+                Err(ApiError::for_field(ErrorReason::UnequalLengths, "event_times_us", message))
             }
         }
     }
@@ -218,20 +201,11 @@ impl RowParser<'_> {
                     event_time,
                     change,
                 };
-                Ok(RoutedRow {
-                    shard,
-                    residency: view.residency,
-                    entry_bytes,
-                    row,
-                })
+                Ok(RoutedRow { shard, residency: view.residency, entry_bytes, row })
             });
             match routed_row {
                 Ok(row) => out.rows.push(row),
-                Err(error) => out.rejected.push(RowRejection {
-                    write,
-                    row: number,
-                    error,
-                }),
+                Err(error) => out.rejected.push(RowRejection { write, row: number, error }),
             }
         }
         Ok(())
@@ -271,20 +245,14 @@ fn parse_join_keys<'a>(
     for (index, column) in columns.iter().enumerate() {
         if !names().any(|name| name == column.name) {
             let hint = suggestion::suggest_names(&column.name, names(), "join keys of the view");
-            let message = format!(
-                "view {} has no join key {:?}; {hint}",
-                view.name, column.name
-            );
+            let message = format!("view {} has no join key {:?}; {hint}", view.name, column.name);
             return Err(ApiError::for_field(
                 ErrorReason::InvalidRequest,
                 column.name.clone(),
                 message,
             ));
         }
-        if columns[..index]
-            .iter()
-            .any(|earlier| earlier.name == column.name)
-        {
+        if columns[..index].iter().any(|earlier| earlier.name == column.name) {
             let message = format!("join key {} is given twice", column.name);
             return Err(ApiError::for_field(
                 ErrorReason::InvalidRequest,
@@ -317,11 +285,7 @@ fn check_no_duplicates(columns: &[FeatureValues], view: &GatewayView) -> Result<
     };
     let name = &view.features[usize::from(duplicate[0].feature.0)].name;
     let message = format!("feature {name} is given twice");
-    Err(ApiError::for_field(
-        ErrorReason::InvalidRequest,
-        name.as_str(),
-        message,
-    ))
+    Err(ApiError::for_field(ErrorReason::InvalidRequest, name.as_str(), message))
 }
 
 /// Creates an event time. Fails if it cannot be stored, or if it is so old that its unit is
@@ -376,9 +340,7 @@ impl RowChanges {
             Self::Delete => return Ok(RowChange::Delete),
             Self::Erase => return Ok(RowChange::Erase),
         };
-        let pushed = columns
-            .iter()
-            .try_for_each(|column| column.push_cell(row, cells));
+        let pushed = columns.iter().try_for_each(|column| column.push_cell(row, cells));
         if let Err(error) = pushed {
             cells.discard_row();
             return Err(error);
@@ -418,10 +380,6 @@ pub fn measure_row(
         );
         return Err(RequestError::new(ErrorReason::TooLarge, message));
     }
-    let record_count = if usize::from(cells.count()) == columns.len() {
-        1
-    } else {
-        2
-    };
+    let record_count = if usize::from(cells.count()) == columns.len() { 1 } else { 2 };
     Ok(record * record_count)
 }

@@ -26,11 +26,7 @@ const INITIAL_LIMIT: usize = 512;
 type LookupResult = Result<Response<v1::LookupResponse>, Status>;
 
 fn lookup_request() -> v1::LookupRequest {
-    lookup(
-        &["activity:orders"],
-        vec![ints("customer_id", &[1])],
-        vec![],
-    )
+    lookup(&["activity:orders"], vec![ints("customer_id", &[1])], vec![])
 }
 
 fn write_request() -> v1::WriteRequest {
@@ -53,9 +49,7 @@ async fn wait_until(condition: &str, is_met: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(30), condition_met)
-        .await
-        .expect(condition);
+    timeout(Duration::from_secs(30), condition_met).await.expect(condition);
 }
 
 /// Creates a gateway whose replicas do not respond, with as many running lookups as the limit
@@ -68,10 +62,7 @@ async fn saturated_gateway() -> (GatewayHarness, Client, Vec<JoinHandle<LookupRe
     let running = (0..INITIAL_LIMIT).map(|_| spawn_lookup(&client)).collect();
     let admission = Arc::clone(harness.gateway.admission());
     wait_until("the lookup limit should be reached", || {
-        admission
-            .concurrency_status(RequestClass::Lookup)
-            .running_calls
-            == INITIAL_LIMIT
+        admission.concurrency_status(RequestClass::Lookup).running_calls == INITIAL_LIMIT
     })
     .await;
     (harness, client, running)
@@ -108,11 +99,7 @@ async fn excess_lookups_get_a_retry_hint_and_running_ones_complete() {
         assert_eq!(response.columns[0].i64, [4]);
     }
     assert_eq!(
-        harness
-            .gateway
-            .admission()
-            .concurrency_status(RequestClass::Lookup)
-            .running_calls,
+        harness.gateway.admission().concurrency_status(RequestClass::Lookup).running_calls,
         0
     );
     let mut client = client;
@@ -124,17 +111,13 @@ async fn writes_and_health_checks_do_not_wait_for_lookups() {
     let (harness, mut client, running) = saturated_gateway().await;
     client.write(write_request()).await.unwrap();
     let mut bulk = Request::new(write_request());
-    bulk.metadata_mut()
-        .insert("atoll-class", "bulk".parse().unwrap());
+    bulk.metadata_mut().insert("atoll-class", "bulk".parse().unwrap());
     client.write(bulk).await.unwrap();
     assert_eq!(harness.get("/healthz").await.0, 200);
     let lookup_body =
         r#"{ "project": "shop", "features": ["activity:orders"], "shared": { "customer_id": 1 } }"#;
     let (status, response) = harness.post("/v1/lookup", lookup_body).await;
-    assert_eq!(
-        (status, &response["error"]["reason"]),
-        (429, &"OVERLOADED".into())
-    );
+    assert_eq!((status, &response["error"]["reason"]), (429, &"OVERLOADED".into()));
     harness.rows.resume_reads();
     for response in join_all(running).await {
         response.unwrap().unwrap();
@@ -151,10 +134,7 @@ async fn cancelled_calls_release_their_permits() {
     }
     let admission = Arc::clone(harness.gateway.admission());
     wait_until("all permits should be released", || {
-        admission
-            .concurrency_status(RequestClass::Lookup)
-            .running_calls
-            == 0
+        admission.concurrency_status(RequestClass::Lookup).running_calls == 0
     })
     .await;
     harness.rows.resume_reads();
@@ -166,10 +146,7 @@ pub fn late_body(harness: &GatewayHarness, class: RequestClass, bytes: Vec<u8>) 
     let (gateway, clock) = (Arc::clone(&harness.gateway), Arc::clone(&harness.clock));
     Body::from_stream(stream::once(async move {
         let status = || gateway.admission().concurrency_status(class);
-        wait_until("the call should be admitted", || {
-            status().running_calls == 1
-        })
-        .await;
+        wait_until("the call should be admitted", || status().running_calls == 1).await;
         clock.set(support::START_MICROS + 20_000_000);
         Ok::<_, Infallible>(bytes)
     }))
@@ -184,11 +161,7 @@ async fn timeout_counts_from_the_arrival_of_a_call() {
     let harness = GatewayHarness::new();
     let message = lookup_request().encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-    let body = late_body(
-        &harness,
-        RequestClass::Lookup,
-        [&[0][..], &length, &message].concat(),
-    );
+    let body = late_body(&harness, RequestClass::Lookup, [&[0][..], &length, &message].concat());
     let request = http::Request::post("/atoll.v1.FeatureService/Lookup")
         .header("content-type", "application/grpc")
         .header("grpc-timeout", "60S")

@@ -42,54 +42,19 @@ struct ColumnSpec {
 }
 
 fn specs() -> Vec<ColumnSpec> {
-    let spec = |name, old, ty, combine, default| ColumnSpec {
-        name,
-        old_type: old,
-        ty,
-        combine,
-        default,
-    };
+    let spec =
+        |name, old, ty, combine, default| ColumnSpec { name, old_type: old, ty, combine, default };
     let latest = Combine::Latest;
     vec![
-        spec(
-            "a",
-            Some("int32"),
-            "int64",
-            latest,
-            Some(TypedValue::Int64(-1)),
-        ),
+        spec("a", Some("int32"), "int64", latest, Some(TypedValue::Int64(-1))),
         spec("b", Some("float32"), "float64", latest, None),
-        spec(
-            "c",
-            Some("string"),
-            "string",
-            latest,
-            Some(TypedValue::String("none".into())),
-        ),
+        spec("c", Some("string"), "string", latest, Some(TypedValue::String("none".into()))),
         spec("d", Some("bool"), "bool", latest, None),
-        spec(
-            "e",
-            Some("vector<float16, 3>"),
-            "vector<float16, 3>",
-            latest,
-            None,
-        ),
-        spec(
-            "f",
-            Some("int32"),
-            "int64",
-            Combine::Sum,
-            Some(TypedValue::Int64(9)),
-        ),
+        spec("e", Some("vector<float16, 3>"), "vector<float16, 3>", latest, None),
+        spec("f", Some("int32"), "int64", Combine::Sum, Some(TypedValue::Int64(9))),
         spec("g", Some("list<string>"), "list<string>", latest, None),
         spec("h", None, "int32", latest, Some(TypedValue::Int32(5))),
-        spec(
-            "i",
-            None,
-            "list<int64>",
-            latest,
-            Some(TypedValue::List(vec![TypedValue::Int64(1)])),
-        ),
+        spec("i", None, "list<int64>", latest, Some(TypedValue::List(vec![TypedValue::Int64(1)]))),
         spec("j", None, "int64", Combine::Max, None),
     ]
 }
@@ -97,29 +62,19 @@ fn specs() -> Vec<ColumnSpec> {
 fn schema(is_old: bool) -> RowSchema {
     let columns = specs().into_iter().filter_map(|spec| {
         let ty = if is_old { spec.old_type? } else { spec.ty };
-        Some(Column {
-            ty: ty.parse().unwrap(),
-            combine: spec.combine,
-        })
+        Some(Column { ty: ty.parse().unwrap(), combine: spec.combine })
     });
-    RowSchema::new(
-        ViewId(1),
-        SchemaVersion(if is_old { 1 } else { 2 }),
-        columns.collect(),
-    )
+    RowSchema::new(ViewId(1), SchemaVersion(if is_old { 1 } else { 2 }), columns.collect())
 }
 
 fn random_view(ttl: Option<u64>) -> GatewayView {
-    let definitions = specs()
-        .into_iter()
-        .map(|spec| match (spec.combine, spec.default) {
-            (Combine::Latest, Some(default)) => with_default(spec.name, spec.ty, default),
-            (Combine::Latest, None) => feature(spec.name, spec.ty),
-            (combine, default) => support::catalog::Definition {
-                default,
-                ..combined(spec.name, spec.ty, combine)
-            },
-        });
+    let definitions = specs().into_iter().map(|spec| match (spec.combine, spec.default) {
+        (Combine::Latest, Some(default)) => with_default(spec.name, spec.ty, default),
+        (Combine::Latest, None) => feature(spec.name, spec.ty),
+        (combine, default) => {
+            support::catalog::Definition { default, ..combined(spec.name, spec.ty, combine) }
+        }
+    });
     let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
     GatewayView {
         ttl: ttl.map(Duration::from_micros),
@@ -140,23 +95,18 @@ fn times() -> impl Strategy<Value = u64> {
 }
 
 fn values(ty: FeatureType) -> BoxedStrategy<Vec<u8>> {
-    let text = prop_oneof![
-        Just("x".to_owned()),
-        Just(String::new()),
-        Just("å".to_owned())
-    ];
+    let text = prop_oneof![Just("x".to_owned()), Just(String::new()), Just("å".to_owned())];
     match (ty, ty.width()) {
         (FeatureType::Scalar(proto::types::ScalarType::Bool), _) => {
             any::<bool>().prop_map(|flag| vec![u8::from(flag)]).boxed()
         }
         (_, Some(width)) => vec(any::<u8>(), width).boxed(),
-        (FeatureType::List(proto::types::ScalarType::Int64), _) => vec(any::<[u8; 8]>(), 0..3)
-            .prop_map(|items| items.concat())
-            .boxed(),
+        (FeatureType::List(proto::types::ScalarType::Int64), _) => {
+            vec(any::<[u8; 8]>(), 0..3).prop_map(|items| items.concat()).boxed()
+        }
         (FeatureType::List(_), _) => {
             let list = vec(text.prop_map(TypedValue::String), 0..3);
-            list.prop_map(move |items| TypedValue::List(items).encode(ty).unwrap())
-                .boxed()
+            list.prop_map(move |items| TypedValue::List(items).encode(ty).unwrap()).boxed()
         }
         (FeatureType::Scalar(_) | FeatureType::Vector(..), None) => {
             text.prop_map(String::into_bytes).boxed()
@@ -179,30 +129,22 @@ fn version(time: u64, region: u16) -> CellVersion {
 fn cells(column: Column) -> BoxedStrategy<Option<Cell>> {
     if column.combine == Combine::Latest {
         let latest = (times(), contents(column.ty));
-        let cell = latest.prop_map(|(time, content)| Cell::Latest {
-            version: version(time, 1),
-            content,
-        });
+        let cell =
+            latest.prop_map(|(time, content)| Cell::Latest { version: version(time, 1), content });
         return option::weighted(0.8, cell).boxed();
     }
-    let regional_values = vec(
-        option::of((times(), contents(column.ty))),
-        usize::from(REGIONS),
-    );
+    let regional_values = vec(option::of((times(), contents(column.ty))), usize::from(REGIONS));
     regional_values
         .prop_map(|regional_values| {
             let regional_values =
-                regional_values
-                    .into_iter()
-                    .zip(1..)
-                    .filter_map(|(regional, region)| {
-                        let (time, content) = regional?;
-                        Some(RegionalValue {
-                            region: RegionId(region),
-                            version: version(time, region),
-                            content,
-                        })
-                    });
+                regional_values.into_iter().zip(1..).filter_map(|(regional, region)| {
+                    let (time, content) = regional?;
+                    Some(RegionalValue {
+                        region: RegionId(region),
+                        version: version(time, region),
+                        content,
+                    })
+                });
             let regional_values: smallvec::SmallVec<[RegionalValue; 1]> = regional_values.collect();
             (!regional_values.is_empty()).then_some(Cell::Regional(regional_values))
         })
@@ -211,55 +153,31 @@ fn cells(column: Column) -> BoxedStrategy<Option<Cell>> {
 
 fn rows() -> impl Strategy<Value = (bool, Row)> {
     let rows_of_schema = |is_old: bool| {
-        let columns: Vec<_> = schema(is_old)
-            .columns()
-            .iter()
-            .map(|column| cells(*column))
-            .collect();
-        (
-            option::weighted(0.2, Just(version(EXPIRY_WATERMARK - 5, 1))),
-            columns,
-        )
-            .prop_map(move |(deletion, mut cells)| {
+        let columns: Vec<_> =
+            schema(is_old).columns().iter().map(|column| cells(*column)).collect();
+        (option::weighted(0.2, Just(version(EXPIRY_WATERMARK - 5, 1))), columns).prop_map(
+            move |(deletion, mut cells)| {
                 while cells.last().is_some_and(Option::is_none) {
                     cells.pop();
                 }
-                (
-                    is_old,
-                    Row {
-                        deletion_mark: None,
-                        deletion,
-                        cells,
-                    },
-                )
-            })
+                (is_old, Row { deletion_mark: None, deletion, cells })
+            },
+        )
     };
-    prop_oneof![
-        rows_of_schema(true),
-        rows_of_schema(false),
-        plain_rows(true),
-        plain_rows(false)
-    ]
+    prop_oneof![rows_of_schema(true), rows_of_schema(false), plain_rows(true), plain_rows(false)]
 }
 
 /// Most real rows have a value in every column, all with one version. These rows are copied as
 /// bytes.
 fn plain_rows(is_old: bool) -> impl Strategy<Value = (bool, Row)> {
-    let columns: Vec<_> = schema(is_old)
-        .columns()
-        .iter()
-        .map(|column| values(column.ty))
-        .collect();
+    let columns: Vec<_> = schema(is_old).columns().iter().map(|column| values(column.ty)).collect();
     (times(), columns).prop_map(move |(time, values)| {
         let mut row = Row::default();
         let version = version(time, 1);
         for ((column, value), index) in schema(is_old).columns().iter().zip(values).zip(0..) {
             let content = CellValue::Value(value.into());
-            let regional_value = RegionalValue {
-                region: RegionId(1),
-                version,
-                content: content.clone(),
-            };
+            let regional_value =
+                RegionalValue { region: RegionId(1), version, content: content.clone() };
             let cell = match column.combine {
                 Combine::Latest => Cell::Latest { version, content },
                 _ => Cell::Regional([regional_value].into_iter().collect()),
@@ -285,24 +203,14 @@ struct LookupRules {
 }
 
 fn expected(stored: Option<&(bool, Row)>, index: u16, rules: &LookupRules) -> CellOutcome {
-    let without_value = |status| CellOutcome {
-        status,
-        time: 0,
-        bytes: None,
-    };
+    let without_value = |status| CellOutcome { status, time: 0, bytes: None };
     let spec = &specs()[usize::from(index)];
     let ty: FeatureType = spec.ty.parse().unwrap();
     let default_with = |status, time| match spec.default.as_ref().filter(|_| rules.defaults) {
-        None => CellOutcome {
-            status,
-            time,
-            bytes: None,
-        },
-        Some(default) => CellOutcome {
-            status: status + 16,
-            time,
-            bytes: Some(default.encode(ty).unwrap()),
-        },
+        None => CellOutcome { status, time, bytes: None },
+        Some(default) => {
+            CellOutcome { status: status + 16, time, bytes: Some(default.encode(ty).unwrap()) }
+        }
     };
     let not_found = || default_with(3, 0);
     if rules.has_failed {
@@ -311,16 +219,11 @@ fn expected(stored: Option<&(bool, Row)>, index: u16, rules: &LookupRules) -> Ce
     let Some(cell) = stored.and_then(|(_, row)| row.cell(FeatureId(index))) else {
         return not_found();
     };
-    let stored_type: FeatureType = if stored.unwrap().0 {
-        spec.old_type.unwrap().parse().unwrap()
-    } else {
-        ty
-    };
+    let stored_type: FeatureType =
+        if stored.unwrap().0 { spec.old_type.unwrap().parse().unwrap() } else { ty };
     let values_by_time = timed_values(cell, stored_type, ty);
-    let retained: Vec<_> = values_by_time
-        .into_iter()
-        .filter(|(time, _)| *time >= EXPIRY_WATERMARK)
-        .collect();
+    let retained: Vec<_> =
+        values_by_time.into_iter().filter(|(time, _)| *time >= EXPIRY_WATERMARK).collect();
     let newest = |values_by_time: &TimedValues| values_by_time.iter().map(|(time, _)| *time).max();
     let Some(newest_retained) = newest(&retained) else {
         return not_found();
@@ -332,34 +235,18 @@ fn expected(stored: Option<&(bool, Row)>, index: u16, rules: &LookupRules) -> Ce
     let Some(newest_unexpired) = newest(&unexpired) else {
         return default_with(4, newest_retained);
     };
-    let values: Vec<_> = unexpired
-        .into_iter()
-        .filter(|(_, value)| value.is_some())
-        .collect();
+    let values: Vec<_> = unexpired.into_iter().filter(|(_, value)| value.is_some()).collect();
     let Some(time) = newest(&values) else {
-        return CellOutcome {
-            status: 2,
-            time: newest_unexpired,
-            bytes: None,
-        };
+        return CellOutcome { status: 2, time: newest_unexpired, bytes: None };
     };
-    let bytes = combine(
-        spec.combine,
-        values.into_iter().flat_map(|(_, value)| value).collect(),
-    );
-    CellOutcome {
-        status: 1,
-        time,
-        bytes: Some(bytes),
-    }
+    let bytes = combine(spec.combine, values.into_iter().flat_map(|(_, value)| value).collect());
+    CellOutcome { status: 1, time, bytes: Some(bytes) }
 }
 
 fn combine(method: Combine, values: Vec<Vec<u8>>) -> Vec<u8> {
     let number = |bytes: &Vec<u8>| i128::from(i64::from_le_bytes(bytes[..].try_into().unwrap()));
     let encode = |number: i128| {
-        (number.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
-            .to_le_bytes()
-            .to_vec()
+        (number.clamp(i64::MIN.into(), i64::MAX.into()) as i64).to_le_bytes().to_vec()
     };
     let numbers = || values.iter().map(number);
     match method {
@@ -380,10 +267,7 @@ fn timed_values(cell: &Cell, stored_type: FeatureType, ty: FeatureType) -> Timed
         }
         Cell::Regional(regional_values) => {
             let timed_value = |regional: &RegionalValue| {
-                (
-                    regional.version.event_time.micros(),
-                    widen(&regional.content, stored_type, ty),
-                )
+                (regional.version.event_time.micros(), widen(&regional.content, stored_type, ty))
             };
             regional_values.iter().map(timed_value).collect()
         }
@@ -413,27 +297,14 @@ fn read_cell(
     let ty: FeatureType = specs()[index].ty.parse().unwrap();
     let bytes = stored_bytes(column, ty, row);
     let has_value = status == 1 || status >= 16;
-    (
-        CellOutcome {
-            status,
-            time,
-            bytes: has_value.then(|| bytes.clone()),
-        },
-        bytes,
-    )
+    (CellOutcome { status, time, bytes: has_value.then(|| bytes.clone()) }, bytes)
 }
 
 fn stored_bytes(column: &packed::Column, ty: FeatureType, row: usize) -> Vec<u8> {
-    let fixed: Bytes = [
-        &column.f64,
-        &column.f32,
-        &column.i64,
-        &column.i32,
-        &column.bools,
-    ]
-    .into_iter()
-    .find(|pieces| !pieces.is_empty())
-    .map_or(column.raw.clone(), |pieces| concat_pieces(pieces));
+    let fixed: Bytes = [&column.f64, &column.f32, &column.i64, &column.i32, &column.bools]
+        .into_iter()
+        .find(|pieces| !pieces.is_empty())
+        .map_or(column.raw.clone(), |pieces| concat_pieces(pieces));
     let item_range =
         |ends: &[u32]| if row == 0 { 0 } else { ends[row - 1] as usize }..ends[row] as usize;
     match (ty, ty.width()) {
@@ -459,16 +330,11 @@ fn customer(number: i64) -> EntityKey {
 }
 
 fn request(keys: &[i64], features: &[usize], defaults: bool) -> packed::LookupRequest {
-    let names = features
-        .iter()
-        .map(|index| format!("v:{}", specs()[*index].name))
-        .collect();
+    let names = features.iter().map(|index| format!("v:{}", specs()[*index].name)).collect();
     let ints: Vec<u8> = keys.iter().flat_map(|key| key.to_le_bytes()).collect();
     packed::LookupRequest {
         project: "shop".into(),
-        select: Some(packed::lookup_request::Select::Features(packed::Features {
-            names,
-        })),
+        select: Some(packed::lookup_request::Select::Features(packed::Features { names })),
         rows: vec![packed::KeyColumn {
             name: "customer_id".into(),
             ints: vec![ints.into()],
@@ -489,9 +355,7 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
     let lookups = gateway::lookup::LookupExecutor::new(rows, clock, "eu".into(), responses);
     let catalog = harness.gateway.catalog().unwrap();
     let response = lookups.lookup(&catalog, request, Deadline(u64::MAX), None);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let response = runtime.block_on(response).unwrap().response;
     let decoded = response.decode();
     let mut other_fields = decoded.clone();
@@ -575,10 +439,8 @@ fn check_matrix(
     if features.names.is_empty() {
         return;
     }
-    let with_matrix = packed::LookupRequest {
-        matrix: packed::MatrixType::Float64.into(),
-        ..request.clone()
-    };
+    let with_matrix =
+        packed::LookupRequest { matrix: packed::MatrixType::Float64.into(), ..request.clone() };
     let matrix = lookup(harness, &with_matrix);
     let mut numbers = matrix.matrix.as_chunks().0.iter();
     for row in 0..response.row_count as usize {
@@ -605,9 +467,7 @@ fn check_matrix(
 
 /// The value of a numeric column as numbers.
 fn stored_numbers(column: &packed::Column, row: usize) -> Vec<f64> {
-    let ty = specs()
-        .into_iter()
-        .find(|spec| column.feature == format!("v:{}", spec.name));
+    let ty = specs().into_iter().find(|spec| column.feature == format!("v:{}", spec.name));
     let ty: FeatureType = ty.unwrap().ty.parse().unwrap();
     let bytes = stored_bytes(column, ty, row);
     match TypedValue::decode(ty, &bytes).unwrap() {

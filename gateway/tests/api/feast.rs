@@ -92,14 +92,8 @@ fn feast_harness(compat: FeastCompatibility) -> GatewayHarness {
     let types = types.map(|(name, ty)| feature(name, ty)).to_vec();
     let types = view(4, "every_type", &customer, 1, types);
     let services: &[(&str, &[&str])] = &[
-        (
-            "recommendations_v1",
-            &["customer_activity:*", "item_popularity:views_10m"],
-        ),
-        (
-            "affinities_v1",
-            &["customer_item_affinity:*", "customer_activity:orders_30d"],
-        ),
+        ("recommendations_v1", &["customer_activity:*", "item_popularity:views_10m"]),
+        ("affinities_v1", &["customer_item_affinity:*", "customer_activity:orders_30d"]),
         ("types_v1", &["every_type:*"]),
     ];
     let catalog = catalog(1, vec![activity, popularity, affinity, types], services);
@@ -141,9 +135,7 @@ fn columns_by_name(response: &Value) -> BTreeMap<String, Value> {
     let columns = response["results"].as_array().unwrap();
     assert_eq!(names.len(), columns.len());
     let columns = names.iter().zip(columns);
-    columns
-        .map(|(name, column)| (name.as_str().unwrap().to_owned(), column.clone()))
-        .collect()
+    columns.map(|(name, column)| (name.as_str().unwrap().to_owned(), column.clone())).collect()
 }
 
 /// Replaces the event times of a response with placeholders relative to the start of the test, as
@@ -184,13 +176,8 @@ async fn send(harness: &GatewayHarness, request: &Value) -> (u16, Value) {
         Value::String(text) => text.clone(),
         body => body.to_string(),
     };
-    let (status, text) = harness
-        .exchange(
-            request["method"].as_str().unwrap(),
-            path,
-            &fill_times(&text),
-        )
-        .await;
+    let (status, text) =
+        harness.exchange(request["method"].as_str().unwrap(), path, &fill_times(&text)).await;
     let response = serde_json::from_str(&text).unwrap_or_else(|_| json!({ "text": text }));
     (status, with_relative_times(response))
 }
@@ -205,20 +192,15 @@ async fn responses_match_the_recorded_ones_of_feasts_python_server() {
         let name = recorded["name"].as_str().unwrap();
         let (status, response) = send(&harness, &recorded).await;
         if u64::from(status) != recorded["status"].as_u64().unwrap() {
-            differences.push(format!(
-                "{name}: {status} and not {}: {response}",
-                recorded["status"]
-            ));
+            differences
+                .push(format!("{name}: {status} and not {}: {response}", recorded["status"]));
         } else if DIFFERENT_TEXT.contains(&name) {
             different_count += 1;
             assert!(!response.is_null(), "{name}");
         } else if EXPIRED.contains(&name) {
             different_count += 1;
             let text = response.to_string();
-            assert!(
-                text.contains("OUTSIDE_MAX_AGE") && !text.contains("regular"),
-                "{text}"
-            );
+            assert!(text.contains("OUTSIDE_MAX_AGE") && !text.contains("regular"), "{text}");
         } else if are_equal(&response, &recorded["answer"]) {
             equal_count += 1;
         } else {
@@ -238,19 +220,12 @@ async fn spec_mode_distinguishes_nulls_expired_values_and_errors() {
         "event_timestamp": [fill_times("{T-10.25}"), fill_times("{T-3456000}")],
     });
     let body = json!({ "feature_view_name": "customer_activity", "df": frame });
-    let (status, text) = harness
-        .exchange("POST", "/write-to-online-store", &body.to_string())
-        .await;
+    let (status, text) =
+        harness.exchange("POST", "/write-to-online-store", &body.to_string()).await;
     assert_eq!((status, text.as_str()), (200, "null"));
     let newer = json!({ "customer_id": [2], "orders_30d": [null], "event_timestamp": [fill_times("{T-5}")] });
     let body = json!({ "push_source_name": "customer_activity", "df": newer });
-    assert_eq!(
-        harness
-            .exchange("POST", "/feast/shop/push", &body.to_string())
-            .await
-            .0,
-        200
-    );
+    assert_eq!(harness.exchange("POST", "/feast/shop/push", &body.to_string()).await.0, 200);
 
     let features = [
         "customer_activity:orders_30d",
@@ -258,61 +233,29 @@ async fn spec_mode_distinguishes_nulls_expired_values_and_errors() {
         "customer_activity:segment",
     ];
     let body = json!({ "entities": { "customer_id": [1, 2] }, "features": features });
-    let (status, text) = harness
-        .exchange("POST", "/get-online-features", &body.to_string())
-        .await;
+    let (status, text) = harness.exchange("POST", "/get-online-features", &body.to_string()).await;
     assert_eq!(status, 200, "{text}");
     let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
-    assert_eq!(
-        columns["orders_30d"]["statuses"],
-        json!(["PRESENT", "NULL_VALUE"])
-    );
-    assert_eq!(
-        columns["spend_30d"]["statuses"],
-        json!(["PRESENT", "OUTSIDE_MAX_AGE"])
-    );
-    assert_eq!(
-        columns["segment"]["statuses"],
-        json!(["NOT_FOUND", "NOT_FOUND"])
-    );
-    assert_eq!(
-        columns["orders_30d"]["event_timestamps"][0],
-        "2026-11-20T09:59:49.750Z"
-    );
+    assert_eq!(columns["orders_30d"]["statuses"], json!(["PRESENT", "NULL_VALUE"]));
+    assert_eq!(columns["spend_30d"]["statuses"], json!(["PRESENT", "OUTSIDE_MAX_AGE"]));
+    assert_eq!(columns["segment"]["statuses"], json!(["NOT_FOUND", "NOT_FOUND"]));
+    assert_eq!(columns["orders_30d"]["event_timestamps"][0], "2026-11-20T09:59:49.750Z");
     check_spec_errors(&harness, &features).await;
 }
 
 async fn check_spec_errors(harness: &GatewayHarness, features: &[&str]) {
     for (body, words) in [
-        (
-            json!({ "entities": { "customer_id": ["x"] }, "features": features }),
-            "customer_id",
-        ),
-        (
-            json!({ "entities": { "customer_id": [1] }, "features": [] }),
-            "No features",
-        ),
-        (
-            json!({ "entities": { "stock_code": ["a"] }, "features": features }),
-            "Missing join key",
-        ),
+        (json!({ "entities": { "customer_id": ["x"] }, "features": features }), "customer_id"),
+        (json!({ "entities": { "customer_id": [1] }, "features": [] }), "No features"),
+        (json!({ "entities": { "stock_code": ["a"] }, "features": features }), "Missing join key"),
     ] {
-        let (status, text) = harness
-            .exchange("POST", "/get-online-features", &body.to_string())
-            .await;
+        let (status, text) =
+            harness.exchange("POST", "/get-online-features", &body.to_string()).await;
         assert!(status == 400 && text.contains(words), "{status} {text}");
     }
-    let (status, text) = harness
-        .exchange(
-            "POST",
-            "/feast/none/get-online-features",
-            "{\"entities\": {}}",
-        )
-        .await;
-    assert!(
-        status == 404 && text.contains("UNKNOWN_PROJECT"),
-        "{status} {text}"
-    );
+    let (status, text) =
+        harness.exchange("POST", "/feast/none/get-online-features", "{\"entities\": {}}").await;
+    assert!(status == 404 && text.contains("UNKNOWN_PROJECT"), "{status} {text}");
 }
 
 #[tokio::test]
@@ -323,28 +266,17 @@ async fn failed_writes_and_reads_are_errors_and_never_not_found() {
     for to in ["offline", "online_and_offline"] {
         let body = json!({ "push_source_name": "customer_activity", "df": frame, "to": to });
         let (status, text) = harness.exchange("POST", "/push", &body.to_string()).await;
-        assert!(
-            status == 400 && text.contains("no offline store"),
-            "{status} {text}"
-        );
+        assert!(status == 400 && text.contains("no offline store"), "{status} {text}");
     }
     let future_event = json!({ "customer_id": [1], "orders_30d": [1], "event_timestamp": ["2027-11-20T10:00:00Z"] });
     let body = json!({ "push_source_name": "customer_activity", "df": future_event });
     let (status, text) = harness.exchange("POST", "/push", &body.to_string()).await;
-    assert!(
-        status == 400 && text.contains("EVENT_TIME_IN_FUTURE"),
-        "{status} {text}"
-    );
+    assert!(status == 400 && text.contains("EVENT_TIME_IN_FUTURE"), "{status} {text}");
     harness.rows.fail((0..8).map(proto::id::ShardId));
     let body =
         json!({ "entities": { "customer_id": [1] }, "features": ["customer_activity:orders_30d"] });
-    let (status, text) = harness
-        .exchange("POST", "/get-online-features", &body.to_string())
-        .await;
-    assert!(
-        status == 503 && text.contains("cannot be read"),
-        "{status} {text}"
-    );
+    let (status, text) = harness.exchange("POST", "/get-online-features", &body.to_string()).await;
+    assert!(status == 503 && text.contains("cannot be read"), "{status} {text}");
 }
 
 /// Sends a body to a Feast endpoint of Atoll, and returns the status and the text of the response.
@@ -365,10 +297,7 @@ async fn names_match_without_regard_to_case_and_unknown_columns_are_refused() {
     assert_eq!(write(json!({ "ORDERS_30D": [4] })).await.0, 200);
     for (columns, words) in [
         (json!({ "order_30d": [5] }), "did you mean orders_30d?"),
-        (
-            json!({ "orders_30d": [5], "Orders_30d": [6] }),
-            "several columns for orders_30d",
-        ),
+        (json!({ "orders_30d": [5], "Orders_30d": [6] }), "several columns for orders_30d"),
     ] {
         let (status, text) = write(columns).await;
         assert!(status == 400 && text.contains(words), "{status} {text}");

@@ -31,10 +31,7 @@ fn feed_rows() -> [v1::WriteRequest; 3] {
     );
     let pairs = write(
         "affinity",
-        vec![
-            ints("customer_id", &[17_850, 17_850]),
-            texts("item", &["a", "c"]),
-        ],
+        vec![ints("customer_id", &[17_850, 17_850]), texts("item", &["a", "c"])],
         vec![int64s("affinity:bought", &[1, 3])],
         &[],
     );
@@ -54,11 +51,7 @@ async fn shared_customer_is_joined_with_every_row() {
     for request in feed_rows() {
         let response = client.write(request).await.unwrap().into_inner();
         assert_eq!(
-            (
-                response.copies,
-                response.confirmed,
-                response.region.as_str()
-            ),
+            (response.copies, response.confirmed, response.region.as_str()),
             (2, vec!["eu".to_owned()], "eu")
         );
     }
@@ -71,11 +64,7 @@ async fn shared_customer_is_joined_with_every_row() {
         ..Default::default()
     };
     let response = client.lookup(request).await.unwrap().into_inner();
-    let names: Vec<&str> = response
-        .columns
-        .iter()
-        .map(|column| column.feature.as_str())
-        .collect();
+    let names: Vec<&str> = response.columns.iter().map(|column| column.feature.as_str()).collect();
     assert_eq!(
         names,
         [
@@ -86,20 +75,10 @@ async fn shared_customer_is_joined_with_every_row() {
             "popularity:price"
         ]
     );
-    assert_eq!(
-        (response.row_count, response.revision, &response.token[..]),
-        (3, 1, &b"token"[..])
-    );
-    let shared: Vec<bool> = response
-        .columns
-        .iter()
-        .map(|column| column.shared)
-        .collect();
+    assert_eq!((response.row_count, response.revision, &response.token[..]), (3, 1, &b"token"[..]));
+    let shared: Vec<bool> = response.columns.iter().map(|column| column.shared).collect();
     assert_eq!(shared, [true, false, false, true, false]);
-    assert_eq!(
-        (&response.columns[0].i64[..], response.columns[0].statuses),
-        (&[i64::MAX][..], 0)
-    );
+    assert_eq!((&response.columns[0].i64[..], response.columns[0].statuses), (&[i64::MAX][..], 0));
     assert_eq!(
         (&response.columns[1].i64[..], statuses(&response, 1)),
         (&[10, 20, 30][..], vec![PRESENT; 3])
@@ -133,26 +112,15 @@ async fn value_older_than_the_ttl_is_replaced_by_the_default_before_and_after_it
     client.write(request).await.unwrap();
     let mut purged = catalog::shop();
     let watermark = proto::time::EventTime::saturating(START_MICROS + 1);
-    purged
-        .expiry_watermarks
-        .insert(proto::id::ViewId(1), watermark);
+    purged.expiry_watermarks.insert(proto::id::ViewId(1), watermark);
     for (age, catalog, status, value) in [
         (3_600 * SECOND, catalog::shop(), PRESENT, 5),
-        (
-            3_600 * SECOND + 1,
-            catalog::shop(),
-            OUTSIDE_MAX_AGE + DEFAULTED,
-            7,
-        ),
+        (3_600 * SECOND + 1, catalog::shop(), OUTSIDE_MAX_AGE + DEFAULTED, 7),
         (3_600 * SECOND + 2, purged, NOT_FOUND + DEFAULTED, 7),
     ] {
         harness.clock.set(START_MICROS + age);
         harness.set_catalog(catalog);
-        let request = lookup(
-            &["activity:orders"],
-            vec![ints("customer_id", &[1])],
-            vec![],
-        );
+        let request = lookup(&["activity:orders"], vec![ints("customer_id", &[1])], vec![]);
         let response = client.lookup(request).await.unwrap().into_inner();
         assert_eq!(
             (statuses(&response, 0), &response.columns[0].i64[..]),
@@ -163,10 +131,7 @@ async fn value_older_than_the_ttl_is_replaced_by_the_default_before_and_after_it
 
 /// Writes a null in `orders` for customer 1 and only `small` for customer 2. Customer 3 has no row.
 async fn write_incomplete_rows(client: &mut Client) {
-    let null = v1::Column {
-        cells: vec![2, 0].into(),
-        ..int64s("orders", &[0, 0])
-    };
+    let null = v1::Column { cells: vec![2, 0].into(), ..int64s("orders", &[0, 0]) };
     let small = v1::Column {
         feature: "small".into(),
         i32: vec![0, 9],
@@ -174,10 +139,7 @@ async fn write_incomplete_rows(client: &mut Client) {
         ..Default::default()
     };
     let keys = vec![ints("customer_id", &[1, 2])];
-    client
-        .write(write("activity", keys, vec![null, small], &[]))
-        .await
-        .unwrap();
+    client.write(write("activity", keys, vec![null, small], &[])).await.unwrap();
 }
 
 fn lookup_incomplete_rows() -> v1::LookupRequest {
@@ -190,11 +152,7 @@ async fn only_values_that_were_not_found_get_defaults() {
     let harness = GatewayHarness::new();
     let mut client = harness.client().await;
     write_incomplete_rows(&mut client).await;
-    let response = client
-        .lookup(lookup_incomplete_rows())
-        .await
-        .unwrap()
-        .into_inner();
+    let response = client.lookup(lookup_incomplete_rows()).await.unwrap().into_inner();
     let defaulted = NOT_FOUND + DEFAULTED;
     assert_eq!(statuses(&response, 0), [NULL_VALUE, defaulted, defaulted]);
     assert_eq!(response.columns[0].i64, [0, 7, 7]);
@@ -203,20 +161,12 @@ async fn only_values_that_were_not_found_get_defaults() {
     assert_eq!(statuses(&response, 2), [NOT_FOUND, PRESENT, NOT_FOUND]);
     assert_eq!(response.columns[2].i32, [0, 9, 0]);
 
-    let without_defaults = v1::LookupRequest {
-        no_defaults: true,
-        omit_names: true,
-        ..lookup_incomplete_rows()
-    };
+    let without_defaults =
+        v1::LookupRequest { no_defaults: true, omit_names: true, ..lookup_incomplete_rows() };
     let response = client.lookup(without_defaults).await.unwrap().into_inner();
     assert_eq!(statuses(&response, 0), [NULL_VALUE, NOT_FOUND, NOT_FOUND]);
     assert_eq!(response.columns[0].i64, [0, 0, 0]);
-    assert!(
-        response
-            .columns
-            .iter()
-            .all(|column| column.feature.is_empty())
-    );
+    assert!(response.columns.iter().all(|column| column.feature.is_empty()));
 }
 
 #[tokio::test]
@@ -225,20 +175,12 @@ async fn values_of_failed_shard_are_unavailable_and_never_defaults() {
     let mut client = harness.client().await;
     write_incomplete_rows(&mut client).await;
     harness.rows.fail((0..8).map(ShardId));
-    let response = client
-        .lookup(lookup_incomplete_rows())
-        .await
-        .unwrap()
-        .into_inner();
+    let response = client.lookup(lookup_incomplete_rows()).await.unwrap().into_inner();
     for column in 0..3 {
         assert_eq!(statuses(&response, column), [UNAVAILABLE; 3]);
     }
     assert_eq!(response.columns[0].i64, [0, 0, 0]);
-    assert_eq!(
-        response.statuses.len(),
-        1,
-        "columns with equal statuses must share one array"
-    );
+    assert_eq!(response.statuses.len(), 1, "columns with equal statuses must share one array");
 }
 
 #[tokio::test]
@@ -247,11 +189,7 @@ async fn rows_that_do_not_match_the_request_are_unavailable() {
     let mut client = harness.client().await;
     write_incomplete_rows(&mut client).await;
     harness.rows.return_extra_rows();
-    let response = client
-        .lookup(lookup_incomplete_rows())
-        .await
-        .unwrap()
-        .into_inner();
+    let response = client.lookup(lookup_incomplete_rows()).await.unwrap().into_inner();
     assert_eq!(statuses(&response, 2), [UNAVAILABLE; 3]);
 }
 
@@ -266,36 +204,20 @@ async fn old_rows_are_read_under_a_new_schema() {
         ..Default::default()
     };
     client
-        .write(write(
-            "activity",
-            vec![ints("customer_id", &[1])],
-            vec![small()],
-            &[],
-        ))
+        .write(write("activity", vec![ints("customer_id", &[1])], vec![small()], &[]))
         .await
         .unwrap();
     harness.set_catalog(catalog::shop_widened());
     harness.rows.add_catalog_schemas();
     // A client that does not know the widened type yet can still write.
     client
-        .write(write(
-            "activity",
-            vec![ints("customer_id", &[2])],
-            vec![small()],
-            &[],
-        ))
+        .write(write("activity", vec![ints("customer_id", &[2])], vec![small()], &[]))
         .await
         .unwrap();
-    let request = lookup(
-        &["activity:small", "activity:level"],
-        vec![],
-        vec![ints("customer_id", &[1, 2])],
-    );
+    let request =
+        lookup(&["activity:small", "activity:level"], vec![], vec![ints("customer_id", &[1, 2])]);
     let response = client.lookup(request).await.unwrap().into_inner();
-    assert_eq!(
-        (response.revision, response.columns[0].r#type()),
-        (2, v1::Type::Int64)
-    );
+    assert_eq!((response.revision, response.columns[0].r#type()), (2, v1::Type::Int64));
     assert_eq!(
         (statuses(&response, 0), &response.columns[0].i64[..]),
         (vec![PRESENT; 2], &[-5, -5][..])
@@ -318,10 +240,7 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
     let harness = GatewayHarness::with_catalog(catalog);
     let mut client = harness.client().await;
     let keys = || vec![ints("customer_id", &[1, 2, 3])];
-    let values = v1::Column {
-        cells: vec![1, 1, 2].into(),
-        ..int64s("small", &[-5, 1 << 40, 0])
-    };
+    let values = v1::Column { cells: vec![1, 1, 2].into(), ..int64s("small", &[-5, 1 << 40, 0]) };
     let request = write("activity", keys(), vec![values], &[]);
     client.write(request).await.unwrap();
     let by_feature = lookup(&["activity:small"], vec![], keys());
@@ -329,11 +248,7 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
         select: Some(v1::lookup_request::Select::Service("sizes".into())),
         ..by_feature.clone()
     };
-    let response = client
-        .lookup(by_service.clone())
-        .await
-        .unwrap()
-        .into_inner();
+    let response = client.lookup(by_service.clone()).await.unwrap().into_inner();
     let column = &response.columns[0];
     assert_eq!(
         (column.r#type(), &column.i32[..], &column.i64[..]),
@@ -344,10 +259,7 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
         [PRESENT, UNAVAILABLE, NULL_VALUE],
         "a value that does not fit is not changed in silence"
     );
-    let as_matrix = v1::LookupRequest {
-        matrix: v1::MatrixType::Float32.into(),
-        ..by_service
-    };
+    let as_matrix = v1::LookupRequest { matrix: v1::MatrixType::Float32.into(), ..by_service };
     let response = client.lookup(as_matrix).await.unwrap().into_inner();
     assert_eq!(statuses(&response, 0), [PRESENT, UNAVAILABLE, NULL_VALUE]);
     let (numbers, _) = response.matrix.as_chunks::<4>();
@@ -363,45 +275,20 @@ async fn regional_values_are_summed() {
     let harness = GatewayHarness::new();
     let mut client = harness.client().await;
     for (region, views) in [("", 10), ("us", 5), ("eu", 12)] {
-        let request = write(
-            "popularity",
-            vec![texts("item", &["a"])],
-            vec![int64s("views", &[views])],
-            &[],
-        );
-        client
-            .write(v1::WriteRequest {
-                value_region: region.into(),
-                ..request
-            })
-            .await
-            .unwrap();
+        let request =
+            write("popularity", vec![texts("item", &["a"])], vec![int64s("views", &[views])], &[]);
+        client.write(v1::WriteRequest { value_region: region.into(), ..request }).await.unwrap();
     }
     let response = client
-        .lookup(lookup(
-            &["popularity:views"],
-            vec![texts("item", &["a"])],
-            vec![],
-        ))
+        .lookup(lookup(&["popularity:views"], vec![texts("item", &["a"])], vec![]))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(
-        (statuses(&response, 0), &response.columns[0].i64[..]),
-        (vec![PRESENT], &[17][..])
-    );
-    let request = write(
-        "popularity",
-        vec![texts("item", &["a"])],
-        vec![int64s("views", &[1])],
-        &[],
-    );
-    let write_response = client
-        .write(v1::WriteRequest {
-            value_region: "uk".into(),
-            ..request
-        })
-        .await;
+    assert_eq!((statuses(&response, 0), &response.columns[0].i64[..]), (vec![PRESENT], &[17][..]));
+    let request =
+        write("popularity", vec![texts("item", &["a"])], vec![int64s("views", &[1])], &[]);
+    let write_response =
+        client.write(v1::WriteRequest { value_region: "uk".into(), ..request }).await;
     check_refused(
         write_response,
         Code::InvalidArgument,
@@ -436,21 +323,9 @@ async fn errors_for_unknown_names_suggest_existing_ones() {
         "did you mean feed?",
     );
     for (feature, reason, words) in [
-        (
-            "activty:orders",
-            ErrorReason::UnknownView,
-            "did you mean activity?",
-        ),
-        (
-            "activity@9:orders",
-            ErrorReason::UnknownView,
-            "its versions are 1",
-        ),
-        (
-            "activity:order",
-            ErrorReason::UnknownFeature,
-            "did you mean orders?",
-        ),
+        ("activty:orders", ErrorReason::UnknownView, "did you mean activity?"),
+        ("activity@9:orders", ErrorReason::UnknownView, "its versions are 1"),
+        ("activity:order", ErrorReason::UnknownFeature, "did you mean orders?"),
     ] {
         check_refused(
             client.lookup(lookup(&[feature], key(), vec![])).await,
@@ -473,11 +348,7 @@ async fn malformed_lookups_are_rejected() {
     let harness = GatewayHarness::new();
     let mut client = harness.client().await;
     let pair = |customers: v1::KeyColumn, items: &[&str]| {
-        lookup(
-            &["affinity:bought"],
-            vec![],
-            vec![customers, texts("item", items)],
-        )
+        lookup(&["affinity:bought"], vec![], vec![customers, texts("item", items)])
     };
     let customer = |ids: &[i64]| vec![ints("customer_id", ids)];
     let long_item = "x".repeat(2_000);
@@ -520,12 +391,7 @@ async fn malformed_lookups_are_rejected() {
         ),
     ];
     for (request, reason, words) in cases {
-        check_refused(
-            client.lookup(request).await,
-            Code::InvalidArgument,
-            reason,
-            words,
-        );
+        check_refused(client.lookup(request).await, Code::InvalidArgument, reason, words);
     }
 }
 
@@ -538,32 +404,15 @@ async fn response_larger_than_a_message_is_rejected() {
         strings: vec!["x".repeat(200_000)],
         ..Default::default()
     };
-    let request = write(
-        "activity",
-        vec![ints("customer_id", &[1])],
-        vec![segment],
-        &[],
-    );
-    assert_eq!(
-        client.write(request).await.unwrap().into_inner().accepted,
-        1
-    );
+    let request = write("activity", vec![ints("customer_id", &[1])], vec![segment], &[]);
+    assert_eq!(client.write(request).await.unwrap().into_inner().accepted, 1);
     let lookup_rows = |rows: usize| {
-        lookup(
-            &["activity:segment"],
-            vec![],
-            vec![ints("customer_id", &vec![1; rows])],
-        )
+        lookup(&["activity:segment"], vec![], vec![ints("customer_id", &vec![1; rows])])
     };
     let response = client.lookup(lookup_rows(300)).await.unwrap().into_inner();
     assert_eq!(response.columns[0].strings[299].len(), 200_000);
     let result = client.lookup(lookup_rows(400)).await;
-    check_refused(
-        result,
-        Code::InvalidArgument,
-        ErrorReason::TooLarge,
-        "fewer rows or features",
-    );
+    check_refused(result, Code::InvalidArgument, ErrorReason::TooLarge, "fewer rows or features");
 }
 
 #[tokio::test]
@@ -571,21 +420,13 @@ async fn stale_response_is_rejected_unless_the_caller_accepts_it() {
     let harness = GatewayHarness::new();
     let mut client = harness.client().await;
     let seconds = std::time::Duration::from_secs;
-    harness
-        .rows
-        .set_staleness(&[("eu", Some(seconds(2))), ("us", None)], false);
+    harness.rows.set_staleness(&[("eu", Some(seconds(2))), ("us", None)], false);
     let lookup_with_limit = |limit: u64, on_stale: v1::OnStale| v1::LookupRequest {
         max_staleness_us: Some(limit),
         on_stale: on_stale.into(),
-        ..lookup(
-            &["activity:orders"],
-            vec![ints("customer_id", &[1])],
-            vec![],
-        )
+        ..lookup(&["activity:orders"], vec![ints("customer_id", &[1])], vec![])
     };
-    let result = client
-        .lookup(lookup_with_limit(10 * SECOND, v1::OnStale::Fail))
-        .await;
+    let result = client.lookup(lookup_with_limit(10 * SECOND, v1::OnStale::Fail)).await;
     // The error names only `us`: the staleness of `eu` is within the limit.
     let expected = "(staleness: us unknown); use a longer deadline, or on_stale: serve";
     check_refused(result, Code::Aborted, ErrorReason::Stale, expected);
@@ -599,15 +440,11 @@ async fn stale_response_is_rejected_unless_the_caller_accepts_it() {
     // If a shard cannot be read, the error names the shard, because a retry helps more than a
     // longer deadline.
     harness.rows.fail((0..64).map(ShardId));
-    let result = client
-        .lookup(lookup_with_limit(10 * SECOND, v1::OnStale::Fail))
-        .await;
+    let result = client.lookup(lookup_with_limit(10 * SECOND, v1::OnStale::Fail)).await;
     let expected = "(the shard does not respond)";
     check_refused(result, Code::Aborted, ErrorReason::Stale, expected);
     harness.rows.fail([]);
-    harness
-        .rows
-        .set_staleness(&[("eu", Some(seconds(2)))], false);
+    harness.rows.set_staleness(&[("eu", Some(seconds(2)))], false);
     assert!(
         !client
             .lookup(lookup_with_limit(2 * SECOND, v1::OnStale::Fail))
@@ -616,10 +453,5 @@ async fn stale_response_is_rejected_unless_the_caller_accepts_it() {
             .into_inner()
             .stale
     );
-    assert!(
-        client
-            .lookup(lookup_with_limit(2 * SECOND - 1, v1::OnStale::Fail))
-            .await
-            .is_err()
-    );
+    assert!(client.lookup(lookup_with_limit(2 * SECOND - 1, v1::OnStale::Fail)).await.is_err());
 }

@@ -63,19 +63,8 @@ async fn values_of_every_type_are_returned_exactly() {
         (200, &json!(1), &json!([])),
         "{response}"
     );
-    assert_eq!(
-        (&response["copies"], &response["confirmed"]),
-        (&json!(2), &json!(["eu"]))
-    );
-    let features = [
-        "orders",
-        "spend",
-        "segment",
-        "small",
-        "active",
-        "recent",
-        "embedding",
-    ];
+    assert_eq!((&response["copies"], &response["confirmed"]), (&json!(2), &json!(["eu"])));
+    let features = ["orders", "spend", "segment", "small", "active", "recent", "embedding"];
     let features = features.map(|feature| format!("activity:{feature}"));
     let mut request = json!({ "project": "shop", "features": features, "shared": { "customer_id": "17850" }, "event_times": true });
     let response = post_ok(&harness, "/v1/lookup", request.clone()).await;
@@ -85,15 +74,7 @@ async fn values_of_every_type_are_returned_exactly() {
         .iter()
         .map(|feature| &feature["values"][0])
         .collect();
-    let expected = json!([
-        i64::MAX,
-        0.1,
-        "päivää",
-        i32::MIN,
-        true,
-        ["a", ""],
-        ["NaN", 0.1]
-    ]);
+    let expected = json!([i64::MAX, 0.1, "päivää", i32::MIN, true, ["a", ""], ["NaN", 0.1]]);
     assert_eq!(json!(values), expected);
     let first = &response["features"][0];
     assert_eq!(
@@ -102,39 +83,24 @@ async fn values_of_every_type_are_returned_exactly() {
     );
     assert_eq!(first["event_times"], json!(["2026-11-20T09:59:59.123456Z"]));
     assert_eq!(
-        (
-            &response["rows"],
-            &response["region"],
-            &response["revision"]
-        ),
+        (&response["rows"], &response["region"], &response["revision"]),
         (&json!(0), &json!("eu"), &json!(1))
     );
     assert_eq!(response["features"][6]["type"], "vector<float32, 2>");
     request["int64_as"] = json!("string");
     let response = post_ok(&harness, "/v1/lookup", request).await;
-    assert_eq!(
-        response["features"][0]["values"],
-        json!(["9223372036854775807"])
-    );
+    assert_eq!(response["features"][0]["values"], json!(["9223372036854775807"]));
 }
 
 #[tokio::test]
 async fn response_reports_statuses_defaults_and_staleness() {
     let harness = GatewayHarness::new();
     let rows = json!([{ "customer_id": 1, "orders": 4, "spend": null }, { "customer_id": 2, "spend": "Infinity" }]);
-    post_ok(
-        &harness,
-        "/v1/write",
-        json!({ "project": "shop", "view": "activity", "rows": rows }),
-    )
-    .await;
-    harness.rows.set_staleness(
-        &[
-            ("eu", Some(std::time::Duration::from_millis(8))),
-            ("ap", None),
-        ],
-        false,
-    );
+    post_ok(&harness, "/v1/write", json!({ "project": "shop", "view": "activity", "rows": rows }))
+        .await;
+    harness
+        .rows
+        .set_staleness(&[("eu", Some(std::time::Duration::from_millis(8))), ("ap", None)], false);
     let response = post_ok(
         &harness,
         "/v1/lookup",
@@ -143,16 +109,10 @@ async fn response_reports_statuses_defaults_and_staleness() {
     .await;
     let (orders, spend) = (&response["features"][0], &response["features"][1]);
     assert_eq!(orders["values"], json!([4, 7, 7]));
-    assert_eq!(
-        orders["statuses"],
-        json!(["PRESENT", "NOT_FOUND", "NOT_FOUND"])
-    );
+    assert_eq!(orders["statuses"], json!(["PRESENT", "NOT_FOUND", "NOT_FOUND"]));
     assert_eq!(orders["defaulted"], json!([1, 2]));
     assert_eq!(spend["values"], json!([null, "Infinity", null]));
-    assert_eq!(
-        spend["statuses"],
-        json!(["NULL_VALUE", "PRESENT", "NOT_FOUND"])
-    );
+    assert_eq!(spend["statuses"], json!(["NULL_VALUE", "PRESENT", "NOT_FOUND"]));
     assert_eq!(spend.get("defaulted"), None);
     assert_eq!(
         response["staleness"],
@@ -161,28 +121,12 @@ async fn response_reports_statuses_defaults_and_staleness() {
 
     harness.clock.set(START_MICROS + 3_601 * SECOND);
     harness.rows.fail([]);
-    let response = post_ok(
-        &harness,
-        "/v1/lookup",
-        lookup_body(&["activity:orders"], &[1]),
-    )
-    .await;
-    assert_eq!(
-        response["features"][0]["statuses"],
-        json!(["OUTSIDE_MAX_AGE"])
-    );
+    let response = post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders"], &[1])).await;
+    assert_eq!(response["features"][0]["statuses"], json!(["OUTSIDE_MAX_AGE"]));
     harness.rows.fail((0..8).map(ShardId));
-    let response = post_ok(
-        &harness,
-        "/v1/lookup",
-        lookup_body(&["activity:orders"], &[1]),
-    )
-    .await;
+    let response = post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders"], &[1])).await;
     assert_eq!(
-        (
-            &response["features"][0]["statuses"],
-            &response["features"][0]["values"]
-        ),
+        (&response["features"][0]["statuses"], &response["features"][0]["values"]),
         (&json!(["UNAVAILABLE"]), &json!([null]))
     );
 }
@@ -224,12 +168,7 @@ async fn invalid_rows_are_rejected_and_the_others_written() {
         [7, "EVENT_TIME_IN_FUTURE", "event_time"],
     ]);
     assert_eq!(json!(rejected), expected);
-    assert!(
-        response["rejected"][3]["message"]
-            .as_str()
-            .unwrap()
-            .contains("did you mean orders?")
-    );
+    assert!(response["rejected"][3]["message"].as_str().unwrap().contains("did you mean orders?"));
     assert_eq!(harness.rows.row_count(), 2);
 }
 
@@ -241,24 +180,15 @@ async fn one_request_writes_several_views_and_numbers_unknown_rows_across_them()
         { "view": "popularity@1", "rows": [{ "item": "a", "code": "AQI=", "seen": "2026-11-20T10:00:00+01:00" }] },
     ] });
     let response = post_ok(&harness, "/v1/write", body.clone()).await;
+    assert_eq!((&response["accepted"], &response["request_id"]), (&json!(2), &body["request_id"]));
     assert_eq!(
-        (&response["accepted"], &response["request_id"]),
-        (&json!(2), &body["request_id"])
-    );
-    assert_eq!(
-        (
-            &response["rejected"][0]["write"],
-            &response["rejected"][0]["row"]
-        ),
+        (&response["rejected"][0]["write"], &response["rejected"][0]["row"]),
         (&json!(0), &json!(1))
     );
     let request = json!({ "project": "shop", "features": ["popularity:code", "popularity:seen"], "rows": { "item": ["a"] } });
     let response = post_ok(&harness, "/v1/lookup", request).await;
     assert_eq!(response["features"][0]["values"], json!(["AQI="]));
-    assert_eq!(
-        response["features"][1]["values"],
-        json!(["2026-11-20T09:00:00Z"])
-    );
+    assert_eq!(response["features"][1]["values"], json!(["2026-11-20T09:00:00Z"]));
     harness.rows.set_write_behavior(WriteBehavior::NoResponse);
     let (status, response) = harness.post("/v1/write", &body.to_string()).await;
     assert_eq!((status, &response["unknown"]), (400, &json!([0, 2])));
@@ -299,10 +229,7 @@ async fn deleted_row_is_not_found() {
         json!({ "project": "shop", "view": "activity", "keys": keys, "event_time": null }),
     )
     .await;
-    assert_eq!(
-        (&response["accepted"], &response["rejected"][0]["row"]),
-        (&json!(1), &json!(1))
-    );
+    assert_eq!((&response["accepted"], &response["rejected"][0]["row"]), (&json!(1), &json!(1)));
     let mut request = lookup_body(&["activity:orders"], &[1]);
     request["defaults"] = json!(false);
     let response = post_ok(&harness, "/v1/lookup", request).await;
@@ -320,12 +247,7 @@ async fn errors_for_invalid_bodies_say_what_to_change() {
             ErrorReason::InvalidRequest,
             "at line 2 column 13",
         ),
-        (
-            "/v1/lookup",
-            "{}",
-            ErrorReason::InvalidRequest,
-            "missing field `project`",
-        ),
+        ("/v1/lookup", "{}", ErrorReason::InvalidRequest, "missing field `project`"),
         (
             "/v1/lookup",
             r#"{"project": "shop", "servce": "feed"}"#,
@@ -350,12 +272,7 @@ async fn errors_for_invalid_bodies_say_what_to_change() {
             ErrorReason::UnknownService,
             "did you mean feed?",
         ),
-        (
-            "/v1/lookup",
-            invalid_deadline,
-            ErrorReason::InvalidRequest,
-            "not a duration",
-        ),
+        ("/v1/lookup", invalid_deadline, ErrorReason::InvalidRequest, "not a duration"),
         (
             "/v1/write",
             r#"{"project": "shop", "view": "activity"}"#,
@@ -413,10 +330,7 @@ async fn grpc_call_to_the_http_port_is_answered_with_the_grpc_port() {
     let router = gateway::http::router(&harness.gateway);
     let response = router.oneshot(request.unwrap()).await.unwrap();
     let status = tonic::Status::from_header_map(response.headers()).unwrap();
-    assert_eq!(
-        status.message(),
-        "this port speaks HTTP; gRPC is usually on port 6570"
-    );
+    assert_eq!(status.message(), "this port speaks HTTP; gRPC is usually on port 6570");
 }
 
 #[tokio::test]
@@ -428,11 +342,7 @@ async fn errors_for_invalid_keys_name_the_field() {
             ErrorReason::UnequalLengths,
             "item has 1 values",
         ),
-        (
-            r#"{"customer_id": [1]}"#,
-            ErrorReason::MissingKey,
-            "needs the join key item",
-        ),
+        (r#"{"customer_id": [1]}"#, ErrorReason::MissingKey, "needs the join key item"),
         (
             r#"{"customer_id": 1, "item": ["a"]}"#,
             ErrorReason::InvalidRequest,
@@ -443,11 +353,7 @@ async fn errors_for_invalid_keys_name_the_field() {
             ErrorReason::WrongType,
             "a key cannot be null",
         ),
-        (
-            r#"{"item": ["a"], "item": ["b"]}"#,
-            ErrorReason::InvalidRequest,
-            "occurs twice",
-        ),
+        (r#"{"item": ["a"], "item": ["b"]}"#, ErrorReason::InvalidRequest, "occurs twice"),
         (
             r#"{"customer_id": [1, "x"], "item": ["a", "b"]}"#,
             ErrorReason::WrongType,
@@ -467,9 +373,7 @@ async fn errors_for_invalid_keys_name_the_field() {
 #[tokio::test]
 async fn overload_error_has_the_right_code() {
     let harness = GatewayHarness::new();
-    harness
-        .rows
-        .set_write_behavior(WriteBehavior::Reject(ErrorReason::Overloaded));
+    harness.rows.set_write_behavior(WriteBehavior::Reject(ErrorReason::Overloaded));
     let body = json!({ "project": "shop", "view": "activity", "rows": [{ "customer_id": 1, "orders": 1 }] });
     let response = check_refused(
         &harness,
@@ -490,24 +394,15 @@ async fn readiness_and_metrics_are_served() {
     assert_eq!(harness.get("/readyz").await.0, 200);
     harness
         .readiness
-        .send(gateway::Readiness::NotReady(
-            "no cluster yet: atoll init …".into(),
-        ))
+        .send(gateway::Readiness::NotReady("no cluster yet: atoll init …".into()))
         .unwrap();
     let (status, text) = harness.get("/readyz").await;
     assert_eq!(status, 503);
-    assert!(
-        text.contains("no cluster yet") && text.contains("NOT_READY"),
-        "{text}"
-    );
+    assert!(text.contains("no cluster yet") && text.contains("NOT_READY"), "{text}");
 
     post_ok(&harness, "/v1/write", json!({ "project": "shop", "view": "activity", "rows": [{ "customer_id": 1, "spend": 1 }] })).await;
-    post_ok(
-        &harness,
-        "/v1/lookup",
-        lookup_body(&["activity:orders", "activity:spend"], &[1, 2]),
-    )
-    .await;
+    post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders", "activity:spend"], &[1, 2]))
+        .await;
     let (status, text) = harness.get("/metrics").await;
     assert_eq!(status, 200);
     for line in [
@@ -552,43 +447,22 @@ async fn refused_calls_are_counted_once_from_zero() {
     let unknown_view = json!({ "project": "shop", "view": "nothing", "rows": [] }).to_string();
     let unknown_keys = json!({ "project": "shop", "view": "nothing", "keys": [] }).to_string();
     for (path, body, method, reason) in [
-        (
-            "/v1/lookup",
-            lookup("nothing:x"),
-            "lookup",
-            ErrorReason::UnknownView,
-        ),
-        (
-            "/v1/lookup",
-            "{".into(),
-            "lookup",
-            ErrorReason::InvalidRequest,
-        ),
+        ("/v1/lookup", lookup("nothing:x"), "lookup", ErrorReason::UnknownView),
+        ("/v1/lookup", "{".into(), "lookup", ErrorReason::InvalidRequest),
         ("/v1/write", unknown_view, "write", ErrorReason::UnknownView),
-        (
-            "/v1/delete",
-            unknown_keys,
-            "delete",
-            ErrorReason::UnknownView,
-        ),
+        ("/v1/delete", unknown_keys, "delete", ErrorReason::UnknownView),
     ] {
         assert_eq!(read_count(method, reason.as_str()).await, 0, "{path}");
         let status = reason.http_status();
         check_refused(&harness, path, &body, status, reason, "").await;
         assert_eq!(read_count(method, reason.as_str()).await, 1, "{path}");
     }
-    post_ok(
-        &harness,
-        "/v1/lookup",
-        lookup_body(&["activity:orders"], &[1]),
-    )
-    .await;
+    post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders"], &[1])).await;
     assert_eq!(read_count("lookup", "OK").await, 1);
     // A Feast client receives errors in another format.
     let body = json!({ "entities": { "customer_id": [1] }, "features": ["nothing:x"] });
-    let (status, _) = harness
-        .exchange("POST", "/feast/shop/get-online-features", &body.to_string())
-        .await;
+    let (status, _) =
+        harness.exchange("POST", "/feast/shop/get-online-features", &body.to_string()).await;
     assert!((400..500).contains(&status), "{status}");
     assert_eq!(read_count("lookup", "INVALID_REQUEST").await, 2);
 }
@@ -602,10 +476,7 @@ async fn registry_endpoints_forward_definitions() {
         (&plan["changes"][0]["action"], &plan["changes"][0]["object"]),
         (&json!("create"), &json!("shop.yaml"))
     );
-    assert_eq!(
-        post_ok(&harness, "/v1/registry/apply", files).await["revision"],
-        2
-    );
+    assert_eq!(post_ok(&harness, "/v1/registry/apply", files).await["revision"], 2);
     assert_eq!(harness.get("/v1/registry/projects/shop/none").await.0, 404);
 }
 
@@ -627,10 +498,7 @@ async fn server_listens_on_the_given_socket_until_it_is_stopped() {
         .unwrap();
     let mut response = String::new();
     connection.read_to_string(&mut response).await.unwrap();
-    assert!(
-        response.starts_with("HTTP/1.1 200 OK") && response.ends_with("alive\n"),
-        "{response}"
-    );
+    assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("alive\n"), "{response}");
     stop_sender.send(()).unwrap();
     server.await.unwrap().unwrap();
 }

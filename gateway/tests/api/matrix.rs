@@ -52,17 +52,7 @@ const EXPECTED: &[&[Option<f64>]] = &[
         None,
         Some(-9.0),
     ],
-    &[
-        Some(7.0),
-        None,
-        Some(0.5),
-        Some(-1.0),
-        Some(1.0),
-        None,
-        None,
-        None,
-        Some(-9.0),
-    ],
+    &[Some(7.0), None, Some(0.5), Some(-1.0), Some(1.0), None, None, None, Some(-9.0)],
 ];
 
 /// A shop with customer 1, who has no value for `orders`, and item a. There is no item b.
@@ -79,11 +69,7 @@ async fn shop_with_rows() -> GatewayHarness {
     ]);
     let body = json!({ "project": "shop", "writes": writes }).to_string();
     let (status, response) = harness.post("/v1/write", &body).await;
-    assert_eq!(
-        (status, &response["accepted"]),
-        (200, &json!(3)),
-        "{response}"
-    );
+    assert_eq!((status, &response["accepted"]), (200, &json!(3)), "{response}");
     harness
 }
 
@@ -92,9 +78,7 @@ fn decode(matrix: &[u8], number_type: v1::MatrixType, row_length: usize) -> Vec<
     let numbers: Vec<f64> = match number_type {
         v1::MatrixType::Float32 => {
             let numbers = matrix.as_chunks().0.iter();
-            numbers
-                .map(|bytes| f32::from_le_bytes(*bytes).into())
-                .collect()
+            numbers.map(|bytes| f32::from_le_bytes(*bytes).into()).collect()
         }
         v1::MatrixType::Float64 | v1::MatrixType::NoMatrix => {
             let numbers = matrix.as_chunks().0.iter();
@@ -107,18 +91,11 @@ fn decode(matrix: &[u8], number_type: v1::MatrixType, row_length: usize) -> Vec<
 }
 
 fn with_matrix(request: v1::LookupRequest, number_type: v1::MatrixType) -> v1::LookupRequest {
-    v1::LookupRequest {
-        matrix: number_type.into(),
-        ..request
-    }
+    v1::LookupRequest { matrix: number_type.into(), ..request }
 }
 
 fn lookup_items(features: &[&str]) -> v1::LookupRequest {
-    lookup(
-        features,
-        vec![ints("customer_id", &[1])],
-        vec![texts("item", &["a", "b"])],
-    )
+    lookup(features, vec![ints("customer_id", &[1])], vec![texts("item", &["a", "b"])])
 }
 
 #[tokio::test]
@@ -127,10 +104,7 @@ async fn matrix_has_all_numbers_row_by_row() {
     let mut client = harness.client().await;
     let request = with_matrix(lookup_items(FEATURES), v1::MatrixType::Float64);
     let response = client.lookup(request).await.unwrap().into_inner();
-    assert_eq!(
-        decode(&response.matrix, v1::MatrixType::Float64, 9),
-        EXPECTED
-    );
+    assert_eq!(decode(&response.matrix, v1::MatrixType::Float64, 9), EXPECTED);
 
     let names = response.columns.iter().map(|column| &*column.feature);
     assert_eq!(names.collect::<Vec<_>>(), FEATURES);
@@ -160,10 +134,7 @@ async fn shared_entity_without_rows_is_one_row() {
     assert_eq!(rows_of(&["activity:small"], vec![]).await, 1);
     let features = ["activity:small", "popularity:price"];
     assert_eq!(rows_of(&features, vec![texts("item", &[])]).await, 0);
-    assert_eq!(
-        rows_of(&features, vec![texts("item", &["a"; 20])]).await,
-        20
-    );
+    assert_eq!(rows_of(&features, vec![texts("item", &["a"; 20])]).await, 20);
 }
 
 #[tokio::test]
@@ -178,10 +149,7 @@ async fn matrix_with_other_types_is_refused_with_their_names() {
         ErrorReason::WrongType,
         "activity:segment (string), popularity:seen (timestamp); leave them out",
     );
-    let request = v1::LookupRequest {
-        matrix: 3,
-        ..lookup_items(&features)
-    };
+    let request = v1::LookupRequest { matrix: 3, ..lookup_items(&features) };
     check_refused(
         client.lookup(request).await,
         Code::InvalidArgument,
@@ -193,24 +161,14 @@ async fn matrix_with_other_types_is_refused_with_their_names() {
 #[tokio::test]
 async fn matrix_has_a_maximum_size() {
     let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
-    let tastes = view(
-        1,
-        "taste",
-        &customer,
-        1,
-        vec![feature("vector", "vector<float32, 16384>")],
-    );
+    let tastes = view(1, "taste", &customer, 1, vec![feature("vector", "vector<float32, 16384>")]);
     let item = entity(2, "item", &[("item", "string")], &[0]);
     let prices = view(2, "price", &item, 1, vec![feature("net", "float32")]);
     let harness = GatewayHarness::with_catalog(catalog(1, vec![tastes, prices], &[]));
     let mut client = harness.client().await;
     let request = |items| {
         let shared = vec![ints("customer_id", &[1])];
-        let request = lookup(
-            &["taste:vector", "price:net"],
-            shared,
-            vec![texts("item", items)],
-        );
+        let request = lookup(&["taste:vector", "price:net"], shared, vec![texts("item", items)]);
         with_matrix(request, v1::MatrixType::Float32)
     };
     let response = client.lookup(request(&["a"; 244])).await.unwrap();
@@ -234,15 +192,11 @@ async fn large_matrix_is_refused_while_other_lookups_fill_the_memory() {
         Arc::clone(&responses),
     );
     let catalog = harness.gateway.catalog().unwrap();
-    let ids: Vec<u8> = (0..ROWS_PER_LOOKUP as i64)
-        .flat_map(i64::to_le_bytes)
-        .collect();
+    let ids: Vec<u8> = (0..ROWS_PER_LOOKUP as i64).flat_map(i64::to_le_bytes).collect();
     let names = vec!["activity:orders".into(), "activity:small".into()];
     let request = packed::LookupRequest {
         project: "shop".into(),
-        select: Some(packed::lookup_request::Select::Features(packed::Features {
-            names,
-        })),
+        select: Some(packed::lookup_request::Select::Features(packed::Features { names })),
         rows: vec![packed::KeyColumn {
             name: "customer_id".into(),
             ints: vec![ids.into()],
@@ -268,9 +222,8 @@ async fn post(
     accept: &str,
     body: &Value,
 ) -> (u16, axum::http::HeaderMap, Vec<u8>) {
-    let request = Request::post("/v1/lookup")
-        .header("accept", accept)
-        .body(Body::from(body.to_string()));
+    let request =
+        Request::post("/v1/lookup").header("accept", accept).body(Body::from(body.to_string()));
     let router = gateway::http::router(&harness.gateway);
     let response = router.oneshot(request.unwrap()).await.unwrap();
     let (head, body) = response.into_parts();
@@ -305,27 +258,16 @@ async fn http_returns_the_matrix_as_a_file_of_numpy() {
 #[tokio::test]
 async fn http_returns_all_types_as_an_arrow_stream() {
     let harness = shop_with_rows().await;
-    let features = [
-        FEATURES,
-        &[
-            "activity:segment",
-            "activity:recent",
-            "popularity:code",
-            "popularity:seen",
-        ],
-    ]
-    .concat();
+    let features =
+        [FEATURES, &["activity:segment", "activity:recent", "popularity:code", "popularity:seen"]]
+            .concat();
     let accept = "application/vnd.apache.arrow.stream";
     let (status, headers, body) = post(&harness, accept, &json_lookup(&features)).await;
     assert_eq!(status, 200);
     assert_eq!(headers["content-type"], accept);
-    let batches: Vec<RecordBatch> = StreamReader::try_new(&*body, None)
-        .unwrap()
-        .map(Result::unwrap)
-        .collect();
-    let [batch] = &batches[..] else {
-        panic!("there is one batch")
-    };
+    let batches: Vec<RecordBatch> =
+        StreamReader::try_new(&*body, None).unwrap().map(Result::unwrap).collect();
+    let [batch] = &batches[..] else { panic!("there is one batch") };
     let schema = batch.schema();
     let names = schema.fields().iter().map(|field| &**field.name());
     assert_eq!(names.collect::<Vec<_>>(), features);

@@ -27,24 +27,11 @@ fn operations_document_their_access_requirements_and_errors() {
     for endpoint in gateway::http::endpoints() {
         let operation = openapi::operation(endpoint.method, endpoint.path).unwrap();
         let is_open = endpoint.requirement == AccessRequirement::Open;
-        let expected_security = if is_open {
-            json!([])
-        } else {
-            json!([{ "token": [] }])
-        };
-        assert_eq!(
-            operation["security"], expected_security,
-            "{}",
-            endpoint.path
-        );
+        let expected_security = if is_open { json!([]) } else { json!([{ "token": [] }]) };
+        assert_eq!(operation["security"], expected_security, "{}", endpoint.path);
         for status in ["401", "403"] {
             let error_response = &operation["responses"][status];
-            assert_eq!(
-                error_response.is_null(),
-                is_open,
-                "{} {status}",
-                endpoint.path
-            );
+            assert_eq!(error_response.is_null(), is_open, "{} {status}", endpoint.path);
             if !is_open {
                 let schema = &error_response["content"]["application/json"]["schema"];
                 assert_eq!(schema["$ref"], "#/components/schemas/Error");
@@ -60,10 +47,7 @@ fn every_error_reason_is_documented() {
     let document = gateway::http::document();
     let documented =
         &document["components"]["schemas"]["ErrorDetails"]["properties"]["reason"]["enum"];
-    let all: Vec<&str> = ErrorReason::ALL
-        .iter()
-        .map(|reason| reason.as_str())
-        .collect();
+    let all: Vec<&str> = ErrorReason::ALL.iter().map(|reason| reason.as_str()).collect();
     assert_eq!(documented, &json!(all));
 }
 
@@ -71,10 +55,7 @@ fn every_error_reason_is_documented() {
 async fn every_documented_endpoint_is_served() {
     let harness = GatewayHarness::new();
     for endpoint in gateway::http::endpoints() {
-        let path = endpoint
-            .path
-            .replace("{project}", "shop")
-            .replace("{name}", "activity");
+        let path = endpoint.path.replace("{project}", "shop").replace("{name}", "activity");
         let (status, text) = match endpoint.method {
             "GET" => harness.get(&path).await,
             _ => {
@@ -82,10 +63,7 @@ async fn every_documented_endpoint_is_served() {
                 (status, response.to_string())
             }
         };
-        assert!(
-            status != 405 && !text.contains("there is no endpoint at /"),
-            "{path}: {text}"
-        );
+        assert!(status != 405 && !text.contains("there is no endpoint at /"), "{path}: {text}");
     }
 }
 

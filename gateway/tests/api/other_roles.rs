@@ -32,18 +32,12 @@ async fn no_http_path_serves_rows_without_the_gateway_role() {
         catalog::shop(),
         GatewayConfig {
             client_traffic: ClientTraffic::Refused,
-            feast: FeastConfig {
-                project: Some("shop".to_owned()),
-                ..FeastConfig::default()
-            },
+            feast: FeastConfig { project: Some("shop".to_owned()), ..FeastConfig::default() },
             ..GatewayConfig::default()
         },
     );
     let serves_rows = |requirement: AccessRequirement| {
-        matches!(
-            requirement,
-            AccessRequirement::InProject(Permission::Read | Permission::Write)
-        )
+        matches!(requirement, AccessRequirement::InProject(Permission::Read | Permission::Write))
     };
     let mut checked = 0;
     for endpoint in gateway::http::endpoints() {

@@ -50,11 +50,7 @@ fn new_registry() -> Registry {
     let record = ClusterSettings {
         id: ClusterId(1),
         name: "test".into(),
-        sharding: Sharding {
-            shards: 16,
-            seed: 1,
-            algorithm: ShardHashAlgorithm::Xxh3Multiply,
-        },
+        sharding: Sharding { shards: 16, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply },
         transport: LinkTransport::Direct,
         max_offset_millis: 500,
         max_future_millis: 300_000,
@@ -70,21 +66,14 @@ fn new_registry() -> Registry {
     let mut registry = Registry::default();
     apply(
         &mut registry,
-        RegistryRequest::CreateCluster {
-            settings: record,
-            regions: vec![region],
-            security: None,
-        },
+        RegistryRequest::CreateCluster { settings: record, regions: vec![region], security: None },
     );
     registry
 }
 
 fn apply(registry: &mut Registry, request: RegistryRequest) {
     let outcome = registry.apply(command(request));
-    assert!(
-        matches!(outcome, RegistryOutcome::Done { changed: true, .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
 }
 
 fn apply_yaml(registry: &mut Registry, text: &str) {
@@ -120,10 +109,7 @@ fn registry_without_a_cluster_has_no_catalog() {
     let catalog =
         registry::Catalog::from_registry(&Registry::default(), &registry::Catalog::default());
     assert!(
-        GatewayCatalog::from_registry(&catalog)
-            .unwrap_err()
-            .message
-            .contains("no cluster yet")
+        GatewayCatalog::from_registry(&catalog).unwrap_err().message.contains("no cluster yet")
     );
 }
 
@@ -136,33 +122,17 @@ async fn lookups_follow_applied_and_changed_definitions() {
         { "view": "activity@1", "rows": [{ "customer_id": 1, "spend": 2.5 }] },
         { "view": "affinity", "rows": [{ "customer_id": 1, "item": "b", "bought": 3 }] },
     ] });
-    assert_eq!(
-        harness.post("/v1/write", &writes.to_string()).await.1["accepted"],
-        2
-    );
+    assert_eq!(harness.post("/v1/write", &writes.to_string()).await.1["accepted"], 2);
     let response = look_up(&harness).await;
-    let names: Vec<&Value> = response["features"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|feature| &feature["name"])
-        .collect();
-    assert_eq!(
-        json!(names),
-        json!(["activity:orders", "activity:spend", "affinity:bought"])
-    );
+    let names: Vec<&Value> =
+        response["features"].as_array().unwrap().iter().map(|feature| &feature["name"]).collect();
+    assert_eq!(json!(names), json!(["activity:orders", "activity:spend", "affinity:bought"]));
     assert_eq!(response["revision"], registry.revision.0);
     assert_eq!(
-        (
-            &response["features"][0]["values"],
-            &response["features"][0]["type"]
-        ),
+        (&response["features"][0]["values"], &response["features"][0]["type"]),
         (&json!([7]), &json!("int32"))
     );
-    assert_eq!(
-        response["features"][2]["statuses"],
-        json!(["NOT_FOUND", "PRESENT"])
-    );
+    assert_eq!(response["features"][2]["statuses"], json!(["NOT_FOUND", "PRESENT"]));
 
     let widened = SHOP.replace("type: int32, default: 7", "type: int64, default: 8");
     apply_yaml(&mut registry, &widened);
@@ -170,10 +140,7 @@ async fn lookups_follow_applied_and_changed_definitions() {
     harness.rows.add_catalog_schemas();
     let response = look_up(&harness).await;
     assert_eq!(
-        (
-            &response["features"][0]["values"],
-            &response["features"][0]["type"]
-        ),
+        (&response["features"][0]["values"], &response["features"][0]["type"]),
         (&json!([8]), &json!("int32")),
         "the service has the new default and its old type"
     );
@@ -201,10 +168,7 @@ async fn selection_stays_cached_until_definitions_change() {
 
     let watermark = EventTime::saturating(START_MICROS - 38 * 86_400_000_000);
     let watermarks = vec![(ViewId(1), watermark)];
-    apply(
-        &mut registry,
-        RegistryRequest::RaiseExpiryWatermarks { watermarks },
-    );
+    apply(&mut registry, RegistryRequest::RaiseExpiryWatermarks { watermarks });
     assert!(Arc::ptr_eq(&first, &select(&registry)));
     harness.set_catalog(gateway_catalog(&registry));
     assert_eq!(spend_status().await, "NOT_FOUND", "the watermark applies");

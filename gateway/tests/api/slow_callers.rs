@@ -31,9 +31,7 @@ async fn read_to_end(connection: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     let read = connection.read_to_end(&mut bytes);
     // The server may also reset the connection.
-    let _ = timeout(TIMEOUT, read)
-        .await
-        .expect("the server closes the connection in time");
+    let _ = timeout(TIMEOUT, read).await.expect("the server closes the connection in time");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -45,10 +43,7 @@ async fn silent_connection_is_closed() {
 #[tokio::test(start_paused = true)]
 async fn connection_with_slow_headers_is_closed() {
     let (mut reading, mut writing) = connect().await.into_split();
-    let head = format!(
-        "GET /healthz HTTP/1.1\r\nHost: a\r\nX-Slow: {}",
-        "x".repeat(10_000)
-    );
+    let head = format!("GET /healthz HTTP/1.1\r\nHost: a\r\nX-Slow: {}", "x".repeat(10_000));
     let slow_sender = tokio::spawn(async move {
         for byte in head.bytes() {
             if writing.write_all(&[byte]).await.is_err() {
@@ -60,9 +55,7 @@ async fn connection_with_slow_headers_is_closed() {
     });
     let mut bytes = Vec::new();
     let read = reading.read_to_end(&mut bytes);
-    let _ = timeout(TIMEOUT, read)
-        .await
-        .expect("the server closes the connection in time");
+    let _ = timeout(TIMEOUT, read).await.expect("the server closes the connection in time");
     assert!(!String::from_utf8_lossy(&bytes).contains("200 OK"));
     assert!(
         slow_sender.await.unwrap(),
@@ -89,10 +82,7 @@ async fn too_large_content_length_is_rejected_before_the_body_arrives() {
     let head = "POST /v1/write HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 99999999999\r\n\r\n";
     connection.write_all(head.as_bytes()).await.unwrap();
     let response = read_to_end(&mut connection).await;
-    assert!(
-        response.starts_with("HTTP/1.1 400 ") && response.contains("TOO_LARGE"),
-        "{response}"
-    );
+    assert!(response.starts_with("HTTP/1.1 400 ") && response.contains("TOO_LARGE"), "{response}");
 }
 
 #[tokio::test]
@@ -109,15 +99,9 @@ async fn too_large_chunked_body_is_rejected() {
         }
     });
     let mut response = vec![0; 4_096];
-    let read = timeout(TIMEOUT, reading.read(&mut response))
-        .await
-        .unwrap()
-        .unwrap();
+    let read = timeout(TIMEOUT, reading.read(&mut response)).await.unwrap().unwrap();
     let response = String::from_utf8_lossy(&response[..read]).into_owned();
-    assert!(
-        response.starts_with("HTTP/1.1 400 ") && response.contains("TOO_LARGE"),
-        "{response}"
-    );
+    assert!(response.starts_with("HTTP/1.1 400 ") && response.contains("TOO_LARGE"), "{response}");
     sender.abort();
 }
 
@@ -131,9 +115,8 @@ async fn too_large_http2_body_is_rejected_with_a_response() {
             request = request.header("content-length", u64::to_string(&bytes));
         }
         let mut calls = calls.ready().await.unwrap();
-        let (response, mut request_body) = calls
-            .send_request(request.body(()).unwrap(), false)
-            .unwrap();
+        let (response, mut request_body) =
+            calls.send_request(request.body(()).unwrap(), false).unwrap();
         let chunk = Bytes::from(vec![b'['; 1 << 20]);
         for _ in 0..80 {
             request_body.send_data(chunk.clone(), false).unwrap();
@@ -149,11 +132,8 @@ async fn too_large_http2_body_is_rejected_with_a_response() {
 #[tokio::test]
 async fn deeply_nested_bodies_are_rejected_without_stack_overflow() {
     let harness = GatewayHarness::new();
-    for (open, path) in [
-        ("[", "/v1/lookup"),
-        ("{\"a\":", "/v1/write"),
-        ("[", "/v1/registry/apply"),
-    ] {
+    for (open, path) in [("[", "/v1/lookup"), ("{\"a\":", "/v1/write"), ("[", "/v1/registry/apply")]
+    {
         let body = format!("{{\"project\": {}", open.repeat(1 << 20));
         let (status, response) = harness.post(path, &body).await;
         assert_eq!(status, 400);

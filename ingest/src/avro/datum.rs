@@ -32,11 +32,7 @@ impl AvroSchema {
             AvroEncoding::Standard => self.root,
             AvroEncoding::Hopsworks => self.hopsworks_root,
         };
-        let mut reader = DatumReader {
-            schema: self,
-            rest: &[],
-            value_count: 0,
-        };
+        let mut reader = DatumReader { schema: self, rest: &[], value_count: 0 };
         reader.read_all(bytes, root, 0)
     }
 }
@@ -134,10 +130,8 @@ impl<'a> DatumReader<'a> {
                     Some(size) => self.take(*size)?,
                     None => self.take_block()?,
                 };
-                decimal_digits(unscaled, *scale).map_or(
-                    FieldValue::Bytes(Cow::Borrowed(unscaled)),
-                    FieldValue::Decimal,
-                )
+                decimal_digits(unscaled, *scale)
+                    .map_or(FieldValue::Bytes(Cow::Borrowed(unscaled)), FieldValue::Decimal)
             }
             AvroType::Serialized(ty) => match self.read_long()? {
                 0 => FieldValue::Null,
@@ -203,10 +197,7 @@ impl<'a> DatumReader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (taken, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or("it ends too early")?;
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or("it ends too early")?;
         self.rest = rest;
         Ok(taken)
     }

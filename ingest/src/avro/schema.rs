@@ -70,12 +70,7 @@ impl AvroSchema {
         }
         let root = parser.parse_text(text)?;
         let hopsworks_root = parser.add_hopsworks_root(root);
-        Ok(Self {
-            types: parser.types,
-            aliases: parser.aliases,
-            root,
-            hopsworks_root,
-        })
+        Ok(Self { types: parser.types, aliases: parser.aliases, root, hopsworks_root })
     }
 
     /// The type of the field at `path`, if the schema has it.
@@ -87,18 +82,14 @@ impl AvroSchema {
                 AvroType::Union(alternatives) => alternatives.as_slice(),
                 _ => std::slice::from_ref(ty),
             });
-            let mut fields: Vec<_> = alternatives
-                .filter_map(|ty| self.find_field(*ty, name))
-                .collect();
+            let mut fields: Vec<_> =
+                alternatives.filter_map(|ty| self.find_field(*ty, name)).collect();
             fields.sort_unstable();
             fields.dedup();
             candidates = fields;
         }
         let ty = self.without_null(*candidates.first()?);
-        Some(FieldShape {
-            ty: self.type_name(ty),
-            samples: self.samples(ty),
-        })
+        Some(FieldShape { ty: self.type_name(ty), samples: self.samples(ty) })
     }
 
     /// The type of a record's field, also by a former name, or of any entry of a map.
@@ -120,9 +111,8 @@ impl AvroSchema {
         let AvroType::Union(alternatives) = &self.types[ty] else {
             return ty;
         };
-        let mut values = alternatives
-            .iter()
-            .filter(|ty| !matches!(self.types[**ty], AvroType::Null));
+        let mut values =
+            alternatives.iter().filter(|ty| !matches!(self.types[**ty], AvroType::Null));
         match (values.next(), values.next()) {
             (Some(only), None) => *only,
             _ => ty,
@@ -166,10 +156,9 @@ impl AvroSchema {
             AvroType::Double => vec![FieldValue::Float64(1.0), FieldValue::Float64(0.5)],
             AvroType::Bytes | AvroType::Fixed(_) => FieldShape::bytes_samples(),
             AvroType::Text => FieldShape::text_samples(),
-            AvroType::Enum(symbols) => symbols
-                .iter()
-                .map(|symbol| FieldValue::Text(Cow::Owned(symbol.clone())))
-                .collect(),
+            AvroType::Enum(symbols) => {
+                symbols.iter().map(|symbol| FieldValue::Text(Cow::Owned(symbol.clone()))).collect()
+            }
             AvroType::List(item) => match &self.types[self.without_null(*item)] {
                 AvroType::List(_) | AvroType::Union(_) | AvroType::Record(_) => {
                     vec![FieldValue::List(vec![FieldValue::Record(Vec::new())])]
@@ -234,9 +223,7 @@ impl SchemaParser {
         }
         let known = [full_name(name, namespace), name.to_owned()];
         let known = known.iter().find_map(|name| self.names.get(name));
-        known
-            .copied()
-            .ok_or_else(|| format!("the type {name:?} is not defined"))
+        known.copied().ok_or_else(|| format!("the type {name:?} is not defined"))
     }
 
     fn parse_object(&mut self, json: &Json, namespace: &str) -> Result<TypeIndex, String> {
@@ -330,9 +317,7 @@ fn find_aliases(fields: &[Json]) -> Vec<(String, usize)> {
         let names = field["aliases"].as_array().into_iter().flatten();
         names.filter_map(move |name| Some((name.as_str()?.to_owned(), index)))
     });
-    aliases
-        .filter(|(alias, _)| fields.iter().all(|field| field["name"] != *alias))
-        .collect()
+    aliases.filter(|(alias, _)| fields.iter().all(|field| field["name"] != *alias)).collect()
 }
 
 fn full_name(name: &str, namespace: &str) -> String {
@@ -378,10 +363,9 @@ fn with_meaning(ty: AvroType, json: &Json) -> AvroType {
         (AvroType::Long, _, Some(SemanticType::Time(unit))) => AvroType::Time(unit),
         (AvroType::Long, _, Some(SemanticType::LocalTime(unit))) => AvroType::LocalTime(unit),
         (AvroType::Int, "date", _) | (AvroType::Int, _, Some(SemanticType::Date)) => AvroType::Date,
-        (AvroType::Bytes | AvroType::Fixed(_), "decimal", _) => AvroType::Decimal {
-            scale: json["scale"].as_i64().unwrap_or(0),
-            size,
-        },
+        (AvroType::Bytes | AvroType::Fixed(_), "decimal", _) => {
+            AvroType::Decimal { scale: json["scale"].as_i64().unwrap_or(0), size }
+        }
         _ => ty,
     }
 }

@@ -21,9 +21,7 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
     }
     let statements = split_statements(&tokens);
     let mut file_options = statements.iter().filter(|it| it[0] == "option");
-    let has_presence = file_options
-        .find_map(|it| find_presence(it))
-        .unwrap_or(true);
+    let has_presence = file_options.find_map(|it| find_presence(it)).unwrap_or(true);
     let (mut out, mut scopes) = (Vec::<&str>::new(), Vec::new());
     for statement in statements {
         match statement {
@@ -52,11 +50,7 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
                     Some("message" | "extend") => out.push("optional"),
                     _ => {}
                 }
-                out.extend(
-                    statement
-                        .iter()
-                        .take_while(|token| !["[", ";"].contains(token)),
-                );
+                out.extend(statement.iter().take_while(|token| !["[", ";"].contains(token)));
                 out.push(";");
             }
             _ => {}
@@ -147,29 +141,20 @@ mod tests {
 
     fn read(text: &str, bytes: &[u8]) -> serde_json::Value {
         let schema = ProtobufSchema::parse(text, []).unwrap();
-        schema
-            .read(bytes, schema.message(&[0]).unwrap())
-            .unwrap()
-            .to_json()
+        schema.read(bytes, schema.message(&[0]).unwrap()).unwrap().to_json()
     }
 
     #[test]
     fn unset_fields_are_null_unless_their_presence_is_implicit() {
         let expected = json!({ "units": null, "views": 0, "sizes": [7], "prices": {}, "shop": null, "state": "SOLD" });
         assert_eq!(read(OFFER, &[0x18, 7, 0x30, 1]), expected);
-        let implicit = OFFER.replace(
-            "package shop;",
-            "option features.field_presence = IMPLICIT;",
-        );
+        let implicit = OFFER.replace("package shop;", "option features.field_presence = IMPLICIT;");
         assert_eq!(read(&format!("\u{feff}{implicit}"), &[])["units"], 0);
     }
 
     #[test]
     fn delimited_messages_are_refused() {
-        let text = OFFER.replace(
-            "package shop;",
-            "option features.message_encoding = DELIMITED;",
-        );
+        let text = OFFER.replace("package shop;", "option features.message_encoding = DELIMITED;");
         assert!(to_proto2(&text).unwrap_err().contains("LENGTH_PREFIXED"));
     }
 

@@ -12,10 +12,7 @@ const FILES: [(&str, &str); 17] = [
         "import 'google/protobuf/wrappers.proto'; \
          message Color { float red = 1; float green = 2; float blue = 3; google.protobuf.FloatValue alpha = 4; }",
     ),
-    (
-        "date",
-        "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }",
-    ),
+    ("date", "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }"),
     (
         "datetime",
         "import 'google/protobuf/duration.proto'; message TimeZone { string id = 1; string version = 2; } \
@@ -33,27 +30,15 @@ const FILES: [(&str, &str); 17] = [
         "expr",
         "message Expr { string expression = 1; string title = 2; string description = 3; string location = 4; }",
     ),
-    (
-        "fraction",
-        "message Fraction { int64 numerator = 1; int64 denominator = 2; }",
-    ),
+    ("fraction", "message Fraction { int64 numerator = 1; int64 denominator = 2; }"),
     (
         "interval",
         "import 'google/protobuf/timestamp.proto'; \
          message Interval { google.protobuf.Timestamp start_time = 1; google.protobuf.Timestamp end_time = 2; }",
     ),
-    (
-        "latlng",
-        "message LatLng { double latitude = 1; double longitude = 2; }",
-    ),
-    (
-        "localized_text",
-        "message LocalizedText { string text = 1; string language_code = 2; }",
-    ),
-    (
-        "money",
-        "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
-    ),
+    ("latlng", "message LatLng { double latitude = 1; double longitude = 2; }"),
+    ("localized_text", "message LocalizedText { string text = 1; string language_code = 2; }"),
+    ("money", "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }"),
     (
         "month",
         "enum Month { MONTH_UNSPECIFIED = 0; JANUARY = 1; FEBRUARY = 2; MARCH = 3; APRIL = 4; MAY = 5; JUNE = 6; \

@@ -64,21 +64,12 @@ fn fields_are_taken_by_path_or_by_name() {
         "customer_id": 17850, "event_time": "2026-11-20T10:00:00.123Z", "orders_30d": 5,
         "country": "France", "seen_at": "2026-11-20T10:00:00Z",
     });
-    assert_eq!(
-        read_json(&activity_mapping(), &value),
-        json!({ "write": row })
-    );
+    assert_eq!(read_json(&activity_mapping(), &value), json!({ "write": row }));
 
     value["country"] = Json::Null;
     row["country"] = Json::Null;
-    assert_eq!(
-        read_json(&activity_mapping(), &value),
-        json!({ "write": row })
-    );
-    let absent = ViewMapping {
-        nulls: NullHandling::Absent,
-        ..activity_mapping()
-    };
+    assert_eq!(read_json(&activity_mapping(), &value), json!({ "write": row }));
+    let absent = ViewMapping { nulls: NullHandling::Absent, ..activity_mapping() };
     row.as_object_mut().unwrap().remove("country");
     assert_eq!(read_json(&absent, &value), json!({ "write": row }));
     let nulls = json!({ "user": { "id": 17850 }, "ts": 1_795_168_800_123_i64, "country": null });
@@ -116,10 +107,7 @@ fn tombstone_deletes_the_row_of_its_key() {
         let result = topic.explain(&record(Some(key.as_bytes()), None)).result;
         assert_eq!(result, json!({ "delete": deletion }), "{key}");
     }
-    let ignored = ViewMapping {
-        tombstones: TombstoneHandling::Ignore,
-        ..activity_mapping()
-    };
+    let ignored = ViewMapping { tombstones: TombstoneHandling::Ignore, ..activity_mapping() };
     let skip = json!({ "skip": SkipReason::Tombstone.to_string() });
     assert_eq!(read(&ignored, &record(Some(b"17850"), None)), skip);
 }
@@ -140,21 +128,9 @@ fn record_that_cannot_be_used_is_refused_with_its_field() {
         *value.pointer_mut(path).unwrap() = field;
         read_json(&activity_mapping(), &value)
     };
-    assert_refused(
-        &with("/user/id", Json::Null),
-        "user.id",
-        "has no user.id, which is join key",
-    );
-    assert_refused(
-        &with("/user/id", json!("Ada")),
-        "user.id",
-        "customer_id: \"Ada\" is not int64",
-    );
-    assert_refused(
-        &with("/stats/orders", json!(1.5)),
-        "stats.orders",
-        "1.5 is not int64",
-    );
+    assert_refused(&with("/user/id", Json::Null), "user.id", "has no user.id, which is join key");
+    assert_refused(&with("/user/id", json!("Ada")), "user.id", "customer_id: \"Ada\" is not int64");
+    assert_refused(&with("/stats/orders", json!(1.5)), "stats.orders", "1.5 is not int64");
     assert_refused(
         &with("/stats", json!("x".repeat(100))),
         "",
@@ -164,18 +140,10 @@ fn record_that_cannot_be_used_is_refused_with_its_field() {
     let mut short = value.clone();
     short["embedding"] = json!([0.5]);
     let result = read_json(&activity_mapping(), &short);
-    assert_refused(
-        &result,
-        "embedding",
-        "a list of 1 elements is not a vector<float32, 2>",
-    );
+    assert_refused(&result, "embedding", "a list of 1 elements is not a vector<float32, 2>");
     let mut long = value;
     long["country"] = json!("x".repeat(300_000));
-    assert_refused(
-        &read_json(&activity_mapping(), &long),
-        "country",
-        "a value may take 262144",
-    );
+    assert_refused(&read_json(&activity_mapping(), &long), "country", "a value may take 262144");
 
     for (value, part) in [
         (&b"{\"user\": "[..], "EOF while parsing"),
@@ -183,11 +151,7 @@ fn record_that_cannot_be_used_is_refused_with_its_field() {
         (b"\x0f\xff", "names no schema"),
         (b"", "names no schema"),
     ] {
-        assert_refused(
-            &read(&activity_mapping(), &record(None, Some(value))),
-            "",
-            part,
-        );
+        assert_refused(&read(&activity_mapping(), &record(None, Some(value))), "", part);
     }
 }
 
@@ -223,10 +187,7 @@ fn nanoseconds_are_rounded_down_to_microseconds() {
     const NANOS: i64 = 1_795_168_800_123_456_789;
     let recording = Recording::parse("");
     let read = |unit, schema: Option<String>, value: &[u8]| {
-        let settings = SourceSettings {
-            schema,
-            ..SourceSettings::default()
-        };
+        let settings = SourceSettings { schema, ..SourceSettings::default() };
         let field = "ts".to_owned();
         let mapping = ViewMapping {
             event_time: Some(EventTimeField { field, unit }),
@@ -239,11 +200,7 @@ fn nanoseconds_are_rounded_down_to_microseconds() {
         assert_eq!(time, "2026-11-20T10:00:00.123456Z", "{result}");
     };
     let payload = json!({ "id": 1, "ts": NANOS });
-    read(
-        Some(TimeUnit::Nanoseconds),
-        None,
-        payload.to_string().as_bytes(),
-    );
+    read(Some(TimeUnit::Nanoseconds), None, payload.to_string().as_bytes());
 
     let name = "io.debezium.time.NanoTimestamp";
     let fields = json!([{ "field": "ts", "type": "int64", "name": name }]);
@@ -257,11 +214,7 @@ fn nanoseconds_are_rounded_down_to_microseconds() {
         let fields = json!([{ "name": "id", "type": "long" }, { "name": "ts", "type": ty }]);
         let schema = json!({ "type": "record", "name": "Click", "fields": fields });
         // 1 and `NANOS` in Avro's encoding.
-        read(
-            None,
-            Some(schema.to_string()),
-            b"\x02\xaa\xb4\xc8\xb3\xe6\xa0\xdc\xe9\x31",
-        );
+        read(None, Some(schema.to_string()), b"\x02\xaa\xb4\xc8\xb3\xe6\xa0\xdc\xe9\x31");
     }
 }
 
@@ -269,16 +222,10 @@ fn nanoseconds_are_rounded_down_to_microseconds() {
 fn event_time_in_the_wrong_unit_is_refused_with_the_right_one() {
     let at = |unit, number: i64| {
         let mapping = ViewMapping {
-            event_time: Some(EventTimeField {
-                field: "ts".to_owned(),
-                unit,
-            }),
+            event_time: Some(EventTimeField { field: "ts".to_owned(), unit }),
             ..ViewMapping::default()
         };
-        read_json(
-            &mapping,
-            &json!({ "customer_id": 1, "country": "France", "ts": number }),
-        )
+        read_json(&mapping, &json!({ "customer_id": 1, "country": "France", "ts": number }))
     };
     let (seconds, millis) = (Some(TimeUnit::Seconds), Some(TimeUnit::Milliseconds));
     let early = at(millis, 1_795_168_800);
@@ -288,20 +235,9 @@ fn event_time_in_the_wrong_unit_is_refused_with_the_right_one() {
     let late = at(millis, 1_795_168_800_000_000);
     assert_eq!(late["refuse"]["reason"], "EVENT_TIME_IN_FUTURE");
     assert_refused(&late, "ts", "looks like microseconds, so set unit: us");
-    assert_refused(
-        &at(seconds, 1_795_168_800_000),
-        "ts",
-        "looks like milliseconds",
-    );
-    assert_refused(
-        &at(None, 1_795_168_800_000),
-        "ts",
-        "name the unit; it looks like milliseconds",
-    );
-    assert_eq!(
-        at(seconds, 1_795_168_800)["write"]["event_time"],
-        "2026-11-20T10:00:00Z"
-    );
+    assert_refused(&at(seconds, 1_795_168_800_000), "ts", "looks like milliseconds");
+    assert_refused(&at(None, 1_795_168_800_000), "ts", "name the unit; it looks like milliseconds");
+    assert_eq!(at(seconds, 1_795_168_800)["write"]["event_time"], "2026-11-20T10:00:00Z");
 }
 
 #[test]
@@ -321,16 +257,10 @@ fn mapping_with_unknown_names_is_refused_with_its_setting() {
     assert!(message.contains("did you mean customer_id?"), "{message}");
     let (field, message) = new(&mapping(&[], &[("order", "orders")]), None);
     assert_eq!(field, "from.features.order");
-    assert!(
-        message.contains("view activity has no feature"),
-        "{message}"
-    );
+    assert!(message.contains("view activity has no feature"), "{message}");
     let (field, message) = new(&ViewMapping::default(), Some("message Click {"));
     assert_eq!(field, "schema");
-    assert!(
-        message.contains("schema for topic clicks is invalid"),
-        "{message}"
-    );
+    assert!(message.contains("schema for topic clicks is invalid"), "{message}");
 }
 
 fn report(mapping: &ViewMapping, schema: &RegisteredSchema) -> Vec<(String, String, String)> {
@@ -339,9 +269,7 @@ fn report(mapping: &ViewMapping, schema: &RegisteredSchema) -> Vec<(String, Stri
         view("customer_id", ACTIVITY),
         mapping,
     );
-    let report = decoder
-        .unwrap()
-        .check(Some(schema), &[], crate::recording::NOW);
+    let report = decoder.unwrap().check(Some(schema), &[], crate::recording::NOW);
     let fields = report.fields.into_iter().map(|field| {
         let problem = match field.problem {
             None => "ok".to_owned(),
@@ -385,24 +313,14 @@ fn report_compares_each_field_with_the_newest_schema() {
         features: [("orders_30d".to_owned(), "stats.orders".to_owned())].into(),
         ..activity_mapping()
     };
-    let seen_at = row(
-        "seen_at",
-        "",
-        "partial: no such field, so the feature keeps its value",
-    );
+    let seen_at = row("seen_at", "", "partial: no such field, so the feature keeps its value");
     assert_eq!(report(&unnamed, &avro)[4], seen_at);
     let without_unit = ViewMapping {
-        event_time: Some(EventTimeField {
-            field: "ts".to_owned(),
-            unit: None,
-        }),
+        event_time: Some(EventTimeField { field: "ts".to_owned(), unit: None }),
         ..activity_mapping()
     };
     let problem = &report(&without_unit, &avro)[1].2;
-    assert!(
-        problem.starts_with("refused: 0 is a time without a unit"),
-        "{problem}"
-    );
+    assert!(problem.starts_with("refused: 0 is a time without a unit"), "{problem}");
 
     let json = RegisteredSchema {
         kind: SchemaKind::Json,
@@ -415,10 +333,8 @@ fn report_compares_each_field_with_the_newest_schema() {
         .to_string(),
         ..avro.clone()
     };
-    let types: Vec<String> = report(&activity_mapping(), &json)
-        .into_iter()
-        .map(|row| row.1)
-        .collect();
+    let types: Vec<String> =
+        report(&activity_mapping(), &json).into_iter().map(|row| row.1).collect();
     assert_eq!(types, ["integer", "integer", "", "string", "", "array"]);
 }
 
@@ -426,10 +342,7 @@ fn report_compares_each_field_with_the_newest_schema() {
 fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
     let schema = recording.schema(SchemaReference::Id(1));
-    let settings = SourceSettings {
-        format: RecordFormat::Debezium,
-        ..SourceSettings::default()
-    };
+    let settings = SourceSettings { format: RecordFormat::Debezium, ..SourceSettings::default() };
     let mut fields = view("id", &[("stock", "int64"), ("embedding", "list<float64>")]);
     fields.keys[0].1 = ScalarType::Int64;
     let mapping = ViewMapping {
@@ -439,19 +352,15 @@ fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
         }),
         ..ViewMapping::default()
     };
-    let report = ingest::RecordDecoder::new(&settings, fields, &mapping)
-        .unwrap()
-        .check(Some(&schema), &[], crate::recording::NOW);
-    assert_eq!(report.format, "Avro, schema 1");
-    assert!(
-        report.fields.iter().all(|field| field.problem.is_none()),
-        "{report:?}"
+    let report = ingest::RecordDecoder::new(&settings, fields, &mapping).unwrap().check(
+        Some(&schema),
+        &[],
+        crate::recording::NOW,
     );
-    let types: Vec<_> = report
-        .fields
-        .iter()
-        .map(|field| field.field_type.as_deref().unwrap())
-        .collect();
+    assert_eq!(report.format, "Avro, schema 1");
+    assert!(report.fields.iter().all(|field| field.problem.is_none()), "{report:?}");
+    let types: Vec<_> =
+        report.fields.iter().map(|field| field.field_type.as_deref().unwrap()).collect();
     assert_eq!(types, ["long", "long", "int", "array of double"]);
     let [warning] = report.warnings.as_slice() else {
         panic!("{report:?}");
@@ -477,14 +386,6 @@ fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
         panic!("{report:?}");
     };
     assert!(long_values.contains("REPLICA IDENTITY FULL"), "{report:?}");
-    assert_eq!(
-        missing,
-        "none of 2 recent records has the field stok; check from.features.left"
-    );
-    assert!(
-        decoder
-            .check(None, &sample[3..], crate::recording::NOW)
-            .warnings
-            .is_empty()
-    );
+    assert_eq!(missing, "none of 2 recent records has the field stok; check from.features.left");
+    assert!(decoder.check(None, &sample[3..], crate::recording::NOW).warnings.is_empty());
 }

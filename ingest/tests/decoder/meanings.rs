@@ -29,10 +29,7 @@ fn keyed(key: &[u8], value: Option<&[u8]>) -> RecordedRecord {
 
 /// What a record without a key does.
 fn send(topic: &mut RecordedTopic<'_>, value: impl AsRef<[u8]>) -> Json {
-    let record = RecordedRecord {
-        key: None,
-        ..keyed(b"", Some(value.as_ref()))
-    };
+    let record = RecordedRecord { key: None, ..keyed(b"", Some(value.as_ref())) };
     topic.explain(&record).result
 }
 
@@ -51,10 +48,7 @@ fn assert_advice(result: &Json, part: &str) {
 }
 
 fn with_schema(schema: &str) -> SourceSettings {
-    SourceSettings {
-        schema: Some(schema.to_owned()),
-        ..SourceSettings::default()
-    }
+    SourceSettings { schema: Some(schema.to_owned()), ..SourceSettings::default() }
 }
 
 #[test]
@@ -88,11 +82,7 @@ fn keys_are_read_in_their_own_format() {
     ];
     for (key_format, key_schema, key) in cases {
         let field = key_schema.as_ref().map_or("$key", |_| "$key.sku");
-        let settings = SourceSettings {
-            key_format,
-            key_schema,
-            ..SourceSettings::default()
-        };
+        let settings = SourceSettings { key_format, key_schema, ..SourceSettings::default() };
         let mut topic = stock(&settings, &mapping(&[("sku", field)], &[]));
         let result = topic.explain(&keyed(&key, Some(br#"{"units": 1}"#))).result;
         assert_eq!(result["write"]["sku"], 26, "{key_format:?}");
@@ -101,11 +91,7 @@ fn keys_are_read_in_their_own_format() {
             KeyFormat::KafkaStreamsWindow => skipped(SkipReason::OtherKey),
             _ => deletion(26),
         };
-        assert_eq!(
-            topic.explain(&keyed(&key, None)).result,
-            expected,
-            "{key_format:?}"
-        );
+        assert_eq!(topic.explain(&keyed(&key, None)).result, expected, "{key_format:?}");
     }
     let from_key = mapping(&[("sku", "$key")], &[]);
     let mut topic = stock(&SourceSettings::default(), &from_key);
@@ -137,10 +123,7 @@ fn update_of_the_join_key_deletes_the_old_row() {
 fn field_that_is_left_out_is_null_only_if_the_view_says_so() {
     let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
     assert_advice(&send(&mut topic, r#"{"sku": 1}"#), "from.missing: null");
-    let with_nulls = ViewMapping {
-        missing: MissingHandling::Null,
-        ..ViewMapping::default()
-    };
+    let with_nulls = ViewMapping { missing: MissingHandling::Null, ..ViewMapping::default() };
     let mut topic = stock(&SourceSettings::default(), &with_nulls);
     let row = json!({ "sku": 1, "event_time": TIME, "units": 2, "price": null });
     let result = send(&mut topic, r#"{"sku": 1, "units": 2}"#);
@@ -150,16 +133,11 @@ fn field_that_is_left_out_is_null_only_if_the_view_says_so() {
 #[test]
 fn view_takes_the_records_that_match_its_filters() {
     let filters = json!({ "type": ["restock", "sale"], "live": true });
-    let filtered = ViewMapping {
-        filters: serde_json::from_value(filters).unwrap(),
-        ..ViewMapping::default()
-    };
+    let filtered =
+        ViewMapping { filters: serde_json::from_value(filters).unwrap(), ..ViewMapping::default() };
     let mut topic = stock(&SourceSettings::default(), &filtered);
     let row = |kind, is_live| json!({ "sku": 1, "units": 2, "type": kind, "live": is_live });
-    assert_eq!(
-        send(&mut topic, row("sale", true).to_string())["write"]["units"],
-        2
-    );
+    assert_eq!(send(&mut topic, row("sale", true).to_string())["write"]["units"], 2);
     for other in [row("click", true), row("sale", false), json!({ "page": 3 })] {
         let result = send(&mut topic, other.to_string());
         assert_eq!(result, skipped(SkipReason::Filtered));
@@ -174,10 +152,7 @@ fn value_of_one_number_needs_its_format() {
     let fields = mapping(&[("sku", "$key")], &[("units", "$value")]);
     let result = stock(&SourceSettings::default(), &fields).explain(&record);
     assert_advice(&result.result, "format: long");
-    let settings = SourceSettings {
-        format: RecordFormat::Long,
-        ..SourceSettings::default()
-    };
+    let settings = SourceSettings { format: RecordFormat::Long, ..SourceSettings::default() };
     let row = json!({ "sku": 9, "event_time": TIME, "units": 12 });
     let result = stock(&settings, &fields).explain(&record).result;
     assert_eq!(result, json!({ "write": row }));
@@ -186,10 +161,7 @@ fn value_of_one_number_needs_its_format() {
 #[test]
 fn json_of_python_may_have_numbers_that_are_not_finite() {
     let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
-    let result = send(
-        &mut topic,
-        r#"{"sku": 1, "note": "NaN", "price": -Infinity}"#,
-    );
+    let result = send(&mut topic, r#"{"sku": 1, "note": "NaN", "price": -Infinity}"#);
     assert_eq!(result["write"]["price"], "-Infinity", "{result}");
     assert_advice(&send(&mut topic, r#"{"sku": 1, "units": NaN}"#), "NaN");
 }
@@ -241,9 +213,7 @@ fn field_that_left_the_schema_is_reported_by_the_next_decoder_too() {
     let mut after = stock(&schema("pieces"), &ViewMapping::default());
     send(&mut after, value);
     assert!(after.warnings().is_empty(), "another writer may set it");
-    after
-        .decoder
-        .record_seen_features(&before.decoder.seen_features());
+    after.decoder.record_seen_features(&before.decoder.seen_features());
     assert!(after.warnings()[0].contains("feature units is not updated"));
 }
 
@@ -257,10 +227,7 @@ fn renamed_feature_is_read_from_the_field_with_either_name() {
         fields,
         &ViewMapping::default(),
     );
-    assert_eq!(
-        send(&mut topic, r#"{"sku": 1, "pieces": 3}"#)["write"]["units"],
-        3
-    );
+    assert_eq!(send(&mut topic, r#"{"sku": 1, "pieces": 3}"#)["write"]["units"], 3);
     let result = send(&mut topic, r#"{"sku": 1, "units": null, "pieces": 3}"#);
     assert_eq!(result["write"]["units"], 3);
     let result = send(&mut topic, r#"{"sku": 1, "units": 4, "pieces": 3}"#);
@@ -272,34 +239,22 @@ fn enum_value_without_a_name_is_refused_for_that_reason() {
     let settings = with_schema(
         "syntax = 'proto3'; message Stock { int64 sku = 1; enum Size { S = 0; } Size units = 2; }",
     );
-    let result = send(
-        &mut stock(&settings, &ViewMapping::default()),
-        [0x08, 1, 0x10, 7],
-    );
+    let result = send(&mut stock(&settings, &ViewMapping::default()), [0x08, 1, 0x10, 7]);
     assert_advice(&result, "no name for the value 7");
 }
 
 fn dated_by(field: &str) -> ViewMapping {
     let field = field.to_owned();
-    ViewMapping {
-        event_time: Some(EventTimeField { field, unit: None }),
-        ..ViewMapping::default()
-    }
+    ViewMapping { event_time: Some(EventTimeField { field, unit: None }), ..ViewMapping::default() }
 }
 
 #[test]
 fn times_without_a_zone_are_in_that_of_the_source() {
-    let in_berlin = |settings| SourceSettings {
-        time_zone: Some("Europe/Berlin".to_owned()),
-        ..settings
-    };
+    let in_berlin =
+        |settings| SourceSettings { time_zone: Some("Europe/Berlin".to_owned()), ..settings };
     let mut topic = stock(&in_berlin(SourceSettings::default()), &dated_by("at"));
-    let mut read = |at: &str| {
-        send(
-            &mut topic,
-            json!({ "sku": 1, "units": 2, "at": at }).to_string(),
-        )
-    };
+    let mut read =
+        |at: &str| send(&mut topic, json!({ "sku": 1, "units": 2, "at": at }).to_string());
     for (at, expected) in [
         ("2026-11-20 11:00:00", TIME),
         ("2026-07-01T12:00:00.5", "2026-07-01T10:00:00.5Z"),
@@ -309,29 +264,19 @@ fn times_without_a_zone_are_in_that_of_the_source() {
     ] {
         assert_eq!(read(at)["write"]["event_time"], expected, "{at}");
     }
-    assert_advice(
-        &read("2026-10-25 02:30:00"),
-        "occurs twice in Europe/Berlin",
-    );
-    assert_advice(
-        &read("2026-03-29 02:30:00"),
-        "does not exist in Europe/Berlin",
-    );
+    assert_advice(&read("2026-10-25 02:30:00"), "occurs twice in Europe/Berlin");
+    assert_advice(&read("2026-03-29 02:30:00"), "does not exist in Europe/Berlin");
 
     // Article 1, 2 units, and 1,795,172,400,000 ms, which is 11 o'clock of that day.
     let value = [2, 4, 0x80, 0xee, 0xe7, 0x89, 0xbf, 0x68];
-    for (logical_type, expected) in [
-        ("local-timestamp-millis", TIME),
-        ("timestamp-millis", "2026-11-20T11:00:00Z"),
-    ] {
+    for (logical_type, expected) in
+        [("local-timestamp-millis", TIME), ("timestamp-millis", "2026-11-20T11:00:00Z")]
+    {
         let schema = json!({ "type": "record", "name": "stock", "fields": [
             { "name": "sku", "type": "long" }, { "name": "units", "type": "long" },
             { "name": "at", "type": { "type": "long", "logicalType": logical_type } },
         ] });
-        let mut topic = stock(
-            &in_berlin(with_schema(&schema.to_string())),
-            &dated_by("at"),
-        );
+        let mut topic = stock(&in_berlin(with_schema(&schema.to_string())), &dated_by("at"));
         assert_eq!(send(&mut topic, value)["write"]["event_time"], expected);
     }
 }
@@ -344,22 +289,18 @@ fn plan_warnings(
     values: &[&str],
 ) -> String {
     let mut topic = stock(settings, mapping);
-    let records = values
-        .iter()
-        .map(|value| json!({ "sku": 1, "units": 2, field: value }).to_string());
-    let sample: Vec<_> = records
-        .map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes()))))
-        .collect();
+    let records =
+        values.iter().map(|value| json!({ "sku": 1, "units": 2, field: value }).to_string());
+    let sample: Vec<_> =
+        records.map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes())))).collect();
     topic.decoder.check(None, &sample, NOW).warnings.join("\n")
 }
 
 #[test]
 fn plan_warns_of_times_without_a_zone_until_the_source_names_one() {
     let warn = |zone: Option<&str>, at| {
-        let settings = SourceSettings {
-            time_zone: zone.map(str::to_owned),
-            ..SourceSettings::default()
-        };
+        let settings =
+            SourceSettings { time_zone: zone.map(str::to_owned), ..SourceSettings::default() };
         plan_warnings(&settings, &dated_by("at"), "at", &[at])
     };
     assert!(warn(None, "2026-11-20 11:00:00").contains("the times in at have no zone"));
@@ -372,11 +313,8 @@ fn plan_warns_of_several_windows_unless_they_are_closed_and_ordered_by_their_tim
     let warn = |mapping: &ViewMapping, ends: &[&str]| {
         plan_warnings(&SourceSettings::default(), mapping, "window_end", ends)
     };
-    let (later, open, by_end) = (
-        "2026-11-20T10:02:00Z",
-        "2027-06-01T00:00:00Z",
-        dated_by("window_end"),
-    );
+    let (later, open, by_end) =
+        ("2026-11-20T10:02:00Z", "2027-06-01T00:00:00Z", dated_by("window_end"));
     assert!(
         warn(&ViewMapping::default(), &[later, TIME])
             .contains("take from.event_time from window_end")
@@ -397,42 +335,23 @@ fn with_filter(field: &str, value: Json) -> ViewMapping {
 /// What a record with this key and value does; a null value is a tombstone.
 fn send_keyed(topic: &mut RecordedTopic<'_>, key: &Json, value: &Json) -> Json {
     let text = Some(value.to_string()).filter(|_| !value.is_null());
-    topic
-        .explain(&keyed(
-            key.to_string().as_bytes(),
-            text.as_ref().map(String::as_bytes),
-        ))
-        .result
+    topic.explain(&keyed(key.to_string().as_bytes(), text.as_ref().map(String::as_bytes))).result
 }
 
 #[test]
 fn tombstone_with_more_than_the_join_key_deletes_only_if_the_view_fixes_the_rest() {
-    let (north, south) = (
-        json!({ "sku": 4, "depot": "north" }),
-        json!({ "sku": 4, "depot": "south" }),
-    );
+    let (north, south) =
+        (json!({ "sku": 4, "depot": "north" }), json!({ "sku": 4, "depot": "south" }));
     let row = json!({ "sku": 4, "depot": "north", "units": 1 });
     let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
-    assert_advice(
-        &send_keyed(&mut topic, &south, &Json::Null),
-        "depot besides the join keys",
-    );
+    assert_advice(&send_keyed(&mut topic, &south, &Json::Null), "depot besides the join keys");
     send_keyed(&mut topic, &north, &row);
-    assert_eq!(
-        send_keyed(&mut topic, &south, &Json::Null),
-        skipped(SkipReason::OtherKey)
-    );
+    assert_eq!(send_keyed(&mut topic, &south, &Json::Null), skipped(SkipReason::OtherKey));
 
     for field in ["depot", "$key.depot"] {
-        let mut topic = stock(
-            &SourceSettings::default(),
-            &with_filter(field, json!("north")),
-        );
+        let mut topic = stock(&SourceSettings::default(), &with_filter(field, json!("north")));
         send_keyed(&mut topic, &north, &row);
-        assert_eq!(
-            send_keyed(&mut topic, &south, &Json::Null),
-            skipped(SkipReason::Filtered)
-        );
+        assert_eq!(send_keyed(&mut topic, &south, &Json::Null), skipped(SkipReason::Filtered));
         assert_eq!(send_keyed(&mut topic, &north, &Json::Null), deletion(4));
     }
 }
@@ -448,14 +367,8 @@ fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
     };
     for (value, expected) in [
         (event("u", Json::Null, row("off")), deletion(4)),
-        (
-            event("u", row("off"), row("off")),
-            skipped(SkipReason::Filtered),
-        ),
-        (
-            event("c", Json::Null, row("off")),
-            skipped(SkipReason::Filtered),
-        ),
+        (event("u", row("off"), row("off")), skipped(SkipReason::Filtered)),
+        (event("c", Json::Null, row("off")), skipped(SkipReason::Filtered)),
         (event("d", row(""), Json::Null), deletion(4)),
         // The database may have put the default of the column there.
         (event("d", row("off"), Json::Null), deletion(4)),
@@ -464,22 +377,12 @@ fn row_of_a_table_leaves_the_view_when_it_is_deleted_or_no_longer_matches() {
         (flat("on", "__op", "d"), deletion(4)),
         (row("off"), skipped(SkipReason::Filtered)),
     ] {
-        let mut topic = stock(
-            &SourceSettings::default(),
-            &with_filter("state", json!("on")),
-        );
-        assert_eq!(
-            send_keyed(&mut topic, &json!({ "sku": 4 }), &value),
-            expected,
-            "{value}"
-        );
+        let mut topic = stock(&SourceSettings::default(), &with_filter("state", json!("on")));
+        assert_eq!(send_keyed(&mut topic, &json!({ "sku": 4 }), &value), expected, "{value}");
     }
 
     // With another primary key, the update may be about another row of the table.
-    let mut topic = stock(
-        &SourceSettings::default(),
-        &with_filter("state", json!("on")),
-    );
+    let mut topic = stock(&SourceSettings::default(), &with_filter("state", json!("on")));
     let key = json!({ "shelf": 9 });
     send_keyed(&mut topic, &key, &event("u", Json::Null, row("on")));
     assert_eq!(
@@ -509,10 +412,7 @@ fn plan_warns_of_fields_and_filters_that_no_record_has() {
             .map(|value| topic.explain(&keyed(b"1", value)));
         topic.decoder.check(None, &sample, NOW).warnings.join("\n")
     };
-    let whole_rows = ViewMapping {
-        missing: MissingHandling::Null,
-        ..ViewMapping::default()
-    };
+    let whole_rows = ViewMapping { missing: MissingHandling::Null, ..ViewMapping::default() };
     assert!(
         warn(&whole_rows, json!({ "sku": 1, "units": 2, "prize": 3 }))
             .contains("has the field price")
@@ -547,10 +447,7 @@ fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
     let mut topic = after(&["shelf 1", "shelf 2", "shelf 3", "shelf 4"]);
     assert_refused(topic.result("shelf 2 deleted"));
     assert_refused(topic.result("shelf 3 deleted"));
-    assert_eq!(
-        topic.result("shelf 4 deleted with full identity")["delete"]["sku"],
-        40
-    );
+    assert_eq!(topic.result("shelf 4 deleted with full identity")["delete"]["sku"], 40);
     // A replay after the table was changed.
     topic.result("shelf 1 updated with full identity");
     assert_refused(topic.result("shelf 2 deleted"));
@@ -559,21 +456,11 @@ fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
     let last = "shelf 5 deleted with full identity";
     assert_refused(after(&[]).result(last));
     assert_refused(after(&["shelf 1 updated with full identity", "shelf 1 updated"]).result(last));
-    assert_eq!(
-        after(&["shelf 1 updated with full identity"]).result(last)["delete"]["sku"],
-        50
-    );
-    assert_eq!(
-        after(&["shelf 4 deleted with full identity"]).result(last)["delete"]["sku"],
-        50
-    );
+    assert_eq!(after(&["shelf 1 updated with full identity"]).result(last)["delete"]["sku"], 50);
+    assert_eq!(after(&["shelf 4 deleted with full identity"]).result(last)["delete"]["sku"], 50);
 
     let mut restarted = after(&[]);
-    assert!(
-        after(&["shelf 1 updated with full identity"])
-            .decoder
-            .has_whole_rows()
-    );
+    assert!(after(&["shelf 1 updated with full identity"]).decoder.has_whole_rows());
     restarted.decoder.record_whole_rows();
     assert_eq!(restarted.result(last)["delete"]["sku"], 50);
 }

@@ -38,10 +38,7 @@ pub struct Base64(pub Vec<u8>);
 impl<'de> Deserialize<'de> for Base64 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        STANDARD
-            .decode(text)
-            .map(Self)
-            .map_err(serde::de::Error::custom)
+        STANDARD.decode(text).map(Self).map_err(serde::de::Error::custom)
     }
 }
 
@@ -64,10 +61,7 @@ enum Line {
 
 impl Recording {
     pub fn parse(text: &str) -> Self {
-        let mut recording = Self {
-            records: Vec::new(),
-            schemas: Vec::new(),
-        };
+        let mut recording = Self { records: Vec::new(), schemas: Vec::new() };
         for line in text.lines() {
             match serde_json::from_str(line).unwrap() {
                 Line::Schema { schema } => recording.schemas.push(schema),
@@ -78,10 +72,7 @@ impl Recording {
     }
 
     pub fn record(&self, name: &str) -> &RecordedRecord {
-        self.records
-            .iter()
-            .find(|record| record.name == name)
-            .unwrap()
+        self.records.iter().find(|record| record.name == name).unwrap()
     }
 
     /// The schema that the registry has under this name.
@@ -113,10 +104,7 @@ impl<'a> RecordedTopic<'a> {
         view: ViewFields,
         mapping: &ViewMapping,
     ) -> Self {
-        Self {
-            recording,
-            decoder: RecordDecoder::new(settings, view, mapping).unwrap(),
-        }
+        Self { recording, decoder: RecordDecoder::new(settings, view, mapping).unwrap() }
     }
 
     /// Decodes a record, and fetches its schema if needed.
@@ -157,9 +145,7 @@ pub fn view(key: &str, features: &[(&str, &str)]) -> ViewFields {
     ViewFields {
         view: "activity".to_owned(),
         keys: vec![(key.to_owned(), ScalarType::Int64)],
-        features: features
-            .map(|(name, ty)| ViewFeature::new(name, ty.parse().unwrap()))
-            .collect(),
+        features: features.map(|(name, ty)| ViewFeature::new(name, ty.parse().unwrap())).collect(),
     }
 }
 
@@ -167,13 +153,7 @@ pub fn view(key: &str, features: &[(&str, &str)]) -> ViewFields {
 pub fn mapping(keys: &[(&str, &str)], features: &[(&str, &str)]) -> ViewMapping {
     let fields = |fields: &[(&str, &str)]| {
         let fields = fields.iter();
-        fields
-            .map(|(name, field)| ((*name).to_owned(), (*field).to_owned()))
-            .collect()
+        fields.map(|(name, field)| ((*name).to_owned(), (*field).to_owned())).collect()
     };
-    ViewMapping {
-        keys: fields(keys),
-        features: fields(features),
-        ..ViewMapping::default()
-    }
+    ViewMapping { keys: fields(keys), features: fields(features), ..ViewMapping::default() }
 }

@@ -25,10 +25,7 @@ const CLICK: &[(&str, &str)] = &[
 
 fn click_mapping() -> ViewMapping {
     ViewMapping {
-        event_time: Some(EventTimeField {
-            field: "at".to_owned(),
-            unit: None,
-        }),
+        event_time: Some(EventTimeField { field: "at".to_owned(), unit: None }),
         ..mapping(&[("customer_id", "user.id")], &[])
     }
 }
@@ -67,10 +64,7 @@ fn fields_without_a_value_are_null_or_the_default_of_their_format() {
     nulls["event_time"] = json!("2026-11-20T10:00:00.128Z");
     nulls["spend"] = Json::Null;
     nulls["visits"] = Json::Null;
-    assert_eq!(
-        topic.result("avro nulls by prefix"),
-        json!({ "write": nulls })
-    );
+    assert_eq!(topic.result("avro nulls by prefix"), json!({ "write": nulls }));
     let defaults = json!({
         "customer_id": 17850, "event_time": "2026-11-20T10:00:00.128Z",
         "orders": 0, "spend": null, "ratio": 0.0, "views": 0, "active": false, "name": "",
@@ -92,10 +86,7 @@ fn record_that_names_no_schema_is_read_with_that_of_the_source() {
     let mut topic = RecordedTopic::new(&recording, &settings, clicks, &click_mapping());
     let mut record = recording.record("avro by header").clone();
     record.headers.clear();
-    assert_eq!(
-        topic.explain(&record).result,
-        json!({ "write": click_row() })
-    );
+    assert_eq!(topic.explain(&record).result, json!({ "write": click_row() }));
 
     let mapping = mapping(&[("customer_id", "id")], &[("visits", "id")]);
     let visits = view("customer_id", &[("visits", "int64")]);
@@ -104,12 +95,8 @@ fn record_that_names_no_schema_is_read_with_that_of_the_source() {
     });
     let settings = with_schema("syntax = \"proto3\"; message User { int64 id = 1; }");
     let mut record = recording.record("protobuf of a nested message").clone();
-    let mut topic = RecordedTopic::new(
-        &recording,
-        &SourceSettings::default(),
-        visits.clone(),
-        &mapping,
-    );
+    let mut topic =
+        RecordedTopic::new(&recording, &SourceSettings::default(), visits.clone(), &mapping);
     assert_eq!(topic.explain(&record).result, json!({ "write": row }));
     // The name of the schema has 5 bytes, and the place of the message in it 3.
     record.value = record.value.map(|value| Base64(value.0[8..].to_vec()));
@@ -182,38 +169,18 @@ fn expected_items() -> Vec<(&'static str, Json)> {
         "counts": vec![9_007_199_254_740_993_i64; 30], "embedding": vec![0.5; 30], "note": "n".repeat(2_100),
     });
     let new_values = json!({ "counts": [3, 4], "embedding": [0.5, -1.0], "note": "short" });
-    let names = ITEM
-        .iter()
-        .map(|(name, _)| ((*name).to_owned(), Json::Null));
+    let names = ITEM.iter().map(|(name, _)| ((*name).to_owned(), Json::Null));
     // The column stock has the default 7, which hides its null.
-    let nulls = merge(&[
-        Json::Object(names.collect()),
-        json!({ "name": "nulls", "stock": 7 }),
-    ]);
+    let nulls = merge(&[Json::Object(names.collect()), json!({ "name": "nulls", "stock": 7 })]);
     let id = |id: i64| json!({ "item_id": id });
     let skip = || json!({ "skip": SkipReason::AfterDeletion.to_string() });
     vec![
-        (
-            "snapshot",
-            write(&[id(1), short.clone(), untouched.clone(), long.clone()]),
-        ),
-        (
-            "insert",
-            write(&[id(2), short.clone(), untouched.clone(), long]),
-        ),
-        (
-            "update that leaves out long columns",
-            write(&[id(1), short.clone()]),
-        ),
+        ("snapshot", write(&[id(1), short.clone(), untouched.clone(), long.clone()])),
+        ("insert", write(&[id(2), short.clone(), untouched.clone(), long])),
+        ("update that leaves out long columns", write(&[id(1), short.clone()])),
         // An array of floats that is null can also be one that the update did not touch.
-        (
-            "update to null",
-            write(&[id(1), short.clone(), json!({ "note": null })]),
-        ),
-        (
-            "update to short values",
-            write(&[id(1), short.clone(), new_values.clone()]),
-        ),
+        ("update to null", write(&[id(1), short.clone(), json!({ "note": null })])),
+        ("update to short values", write(&[id(1), short.clone(), new_values.clone()])),
         ("insert of nulls", write(&[id(3), nulls.clone()])),
         ("delete by key change", json!({ "delete": id(3) })),
         ("tombstone of key change", skip()),
@@ -226,13 +193,7 @@ fn expected_items() -> Vec<(&'static str, Json)> {
         ),
         (
             "update to null with full identity",
-            write(&[
-                id(1),
-                short,
-                untouched,
-                new_values,
-                json!({ "embedding": null }),
-            ]),
+            write(&[id(1), short, untouched, new_values, json!({ "embedding": null })]),
         ),
         ("delete with full identity", json!({ "delete": id(1) })),
         ("tombstone with full identity", skip()),
@@ -262,11 +223,8 @@ fn change_events_of_debezium_set_what_they_contain_in_each_format() {
 #[test]
 fn decimal_number_without_its_scale_is_refused_with_the_setting() {
     let recording = Recording::parse(DEBEZIUM);
-    for (format, price) in [
-        ("json", None),
-        ("json with schema", Some(12.3)),
-        ("avro", Some(12.3)),
-    ] {
+    for (format, price) in [("json", None), ("json with schema", Some(12.3)), ("avro", Some(12.3))]
+    {
         let items = view("id", &[("price", "float64")]);
         let settings = SourceSettings::default();
         let mut topic = RecordedTopic::new(&recording, &settings, items, &ViewMapping::default());
@@ -278,10 +236,7 @@ fn decimal_number_without_its_scale_is_refused_with_the_setting() {
             None => {
                 assert_eq!(result["refuse"]["field"], "price");
                 let message = result["refuse"]["message"].as_str().unwrap();
-                assert!(
-                    message.contains("decimal.handling.mode=double"),
-                    "{message}"
-                );
+                assert!(message.contains("decimal.handling.mode=double"), "{message}");
             }
         }
     }
@@ -312,19 +267,13 @@ fn deletion_is_as_late_as_its_commit_even_if_the_row_has_an_event_time() {
 fn schema_that_only_apicurio_can_resolve_is_explained() {
     let recording = Recording::parse(DEBEZIUM);
     let records = recording.records.iter();
-    let record = records
-        .clone()
-        .find(|record| record.format == "avro by apicurio header")
-        .unwrap();
+    let record = records.clone().find(|record| record.format == "avro by apicurio header").unwrap();
     let items = || view("id", &[("stock", "int64")]);
     let mut settings = SourceSettings::default();
     let mapping = ViewMapping::default();
     let refused = RecordedTopic::new(&recording, &settings, items(), &mapping).explain(record);
     let message = refused.result["refuse"]["message"].as_str().unwrap();
-    assert!(
-        message.contains("apicurio.registry.use-id=contentId"),
-        "{message}"
-    );
+    assert!(message.contains("apicurio.registry.use-id=contentId"), "{message}");
     settings.schema = Some(recording.schema(ingest::SchemaReference::Id(1)).text);
     let read = RecordedTopic::new(&recording, &settings, items(), &mapping).explain(record);
     assert_eq!(read.result["write"]["stock"], 5);
@@ -343,10 +292,7 @@ const CUSTOMER: &[(&str, &str)] = &[
 fn records_of_hopsworks_contain_encoded_lists_and_deletions_full_of_nulls() {
     let recording = Recording::parse(HOPSWORKS);
     let mapping = ViewMapping {
-        event_time: Some(EventTimeField {
-            field: "at".to_owned(),
-            unit: None,
-        }),
+        event_time: Some(EventTimeField { field: "at".to_owned(), unit: None }),
         ..ViewMapping::default()
     };
     let customers = view("customer_id", CUSTOMER);

@@ -118,24 +118,15 @@ impl AdminHandler {
                 "this cluster was created with {shards} shards, and the number cannot change; omit --shards, or restore into a \
                  cluster that was created with the number that you want"
             );
-            return Err(ApiError::for_field(
-                ErrorReason::InvalidRequest,
-                "shards",
-                message,
-            ));
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "shards", message));
         }
-        self.wait_for_clocks(Hlc(request.latest_hlc), record)
-            .await?;
+        self.wait_for_clocks(Hlc(request.latest_hlc), record).await?;
         let text = std::str::from_utf8(&request.registry).unwrap_or_default();
         let registry = Registry::from_backup(text)
             .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
-        let source = RestoreSource {
-            id: request.backup,
-            part_count: request.parts,
-        };
+        let source = RestoreSource { id: request.backup, part_count: request.parts };
         let registry = Box::new(registry);
-        self.change_restore(caller, key, RegistryRequest::Restore { source, registry })
-            .await
+        self.change_restore(caller, key, RegistryRequest::Restore { source, registry }).await
     }
 
     /// Waits until every clock in the cluster has passed the write times of the backup. All later
@@ -152,11 +143,8 @@ impl AdminHandler {
             );
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         }
-        let slowest_clock_millis = self
-            .clock
-            .now()
-            .wall_millis()
-            .saturating_sub(record.max_offset_millis);
+        let slowest_clock_millis =
+            self.clock.now().wall_millis().saturating_sub(record.max_offset_millis);
         tokio::time::sleep(latest.ahead_of(slowest_clock_millis)).await;
         Ok(())
     }
@@ -197,9 +185,6 @@ impl AdminHandler {
 
 fn founding(record: Option<&ClusterSettings>) -> Result<&ClusterSettings, ApiError> {
     record.ok_or_else(|| {
-        ApiError::new(
-            ErrorReason::NotReady,
-            "there is no cluster yet; create it with atoll init",
-        )
+        ApiError::new(ErrorReason::NotReady, "there is no cluster yet; create it with atoll init")
     })
 }

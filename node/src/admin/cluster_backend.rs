@@ -116,9 +116,8 @@ impl ClusterBackend for AdminHandler {
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
         let catalog = self.global.catalog();
         let registry = catalog.registry();
-        let resident_regions = residencies
-            .iter()
-            .flat_map(|residency| registry.residency_regions(*residency));
+        let resident_regions =
+            residencies.iter().flat_map(|residency| registry.residency_regions(*residency));
         let resident_regions: BTreeSet<RegionId> = resident_regions.collect();
         let mut views = catalog.views().map(|view| &view.view);
         let is_cacheable = views.any(|view| {

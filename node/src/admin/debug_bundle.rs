@@ -51,10 +51,8 @@ impl DebugBundle {
             ("metrics.txt", metrics.unwrap_or_default()),
             ("log.txt", RecentLog::text()),
         ];
-        let to_debug_file = |(name, text): (&str, String)| DebugFile {
-            name: name.to_owned(),
-            text,
-        };
+        let to_debug_file =
+            |(name, text): (&str, String)| DebugFile { name: name.to_owned(), text };
         files.into_iter().map(to_debug_file).collect()
     }
 
@@ -79,10 +77,7 @@ impl DebugBundle {
             }
         }
         let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        for line in limits
-            .lines()
-            .filter(|line| line.starts_with("Max open files"))
-        {
+        for line in limits.lines().filter(|line| line.starts_with("Max open files")) {
             let _ = writeln!(about, "{line}");
         }
         about

@@ -68,10 +68,7 @@ fn describe_sole_replicas(
     }
     let descriptions = by_node.iter().map(|(name, shard_ids)| match by_node.len() {
         1 => format!("{name} holds the only replica"),
-        _ => format!(
-            "{name} holds the only replica of {}",
-            format_shards(shard_ids)
-        ),
+        _ => format!("{name} holds the only replica of {}", format_shards(shard_ids)),
     });
     descriptions.collect::<Vec<_>>().join("; ")
 }

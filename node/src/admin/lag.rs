@@ -47,16 +47,12 @@ impl LagInputs<'_> {
         });
         let members = self.placement.nodes.values();
         let nodes_with_store = members.filter(|member| member.store.is_some());
-        let mut nodes: Vec<v1::NodeLag> = nodes_with_store
-            .map(|member| self.node_lag(member))
-            .collect();
+        let mut nodes: Vec<v1::NodeLag> =
+            nodes_with_store.map(|member| self.node_lag(member)).collect();
         nodes.sort_by(|one, other| one.node.cmp(&other.node));
         v1::LagResponse {
             region: self.region_name(self.own_region_id),
-            origins: self
-                .origins()
-                .map(|origin| self.origin_lag(origin))
-                .collect(),
+            origins: self.origins().map(|origin| self.origin_lag(origin)).collect(),
             nodes,
             outboxes: self.outboxes(),
             excluded_regions: excluded_regions
@@ -104,16 +100,11 @@ impl LagInputs<'_> {
         {
             return None;
         }
-        let reports_with_shards = self
-            .reports
-            .values()
-            .filter(|report| !report.readable.is_empty());
+        let reports_with_shards =
+            self.reports.values().filter(|report| !report.readable.is_empty());
         let stalenesses = reports_with_shards.map(|report| report.staleness_relative_to(origin));
         let stalenesses: Option<Vec<Duration>> = stalenesses.collect();
-        stalenesses?
-            .into_iter()
-            .max()
-            .map(|staleness| staleness + self.collection_time)
+        stalenesses?.into_iter().max().map(|staleness| staleness + self.collection_time)
     }
 
     /// The nodes with a replica of any shard, by the shard map.
@@ -143,21 +134,14 @@ impl LagInputs<'_> {
         for shard in self.shards() {
             let report = self.primary_report(shard);
             let link = report.and_then(|report| report.links.get(&(shard, origin)));
-            *states
-                .entry(ReportedLinkState::state_name(link))
-                .or_default() += 1;
+            *states.entry(ReportedLinkState::state_name(link)).or_default() += 1;
             if let Some(reason) = link.and_then(ReportedLinkState::problem) {
                 *block_reasons.entry(reason).or_default() += 1;
             }
         }
-        let count = |(state, shards): (&str, u32)| v1::LinkCount {
-            state: state.to_owned(),
-            shards,
-        };
-        (
-            states.into_iter().map(count).collect(),
-            blocked_links(block_reasons),
-        )
+        let count =
+            |(state, shards): (&str, u32)| v1::LinkCount { state: state.to_owned(), shards };
+        (states.into_iter().map(count).collect(), blocked_links(block_reasons))
     }
 
     /// Returns why shards cannot send the streams of a residency.
@@ -172,9 +156,7 @@ impl LagInputs<'_> {
     }
 
     fn outboxes(&self) -> Vec<v1::OutboxLag> {
-        let is_complete = self
-            .shards()
-            .all(|shard| self.primary_report(shard).is_some());
+        let is_complete = self.shards().all(|shard| self.primary_report(shard).is_some());
         let mut sums: BTreeMap<ResidencyId, (u32, OutboxBacklog)> = BTreeMap::new();
         for shard in self.shards() {
             let report = self.primary_report(shard).into_iter();
@@ -184,10 +166,8 @@ impl LagInputs<'_> {
             {
                 let (shards, sum) = sums.entry(*residency).or_default();
                 *shards += 1;
-                sum.entries = sum
-                    .entries
-                    .zip(backlog.entries)
-                    .map(|(total, entries)| total + entries);
+                sum.entries =
+                    sum.entries.zip(backlog.entries).map(|(total, entries)| total + entries);
                 sum.bytes += backlog.bytes;
             }
         }
@@ -216,11 +196,8 @@ impl LagInputs<'_> {
                 .staleness_relative_to(origin)
                 .map(|staleness| micros(staleness + self.collection_time)),
         };
-        let stalenesses = report_with_shards.map(|report| {
-            self.origins()
-                .map(|origin| node_staleness(report, origin))
-                .collect()
-        });
+        let stalenesses = report_with_shards
+            .map(|report| self.origins().map(|origin| node_staleness(report, origin)).collect());
         v1::NodeLag {
             node: member.name.clone(),
             reachable: report.is_some(),
@@ -231,10 +208,8 @@ impl LagInputs<'_> {
 
 /// Lists reasons with the number of shards to which each applies.
 fn blocked_links(block_reasons: BTreeMap<&str, u32>) -> Vec<v1::BlockedLinks> {
-    let to_message = |(reason, shards): (&str, u32)| v1::BlockedLinks {
-        reason: reason.to_owned(),
-        shards,
-    };
+    let to_message =
+        |(reason, shards): (&str, u32)| v1::BlockedLinks { reason: reason.to_owned(), shards };
     let block_reasons = block_reasons.into_iter().take(MAX_BLOCK_REASONS);
     block_reasons.map(to_message).collect()
 }

@@ -49,14 +49,7 @@ impl LagCollector {
         mesh: Arc<Mesh>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self {
-            own_region_id,
-            shard_status_table,
-            streams,
-            catalogs,
-            mesh,
-            clock,
-        }
+        Self { own_region_id, shard_status_table, streams, catalogs, mesh, clock }
     }
 
     /// Returns the reports of `nodes`, and the time that it took to collect them. Nodes that do not
@@ -81,13 +74,8 @@ impl LagCollector {
 
     async fn request_report(&self, node: NodeId) -> Option<NodeLagReport> {
         let (call, payload) = (PeerCall::Lag as u8, Bytes::new());
-        let response = self.mesh.call(
-            node,
-            TrafficClass::Metadata,
-            call,
-            payload,
-            RESPONSE_TIMEOUT,
-        );
+        let response =
+            self.mesh.call(node, TrafficClass::Metadata, call, payload, RESPONSE_TIMEOUT);
         decode(&response.await.ok()?).ok()
     }
 
@@ -109,9 +97,8 @@ impl LagCollector {
     pub(crate) fn blocked_streams(&self) -> BTreeMap<(RegionId, &'static str), u64> {
         let mut counts = BTreeMap::new();
         let streams = self.streams.read().unwrap_or_default();
-        for (origin, problem) in streams
-            .iter()
-            .flat_map(|streams| streams.problems(self.own_region_id))
+        for (origin, problem) in
+            streams.iter().flat_map(|streams| streams.problems(self.own_region_id))
         {
             *counts.entry((origin, problem.label())).or_default() += 1;
         }

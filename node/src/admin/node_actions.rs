@@ -61,10 +61,8 @@ impl RegionSnapshot<'_> {
             return Ok(node);
         }
         let members = self.placement.nodes.values();
-        let node_ids: Vec<NodeId> = members
-            .filter(|member| member.name == text)
-            .map(|member| member.node)
-            .collect();
+        let node_ids: Vec<NodeId> =
+            members.filter(|member| member.name == text).map(|member| member.node).collect();
         let unknown = |message| RequestError::for_field(ErrorReason::UnknownNode, "node", message);
         match node_ids.as_slice() {
             [node] => Ok(*node),
@@ -99,11 +97,7 @@ impl RegionSnapshot<'_> {
                  the other replicas, and `atoll node remove` removes the node"
             )));
         }
-        let command = PlacementCommand::Drain {
-            node,
-            draining: true,
-            fewer_copies,
-        };
+        let command = PlacementCommand::Drain { node, draining: true, fewer_copies };
         let report = self.dry_run(command.clone())?;
         let remaining_shards: Vec<ShardId> = report.final_placement.shards_of(node).collect();
         if !remaining_shards.is_empty() {
@@ -128,12 +122,7 @@ impl RegionSnapshot<'_> {
         }
         notes.extend(self.warn_of_fewer_copies(&report.final_placement));
         steps.push(format!("{name} is drained: you can stop its process"));
-        Ok(NodeActionPlan {
-            preparation: None,
-            command,
-            steps,
-            notes,
-        })
+        Ok(NodeActionPlan { preparation: None, command, steps, notes })
     }
 
     fn plan_cancel_drain(&self, node: NodeId) -> NodeActionPlan {
@@ -147,11 +136,7 @@ impl RegionSnapshot<'_> {
         };
         NodeActionPlan {
             preparation: None,
-            command: PlacementCommand::Drain {
-                node,
-                draining: false,
-                fewer_copies: false,
-            },
+            command: PlacementCommand::Drain { node, draining: false, fewer_copies: false },
             steps: vec![steps],
             notes: Vec::new(),
         }
@@ -166,16 +151,14 @@ impl RegionSnapshot<'_> {
             prepared.apply(preparation.clone());
         }
         if is_alive && !prepared.is_drained(node) {
-            return Err(still_needed_error(
-                match self.placement.shards_of(node).count() {
-                    0 => format!(
-                        "{name} is running; drain it first with `atoll node drain`, or stop its process"
-                    ),
-                    count => format!(
-                        "{name} is running and holds {count} shards; drain it first with `atoll node drain`"
-                    ),
-                },
-            ));
+            return Err(still_needed_error(match self.placement.shards_of(node).count() {
+                0 => format!(
+                    "{name} is running; drain it first with `atoll node drain`, or stop its process"
+                ),
+                count => format!(
+                    "{name} is running and holds {count} shards; drain it first with `atoll node drain`"
+                ),
+            }));
         }
         let command = PlacementCommand::Remove { node };
         if prepared.shards_of(node).next().is_some() {
@@ -203,16 +186,8 @@ impl RegionSnapshot<'_> {
         } else {
             format!("{name} is no longer a member of the region")
         });
-        let notes = self
-            .warn_of_fewer_copies(&report.final_placement)
-            .into_iter()
-            .collect();
-        Ok(NodeActionPlan {
-            preparation,
-            command,
-            steps,
-            notes,
-        })
+        let notes = self.warn_of_fewer_copies(&report.final_placement).into_iter().collect();
+        Ok(NodeActionPlan { preparation, command, steps, notes })
     }
 
     /// The command that gives up the replicas that were still being copied to a node. No write
@@ -245,9 +220,10 @@ impl RegionSnapshot<'_> {
     ) -> String {
         let name = self.name(node);
         let shards = format_shards(remaining_shards);
-        let (copies, minimum) = self.placement.policy.map_or((1, 1), |policy| {
-            (policy.copies, usize::from(policy.min_in_sync))
-        });
+        let (copies, minimum) = self
+            .placement
+            .policy
+            .map_or((1, 1), |policy| (policy.copies, usize::from(policy.min_in_sync)));
         let other_count = self.other_candidates(node).len();
         if action == NodeAction::Drain && other_count >= minimum {
             return format!(
@@ -313,10 +289,7 @@ impl RegionSnapshot<'_> {
             if let DryRunStep::Shard(shard, change) = step
                 && shards.contains(shard)
             {
-                by_shard
-                    .entry(*shard)
-                    .or_default()
-                    .extend(self.describe_change(change));
+                by_shard.entry(*shard).or_default().extend(self.describe_change(change));
             }
         }
         by_shard
@@ -331,17 +304,15 @@ impl RegionSnapshot<'_> {
                 format!("a replica is created on {}", self.name(joiner.node))
             }
             ShardChange::Grow { joiner } => format!("{} is in sync", self.name(joiner.node)),
-            ShardChange::Promote {
-                new_primary: to, ..
-            } => format!("{} becomes primary", self.name(to.node)),
+            ShardChange::Promote { new_primary: to, .. } => {
+                format!("{} becomes primary", self.name(to.node))
+            }
             ShardChange::Shrink { leaver } => {
                 format!("the replica on {} is removed", self.name(leaver.node))
             }
             ShardChange::Leave { leavers } => {
-                let names: Vec<String> = leavers
-                    .iter()
-                    .map(|replica| self.name(replica.node))
-                    .collect();
+                let names: Vec<String> =
+                    leavers.iter().map(|replica| self.name(replica.node)).collect();
                 format!("the replicas on {} are removed", names.join(", "))
             }
             ShardChange::RemoveJoiner { joiner } => {
@@ -373,8 +344,7 @@ impl RegionSnapshot<'_> {
     }
 
     fn name(&self, node: NodeId) -> String {
-        self.member(node)
-            .map_or_else(|| node.to_string(), |member| member.name.clone())
+        self.member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
     }
 }
 

@@ -59,8 +59,7 @@ impl AdminHandler {
             (false, false) => NodeAction::Drain,
         };
         let key = idempotency_key(&request.request_id, &request).map_err(to_status)?;
-        self.run_action(&request.node, action, request.dry_run.into(), key)
-            .await
+        self.run_action(&request.node, action, request.dry_run.into(), key).await
     }
 
     pub(super) async fn remove_node(
@@ -123,12 +122,8 @@ impl AdminHandler {
             });
         }
         let node = found.map_err(to_grpc_status)?;
-        let NodeActionPlan {
-            preparation,
-            command,
-            steps,
-            notes,
-        } = region.plan(node, action).map_err(to_grpc_status)?;
+        let NodeActionPlan { preparation, command, steps, notes } =
+            region.plan(node, action).map_err(to_grpc_status)?;
         if action == NodeAction::Remove && region.alive.contains(&node) {
             self.check_authority_remains(node).await?;
         }
@@ -178,11 +173,7 @@ impl AdminHandler {
         let not_ready = |error: String| ApiError::new(ErrorReason::NotReady, error);
         let command = command.with_key(key);
         let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
-        outcome_to_revision(
-            applied
-                .map_err(|error| not_ready(error.to_string()))?
-                .outcome,
-        )
+        outcome_to_revision(applied.map_err(|error| not_ready(error.to_string()))?.outcome)
     }
 }
 

@@ -23,9 +23,7 @@ impl AdminHandler {
             let alive_at_micros = if member.node == self.region.node_id() {
                 Some(now_micros)
             } else {
-                liveness
-                    .as_ref()
-                    .and_then(|liveness| liveness.alive_at_micros)
+                liveness.as_ref().and_then(|liveness| liveness.alive_at_micros)
             };
             let since_heartbeat = alive_at_micros.map(|alive_at_micros| {
                 Duration::from_micros(now_micros.saturating_sub(alive_at_micros))
@@ -89,9 +87,7 @@ fn describe_node(
     let has_joining = |config: &&Arc<ShardConfig>| contains_node(&config.joining);
     let shards = || placement.shards.values();
     let node_info = details.node_info.as_deref();
-    let usage = node_info
-        .map(|node_info| node_info.usage.clone())
-        .unwrap_or_default();
+    let usage = node_info.map(|node_info| node_info.usage.clone()).unwrap_or_default();
     v1::NodeStatus {
         name: member.name.clone(),
         id: member.node.to_string(),
@@ -102,9 +98,7 @@ fn describe_node(
         secondaries: shards().filter(has_secondary).count() as u32,
         store_bytes: usage.store_bytes,
         index_bytes: usage.index_bytes,
-        version: node_info
-            .map(|node_info| node_info.version.clone())
-            .unwrap_or_default(),
+        version: node_info.map(|node_info| node_info.version.clone()).unwrap_or_default(),
         grpc_address: member.addresses.grpc.clone(),
         http_address: member.addresses.http.clone(),
         // The last report of a silent node says nothing about its rows now.
@@ -113,8 +107,6 @@ fn describe_node(
         state: node_state(member, placement, details).to_owned(),
         is_voter: details.is_voter,
         joining_replicas: shards().filter(has_joining).count() as u32,
-        last_seen_seconds: details
-            .since_heartbeat
-            .map(|duration| duration.as_secs_f64()),
+        last_seen_seconds: details.since_heartbeat.map(|duration| duration.as_secs_f64()),
     }
 }

@@ -79,10 +79,7 @@ fn needs_recovery(
         Some(position.map_or(LogValidity::Unknown, |position| position.validity))
     };
     let members: Vec<_> = config.in_sync.iter().map(validity).collect();
-    let all_answer = config
-        .in_sync
-        .iter()
-        .all(|it| positions.contains_key(&it.node));
+    let all_answer = config.in_sync.iter().all(|it| positions.contains_key(&it.node));
     !(members.contains(&Some(LogValidity::Validated))
         || members.contains(&Some(LogValidity::Unknown)) && all_answer)
 }
@@ -102,17 +99,13 @@ fn find_survivor(
     let candidates = positions.iter().filter_map(|(node, replicas)| {
         let survivor = placement.replica_of(*node)?;
         let position = replicas.get(&shard).copied().unwrap_or(empty_log);
-        placement
-            .is_current(survivor)
-            .then_some((survivor, position))
+        placement.is_current(survivor).then_some((survivor, position))
     });
     let (survivor, position) = candidates
         .max_by_key(|(survivor, position)| (position.epoch, position.end, survivor.node))?;
     let members = config.in_sync.iter().chain(&config.joining);
-    let mut unreachable: Vec<NodeId> = members
-        .map(|replica| replica.node)
-        .filter(|node| !positions.contains_key(node))
-        .collect();
+    let mut unreachable: Vec<NodeId> =
+        members.map(|replica| replica.node).filter(|node| !positions.contains_key(node)).collect();
     unreachable.sort();
     unreachable.dedup();
     Some(LostShard {
@@ -131,10 +124,7 @@ fn find_survivor(
 
 /// The key of the part of a request that recovers one shard.
 fn shard_key(key: IdempotencyKey, shard: ShardId) -> IdempotencyKey {
-    IdempotencyKey {
-        request_id: key.request_id.for_piece(shard.0),
-        ..key
-    }
+    IdempotencyKey { request_id: key.request_id.for_piece(shard.0), ..key }
 }
 
 /// Describes the shards that an earlier attempt of the same request has recovered.
@@ -147,9 +137,7 @@ fn find_recovered_shards(
         PlacementOutcome::Done { config, .. } => {
             let config = config?;
             let node = config.primary.node;
-            let position = positions
-                .get(&node)
-                .and_then(|replicas| replicas.get(shard));
+            let position = positions.get(&node).and_then(|replicas| replicas.get(shard));
             Some(v1::RecoveredShard {
                 shard: shard.0.into(),
                 node: node_name(node, placement),
@@ -177,12 +165,9 @@ impl AdminHandler {
         let key = idempotency_key(&request.request_id, request).map_err(to_status)?;
         let placement = self.region.placement();
         let reports = self.collect_positions(&placement).await.into_iter();
-        let positions = reports
-            .map(|(node, report)| (node, report.replicas))
-            .collect();
-        let mut shards = key.map_or_else(Vec::new, |key| {
-            find_recovered_shards(&placement, &positions, key)
-        });
+        let positions = reports.map(|(node, report)| (node, report.replicas)).collect();
+        let mut shards =
+            key.map_or_else(Vec::new, |key| find_recovered_shards(&placement, &positions, key));
         let mut lost_shards = find_lost_shards(&placement, &positions, &request.shards);
         lost_shards.retain(|lost| {
             let mut recovered = shards.iter();
@@ -209,11 +194,7 @@ impl AdminHandler {
             }
             shards.push(shard);
         }
-        Ok(v1::RecoverResponse {
-            shards,
-            cluster_name,
-            group: None,
-        })
+        Ok(v1::RecoverResponse { shards, cluster_name, group: None })
     }
 
     pub(super) fn check_own_region(&self, region: &str) -> Result<(), Status> {
@@ -243,10 +224,7 @@ impl AdminHandler {
                 "the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"
             )));
         }
-        Ok((
-            name.clone(),
-            2 * Duration::from_millis(record.max_offset_millis),
-        ))
+        Ok((name.clone(), 2 * Duration::from_millis(record.max_offset_millis)))
     }
 
     /// Returns the new incarnation, or why the group refused the change.
@@ -272,11 +250,7 @@ impl AdminHandler {
                     shard = %lost_shard.shard, node = %lost_shard.survivor.node, end = %lost_shard.position.end,
                     "data loss accepted: the shard continues from this log in a new incarnation"
                 );
-                Ok(
-                    config.map_or(lost_shard.expected_configuration.0, |config| {
-                        config.incarnation
-                    }),
-                )
+                Ok(config.map_or(lost_shard.expected_configuration.0, |config| config.incarnation))
             }
             PlacementOutcome::Refused { refusal, .. } => Err(refusal.to_string()),
         })
@@ -291,9 +265,7 @@ fn check_quorum(
     placement: &Placement,
 ) -> Result<(), String> {
     let unreachable = voters.iter().filter(|voter| !alive.contains(voter));
-    let unreachable: Vec<String> = unreachable
-        .map(|voter| node_name(*voter, placement))
-        .collect();
+    let unreachable: Vec<String> = unreachable.map(|voter| node_name(*voter, placement)).collect();
     let alive_count = voters.len() - unreachable.len();
     if alive_count * 2 > voters.len() {
         return Ok(());
@@ -312,9 +284,7 @@ fn describe_recovery(shard: &LostShard, placement: &Placement) -> v1::RecoveredS
         shard: shard.shard.0.into(),
         node: node_name(shard.survivor.node, placement),
         position: shard.position.end.0,
-        unreachable_nodes: unreachable
-            .map(|node| node_name(*node, placement))
-            .collect(),
+        unreachable_nodes: unreachable.map(|node| node_name(*node, placement)).collect(),
         incarnation: 0,
         error: String::new(),
     }
@@ -330,10 +300,7 @@ mod tests {
     const SHARD: ShardId = ShardId(0);
 
     fn replica(node: u64, process_run: u64) -> ReplicaId {
-        ReplicaId {
-            process_run: Some(ProcessRunId(process_run)),
-            ..test_fixtures::replica(node)
-        }
+        ReplicaId { process_run: Some(ProcessRunId(process_run)), ..test_fixtures::replica(node) }
     }
 
     /// Nodes 1 to 3, each in process run 9. The shard's in-sync replicas are on nodes 1 and 2, and
@@ -362,9 +329,7 @@ mod tests {
         };
         Placement {
             policy: Some(policy),
-            nodes: (1..=3)
-                .map(|node| (NodeId(node), Arc::new(member(node))))
-                .collect(),
+            nodes: (1..=3).map(|node| (NodeId(node), Arc::new(member(node)))).collect(),
             shards: [(SHARD, Arc::new(config))].into(),
             ..Placement::default()
         }
@@ -388,10 +353,7 @@ mod tests {
     fn survivors(runs: [u64; 2], logs: &[(u64, u32, u64)]) -> Vec<(u64, Vec<u64>)> {
         let shards = find_lost_shards(&placement(runs), &positions(logs), &[]);
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        shards
-            .iter()
-            .map(|shard| (shard.survivor.node.0, ids(&shard.unreachable)))
-            .collect()
+        shards.iter().map(|shard| (shard.survivor.node.0, ids(&shard.unreachable))).collect()
     }
 
     #[test]
@@ -413,10 +375,7 @@ mod tests {
     #[test]
     fn survivor_has_the_latest_epoch_and_then_the_longest_log() {
         let ended_runs = [8, 8];
-        assert_eq!(
-            survivors(ended_runs, &[(1, 7, 40), (2, 7, 41), (3, 6, 99)]),
-            [(2, vec![])]
-        );
+        assert_eq!(survivors(ended_runs, &[(1, 7, 40), (2, 7, 41), (3, 6, 99)]), [(2, vec![])]);
     }
 
     #[test]

@@ -40,11 +40,7 @@ impl AdminHandler {
             }
             self.recover_regional_group(&nodes, request).await?
         };
-        Ok(v1::RecoverResponse {
-            shards: Vec::new(),
-            cluster_name,
-            group,
-        })
+        Ok(v1::RecoverResponse { shards: Vec::new(), cluster_name, group })
     }
 
     async fn recover_regional_group(
@@ -107,11 +103,7 @@ fn describe_plan(
     lost: &BTreeSet<NodeId>,
     nodes: &NodeMap,
 ) -> v1::RecoveredGroup {
-    let name = |id: &NodeId| {
-        nodes
-            .get(id)
-            .map_or_else(|| id.to_string(), |node| node.name.clone())
-    };
+    let name = |id: &NodeId| nodes.get(id).map_or_else(|| id.to_string(), |node| node.name.clone());
     let mut lost_nodes: Vec<String> = lost.iter().map(name).collect();
     lost_nodes.sort();
     v1::RecoveredGroup {

@@ -124,10 +124,8 @@ impl AdminHandler {
         note: &AuditNote,
         operate_region_request: v1::OperateRegionRequest,
     ) -> Result<v1::RegionOperation, ApiError> {
-        let (operation_name, name) = (
-            &operate_region_request.operation,
-            &operate_region_request.region,
-        );
+        let (operation_name, name) =
+            (&operate_region_request.operation, &operate_region_request.region);
         note.write(format!(
             "{operation_name} region {name}{}",
             dry_run_suffix(operate_region_request.dry_run)
@@ -146,11 +144,7 @@ impl AdminHandler {
             return Ok(describe_started_operation(region, revision, cluster));
         }
         let planned = operation.plan(registry, region, &operate_region_request.reason)?;
-        let RegionOperationPlan {
-            change,
-            steps,
-            mut notes,
-        } = planned;
+        let RegionOperationPlan { change, steps, mut notes } = planned;
         let (voters, all_voters) = self.count_global_voters(name);
         if change.target_state == RegionState::Evacuated && voters > 0 && 2 * voters >= all_voters {
             notes.push(format!(
@@ -185,17 +179,11 @@ impl AdminHandler {
         note: &AuditNote,
         add_region_request: v1::AddRegionRequest,
     ) -> Result<v1::RegionOperation, ApiError> {
-        note.write(format!(
-            "add a region{}",
-            dry_run_suffix(add_region_request.dry_run)
-        ));
+        note.write(format!("add a region{}", dry_run_suffix(add_region_request.dry_run)));
         let invalid = |message| region_error(ErrorReason::InvalidDefinition, message);
         let region = RegionConfigFile::parse(&add_region_request.settings).map_err(invalid)?;
         let name = region.name.to_string();
-        note.write(format!(
-            "add region {name}{}",
-            dry_run_suffix(add_region_request.dry_run)
-        ));
+        note.write(format!("add region {name}{}", dry_run_suffix(add_region_request.dry_run)));
         let catalog = self.global.catalog();
         let key = idempotency_key(&add_region_request.request_id, &add_region_request)?;
         if self.global.find_change(key)?.is_none() {

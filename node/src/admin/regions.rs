@@ -52,11 +52,7 @@ impl AdminHandler {
             let Some(region) = in_progress else {
                 continue;
             };
-            let blockers = self
-                .region_operation_driver
-                .check_progress(region)
-                .await
-                .blockers;
+            let blockers = self.region_operation_driver.check_progress(region).await.blockers;
             status.waiting_for = blockers.iter().map(ToString::to_string).collect();
         }
         response
@@ -75,9 +71,7 @@ impl AdminHandler {
         let regions = catalog.registry().regions.values();
         let present = regions.filter(|region| !region.state.is_lost_or_removed());
         let names = present.map(|region| region.settings.name.as_str());
-        names
-            .map(|name| (name.to_owned(), self.count_global_voters(name).0))
-            .collect()
+        names.map(|name| (name.to_owned(), self.count_global_voters(name).0)).collect()
     }
 
     fn region_status(&self, region: &Region) -> v1::RegionStatus {
@@ -157,9 +151,7 @@ impl AdminHandler {
     /// The names of nodes in other regions, as `region/node`.
     pub(super) fn remote_node_names(&self) -> BTreeMap<NodeId, String> {
         let other_regions = self.region_directory.others();
-        let nodes = other_regions
-            .iter()
-            .flat_map(|region| region.members.values());
+        let nodes = other_regions.iter().flat_map(|region| region.members.values());
         nodes
             .filter_map(|member| Some((member.node, self.remote_node_name(member.node)?)))
             .collect()
@@ -183,11 +175,8 @@ impl AdminHandler {
             remote_name.unwrap_or_else(|| node_name(node, placement))
         };
         let leader = status.leader.filter(|_| status.has_quorum);
-        let mut voters: Vec<String> = status
-            .voters
-            .iter()
-            .map(|node| display_name(*node))
-            .collect();
+        let mut voters: Vec<String> =
+            status.voters.iter().map(|node| display_name(*node)).collect();
         voters.sort();
         v1::GroupStatus {
             group: name,

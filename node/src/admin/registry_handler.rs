@@ -53,11 +53,7 @@ impl RegistryHandler {
         catalog_feed: Arc<CatalogFeed>,
         connector: SourceConnector,
     ) -> Self {
-        Self {
-            global,
-            catalog_feed,
-            connector,
-        }
+        Self { global, catalog_feed, connector }
     }
 
     /// Plans the application of definition files. Adds how records of Kafka topics become rows, and
@@ -91,21 +87,13 @@ impl RegistryHandler {
         files: &[v1::DefinitionFile],
     ) -> Result<v1::ApplyResponse, ApiError> {
         match self.global.propose(&caller.author(), key, request).await? {
-            RegistryOutcome::Done {
-                revision,
-                changed,
-                plan,
-            } => {
+            RegistryOutcome::Done { revision, changed, plan } => {
                 // The caller can use the change with its next call.
                 self.catalog_feed.wait_for_revision(revision).await;
                 let plan = plan.ok_or_else(|| {
                     ApiError::internal("the registry changed definitions without a plan")
                 })?;
-                let definitions_revision = if changed {
-                    revision
-                } else {
-                    plan.base_revision
-                };
+                let definitions_revision = if changed { revision } else { plan.base_revision };
                 let changes = plan.changes.iter().map(responses::change_response);
                 Ok(v1::ApplyResponse {
                     revision: definitions_revision.0,
@@ -136,9 +124,7 @@ impl RegistryBackend for RegistryHandler {
             let is_allowed = |permission| caller.require_in_project(permission, project).is_ok();
             is_allowed(Permission::Define) && is_allowed(Permission::Read)
         };
-        let (plan, mappings) = self
-            .plan_definitions(&definitions, omitted, reads_records)
-            .await;
+        let (plan, mappings) = self.plan_definitions(&definitions, omitted, reads_records).await;
         let mut response = responses::plan_response(plan, &request.files);
         response.mappings = mappings;
         Ok(response)
@@ -152,9 +138,7 @@ impl RegistryBackend for RegistryHandler {
         let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::Define, &definitions)?;
         let omitted = omitted_objects(request.prune);
-        let (plan, _) = self
-            .plan_definitions(&definitions, omitted, |_| false)
-            .await;
+        let (plan, _) = self.plan_definitions(&definitions, omitted, |_| false).await;
         if !plan.is_possible() {
             return Err(responses::refusals_to_error(plan.refusals, &request.files));
         }
@@ -176,11 +160,7 @@ impl RegistryBackend for RegistryHandler {
         let is_project = request.object == "project";
         caller.require_in_project(
             Permission::See,
-            if is_project {
-                &request.name
-            } else {
-                &request.project
-            },
+            if is_project { &request.name } else { &request.project },
         )?;
         let catalog = self.catalog();
         let registry = catalog.registry();
@@ -191,23 +171,17 @@ impl RegistryBackend for RegistryHandler {
         }
         let project = project_id(registry, &request.project)?;
         let objects = objects::objects(registry, project, &request.object);
-        let view_label = registry
-            .view(project, &request.name, None)
-            .map(|view| view.label());
+        let view_label = registry.view(project, &request.name, None).map(|view| view.label());
         let object = objects.iter().rfind(|object| {
             object.name == request.name || Some(&object.name) == view_label.as_ref()
         });
-        object
-            .cloned()
-            .ok_or_else(|| unknown_object(&request, &objects))
+        object.cloned().ok_or_else(|| unknown_object(&request, &objects))
     }
 
     async fn newest(&self) -> Result<Revision, ApiError> {
         // An empty list of watermarks changes nothing. The command is applied after all earlier
         // ones, so its revision is the newest.
-        let no_op = RegistryRequest::RaiseExpiryWatermarks {
-            watermarks: Vec::new(),
-        };
+        let no_op = RegistryRequest::RaiseExpiryWatermarks { watermarks: Vec::new() };
         let (RegistryOutcome::Done { revision, .. } | RegistryOutcome::Refused { revision, .. }) =
             self.global.propose("atoll", None, no_op).await?;
         self.catalog_feed.wait_for_revision(revision).await;
@@ -236,10 +210,7 @@ impl RegistryBackend for RegistryHandler {
             let project = project_id(&registry, &request.project)?;
             objects::objects(&registry, project, &request.object)
         };
-        Ok(v1::ListResponse {
-            revision: registry.definitions_revision.0,
-            objects,
-        })
+        Ok(v1::ListResponse { revision: registry.definitions_revision.0, objects })
     }
 
     async fn history(&self, request: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
@@ -255,9 +226,7 @@ impl RegistryBackend for RegistryHandler {
             author: entry.author.clone(),
             changes: entry.changes.clone(),
         });
-        Ok(v1::HistoryResponse {
-            entries: entries.collect(),
-        })
+        Ok(v1::HistoryResponse { entries: entries.collect() })
     }
 
     async fn rollback(
@@ -282,9 +251,7 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::PlanResponse, ApiError> {
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
-        let plan = catalog
-            .registry()
-            .plan_rollback(Revision(request.revision))?;
+        let plan = catalog.registry().plan_rollback(Revision(request.revision))?;
         Ok(responses::plan_response(plan, &[]))
     }
 
@@ -321,11 +288,7 @@ const fn omitted_objects(prune: bool) -> OmittedObjects {
 }
 
 const fn breaking_changes(is_allowed: bool) -> BreakingChanges {
-    if is_allowed {
-        BreakingChanges::Allowed
-    } else {
-        BreakingChanges::Refused
-    }
+    if is_allowed { BreakingChanges::Allowed } else { BreakingChanges::Refused }
 }
 
 fn check_expected_revision(catalog: &Catalog, revision: Option<u64>) -> Result<(), ApiError> {
@@ -334,9 +297,7 @@ fn check_expected_revision(catalog: &Catalog, revision: Option<u64>) -> Result<(
 }
 
 fn project_id(registry: &registry::Registry, name: &str) -> Result<ProjectId, ApiError> {
-    registry
-        .project(name)
-        .ok_or_else(|| unknown_project(registry, name))
+    registry.project(name).ok_or_else(|| unknown_project(registry, name))
 }
 
 fn unknown_project(registry: &registry::Registry, name: &str) -> ApiError {
@@ -349,17 +310,9 @@ fn unknown_project(registry: &registry::Registry, name: &str) -> ApiError {
 fn unknown_object(request: &v1::GetRequest, objects: &[v1::RegistryObject]) -> ApiError {
     let (reason, kind, kind_plural) = match request.object.as_str() {
         "entity" => (ErrorReason::UnknownEntity, "entity", "entities"),
-        "service" => (
-            ErrorReason::UnknownService,
-            "feature service",
-            "feature services",
-        ),
+        "service" => (ErrorReason::UnknownService, "feature service", "feature services"),
         "view" => (ErrorReason::UnknownView, "view", "views"),
-        _ => (
-            ErrorReason::UnknownView,
-            "entity, view or feature service",
-            "objects",
-        ),
+        _ => (ErrorReason::UnknownView, "entity, view or feature service", "objects"),
     };
     let names = objects.iter().map(|object| object.name.as_str());
     let message = format!(
@@ -382,9 +335,8 @@ pub async fn set_quota(
         ApiError::for_field(ErrorReason::InvalidRequest, "quota.project", message)
     };
     let key = idempotency_key(&request.request_id, &request)?;
-    let requested = request
-        .quota
-        .ok_or_else(|| invalid("give a quota with a project name".into()))?;
+    let requested =
+        request.quota.ok_or_else(|| invalid("give a quota with a project name".into()))?;
     let project = Name::new(&requested.project).map_err(|error| invalid(error.to_string()))?;
     let quota = Quota {
         lookups: requested.lookups_per_second,
@@ -421,8 +373,5 @@ pub fn list_quotas(catalog: &Catalog, stored: &ProjectUsageMap) -> v1::ListQuota
             bytes: usage.bytes,
         })
     });
-    v1::ListQuotasResponse {
-        quotas: quotas.collect(),
-        stored: stored.collect(),
-    }
+    v1::ListQuotasResponse { quotas: quotas.collect(), stored: stored.collect() }
 }

@@ -80,11 +80,7 @@ mod tests {
             committed: Position(end),
         };
         let snapshots_sent = rows_sent.iter().map(|(receiver, rows)| {
-            let progress = SnapshotProgress {
-                rows: *rows,
-                total_rows: 100,
-                bytes: 10 * rows,
-            };
+            let progress = SnapshotProgress { rows: *rows, total_rows: 100, bytes: 10 * rows };
             ((ShardId(3), NodeId(*receiver)), progress)
         });
         PositionReport {
@@ -95,15 +91,10 @@ mod tests {
 
     #[test]
     fn joining_replica_waits_then_receives_rows_then_the_log() {
-        let config = ShardConfig {
-            committed: Position(0),
-            joining: [replica(2)].into(),
-            ..shard_on(&[1])
-        };
-        let placement = Placement {
-            shards: [(ShardId(3), Arc::new(config))].into(),
-            ..Placement::default()
-        };
+        let config =
+            ShardConfig { committed: Position(0), joining: [replica(2)].into(), ..shard_on(&[1]) };
+        let placement =
+            Placement { shards: [(ShardId(3), Arc::new(config))].into(), ..Placement::default() };
         let check = |source: PositionReport, joiner: PositionReport, stage: &str, rows: u64| {
             let reports = [(NodeId(1), source), (NodeId(2), joiner)].into();
             let moves = list_replica_moves(&placement, &reports);
@@ -112,12 +103,7 @@ mod tests {
             assert_eq!(moves[0].log_end, Some(900));
         };
         check(report(900, &[]), PositionReport::default(), "waiting", 0);
-        check(
-            report(900, &[(2, 40)]),
-            PositionReport::default(),
-            "rows",
-            40,
-        );
+        check(report(900, &[(2, 40)]), PositionReport::default(), "rows", 40);
         check(report(900, &[]), report(850, &[]), "log", 0);
     }
 }

@@ -73,11 +73,7 @@ impl PositionCollector {
         mesh: Arc<Mesh>,
         progress: SnapshotProgressMap,
     ) -> Self {
-        Self {
-            shards,
-            mesh,
-            progress,
-        }
+        Self { shards, mesh, progress }
     }
 
     /// Returns the reports of `nodes`. Nodes that do not answer in time are omitted.
@@ -95,30 +91,18 @@ impl PositionCollector {
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {
         let call = PeerCall::Positions as u8;
-        let response = self.mesh.call(
-            node,
-            TrafficClass::Metadata,
-            call,
-            Bytes::new(),
-            RESPONSE_TIMEOUT,
-        );
+        let response =
+            self.mesh.call(node, TrafficClass::Metadata, call, Bytes::new(), RESPONSE_TIMEOUT);
         decode(&response.await.ok()?).ok()
     }
 
     async fn local_report(&self) -> Option<PositionReport> {
         let (reply, response) = oneshot::channel();
-        self.shards
-            .send(ShardDriverEvent::Report(reply))
-            .await
-            .ok()?;
+        self.shards.send(ShardDriverEvent::Report(reply)).await.ok()?;
         let report = timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()?;
         let replicas = report.shards.into_iter().map(|report| {
             let position = ReplicaPosition {
-                epoch: if report.is_damaged {
-                    Epoch(0)
-                } else {
-                    report.end.epoch
-                },
+                epoch: if report.is_damaged { Epoch(0) } else { report.end.epoch },
                 end: report.end.position,
                 committed: report.committed.position,
                 validity: if report.is_damaged {
@@ -131,10 +115,7 @@ impl PositionCollector {
             };
             (report.shard, position)
         });
-        Some(PositionReport {
-            replicas: replicas.collect(),
-            snapshots_sent: self.progress.read(),
-        })
+        Some(PositionReport { replicas: replicas.collect(), snapshots_sent: self.progress.read() })
     }
 }
 

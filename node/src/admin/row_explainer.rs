@@ -83,10 +83,7 @@ impl RowExplainer {
         let responses: Vec<(ReplicaNode, ReplicaRowResponse)> =
             join_all(responses_by_replica).await;
         let catalog = self.0.reader.catalog();
-        let context = ExplainContext {
-            catalog: &catalog,
-            now_micros,
-        };
+        let context = ExplainContext { catalog: &catalog, now_micros };
         ExplainReport { request, responses }.into_response(&context)
     }
 
@@ -96,9 +93,7 @@ impl RowExplainer {
         }
         let (call, payload) = (PeerCall::Row as u8, encode(request));
         let response =
-            self.0
-                .mesh
-                .call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
+            self.0.mesh.call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string());
         let response = response.and_then(|bytes| decode(&bytes).map_err(|error| error.to_string()));
         response.unwrap_or_else(ReplicaRowResponse::Unreadable)
@@ -106,17 +101,11 @@ impl RowExplainer {
 
     async fn read_local_row(&self, request: ReplicaRowRequest) -> ReplicaRowResponse {
         let statuses = self.0.reader.replica_statuses();
-        if !statuses
-            .get(request.shard)
-            .is_some_and(|status| status.is_readable)
-        {
+        if !statuses.get(request.shard).is_some_and(|status| status.is_readable) {
             return ReplicaRowResponse::NoReplica;
         }
         let store = Arc::clone(&self.0.store);
-        self.0
-            .blocking
-            .run(move || read_from_store(&store, &request))
-            .await
+        self.0.blocking.run(move || read_from_store(&store, &request)).await
     }
 }
 
@@ -168,10 +157,7 @@ impl AdminHandler {
     async fn find_row(&self, request: &v1::ExplainRequest) -> Result<RoutedRow, ApiError> {
         let catalog = self.catalog_feed.current();
         let project = catalog.project(&request.project)?;
-        let reader = RowParser {
-            catalog: &catalog,
-            project,
-        };
+        let reader = RowParser { catalog: &catalog, project };
         // The gateway's parser reads `packed::KeyColumn`, which has the same encoding.
         let convert_column = |key: &v1::KeyColumn| packed::KeyColumn::decode(&*key.encode_to_vec());
         let keys: Result<Vec<_>, _> = request.keys.iter().map(convert_column).collect();
@@ -179,9 +165,7 @@ impl AdminHandler {
             keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let mut rows = ParsedRows::default();
         let view = project.view(&request.view)?;
-        reader
-            .parse_deletions(0, view, &keys, None, &mut rows)
-            .await?;
+        reader.parse_deletions(0, view, &keys, None, &mut rows).await?;
         if let Some(rejected) = rows.rejected.pop() {
             return Err(rejected.error.into());
         }

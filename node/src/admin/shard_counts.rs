@@ -32,9 +32,9 @@ impl ShardCounts {
         alive: &BTreeSet<NodeId>,
         unusable: &BTreeSet<(ShardId, NodeId)>,
     ) -> Self {
-        let (copies, shards) = placement.policy.map_or((1, 0), |policy| {
-            (usize::from(policy.copies), u32::from(policy.shards))
-        });
+        let (copies, shards) = placement
+            .policy
+            .map_or((1, 0), |policy| (usize::from(policy.copies), u32::from(policy.shards)));
         let unplaced = shards.saturating_sub(placement.shards.len() as u32);
         let mut counts = Self {
             shards,
@@ -49,11 +49,7 @@ impl ShardCounts {
                     && alive.contains(&replica.node)
                     && !unusable.contains(&(*shard, replica.node))
             };
-            let available = config
-                .in_sync
-                .iter()
-                .filter(|replica| is_available(replica))
-                .count();
+            let available = config.in_sync.iter().filter(|replica| is_available(replica)).count();
             counts.under_replicated += u32::from(available < copies);
             counts.without_primary += u32::from(!is_available(&config.primary));
             fewest = Some(fewest.map_or(available, |fewest: usize| fewest.min(available)));

@@ -31,14 +31,8 @@ pub(super) fn status(
             position: position_on(replica.node).map(|position| position.end.0),
         }
     };
-    let in_sync = config
-        .in_sync
-        .iter()
-        .map(|replica_id| replica(replica_id, true));
-    let joining = config
-        .joining
-        .iter()
-        .map(|replica_id| replica(replica_id, false));
+    let in_sync = config.in_sync.iter().map(|replica_id| replica(replica_id, true));
+    let joining = config.joining.iter().map(|replica_id| replica(replica_id, false));
     let read_replicas = region_view::read_replicas(shard, config, placement);
     let read_replicas = read_replicas.into_iter().map(|member| v1::ReplicaStatus {
         node: node_name(member.node, placement),

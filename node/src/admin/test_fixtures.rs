@@ -25,11 +25,7 @@ pub fn member(node: u64) -> RegisteredNode {
 
 /// The replica on that node's disk.
 pub fn replica(node: u64) -> ReplicaId {
-    ReplicaId {
-        node: NodeId(node),
-        store: StoreId(node),
-        process_run: None,
-    }
+    ReplicaId { node: NodeId(node), store: StoreId(node), process_run: None }
 }
 
 /// A shard with in-sync replicas on these nodes; the first is the primary.
@@ -59,9 +55,7 @@ pub fn region(members: u64, shards: &[&[u64]]) -> Placement {
     let configs = shards.iter().map(|in_sync| Arc::new(shard_on(in_sync)));
     Placement {
         policy: Some(policy),
-        nodes: (1..=members)
-            .map(|node| (NodeId(node), Arc::new(member(node))))
-            .collect(),
+        nodes: (1..=members).map(|node| (NodeId(node), Arc::new(member(node)))).collect(),
         shards: (0..).map(ShardId).zip(configs).collect(),
         ..Placement::default()
     }

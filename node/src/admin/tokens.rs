@@ -44,11 +44,7 @@ impl TokenHandler {
     #[must_use]
     pub fn new(cluster: ClusterId, global: &Arc<RegistryClient>, guard: GuardRevision) -> Self {
         let global = Arc::clone(global);
-        Self {
-            cluster,
-            global,
-            guard,
-        }
+        Self { cluster, global, guard }
     }
 
     /// Creates a token. The registry stores a hash of its secret, and only the response has the
@@ -80,35 +76,18 @@ impl TokenHandler {
             created_at_millis: now,
             created_by: caller.author(),
         };
-        note.write(format!(
-            "token {} ({}): {}",
-            token.id, token.name, token.purpose
-        ));
-        let created = RegistryRequest::CreateToken {
-            token: token.clone(),
-        };
+        note.write(format!("token {} ({}): {}", token.id, token.name, token.purpose));
+        let created = RegistryRequest::CreateToken { token: token.clone() };
         self.change(caller, key, created).await?;
         // An earlier attempt may have created the token, with other times and another secret.
         let catalog = self.global.catalog();
-        let token = catalog
-            .registry()
-            .access
-            .tokens
-            .get(&token.id)
-            .map_or(&token, AsRef::as_ref);
+        let token = catalog.registry().access.tokens.get(&token.id).map_or(&token, AsRef::as_ref);
         if !secret.matches(&token.hash, self.cluster) {
             return Err(lost_secret_error(token.id));
         }
         let info = describe_token(token, now);
-        let token = if request.join {
-            self.join_token(secret)?
-        } else {
-            secret.text()
-        };
-        Ok(v1::CreateTokenResponse {
-            token,
-            info: Some(info),
-        })
+        let token = if request.join { self.join_token(secret)? } else { secret.text() };
+        Ok(v1::CreateTokenResponse { token, info: Some(info) })
     }
 
     fn join_token(&self, secret: TokenSecret) -> Result<String, ApiError> {
@@ -128,10 +107,8 @@ impl TokenHandler {
     ) -> Result<v1::RevokeTokenResponse, ApiError> {
         let key = idempotency_key(&request.request_id, &request)?;
         let unknown = || {
-            let message = format!(
-                "there is no token {:?}; `atoll token list` shows their ids",
-                request.id
-            );
+            let message =
+                format!("there is no token {:?}; `atoll token list` shows their ids", request.id);
             ApiError::for_field(ErrorReason::InvalidRequest, "id", message)
         };
         let id: TokenId = request.id.parse().map_err(|_| unknown())?;
@@ -145,8 +122,7 @@ impl TokenHandler {
         let token = token.ok_or_else(unknown)?;
         check_may_administer(caller, &token.purpose)?;
         note.write(format!("token {id} ({}): {}", token.name, token.purpose));
-        self.change(caller, key, RegistryRequest::RevokeToken { id })
-            .await?;
+        self.change(caller, key, RegistryRequest::RevokeToken { id }).await?;
         Ok(v1::RevokeTokenResponse {})
     }
 
@@ -180,9 +156,7 @@ fn choose_token_id(key: Option<IdempotencyKey>) -> TokenId {
         Some(key) => key.request_id.as_bytes().last_chunk(),
         None => random.last_chunk(),
     };
-    TokenId(u64::from_le_bytes(
-        *random_half.expect("both have at least 8 bytes"),
-    ))
+    TokenId(u64::from_le_bytes(*random_half.expect("both have at least 8 bytes")))
 }
 
 fn read_secret_seed(seed: &[u8]) -> Result<[u8; 32], ApiError> {
@@ -227,10 +201,7 @@ fn read_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Reques
         ));
     }
     let grant = |grant: &v1::Grant| {
-        let role: AccessRole = grant
-            .role
-            .parse()
-            .map_err(|error| invalid(format!("{error}")))?;
+        let role: AccessRole = grant.role.parse().map_err(|error| invalid(format!("{error}")))?;
         let project = match grant.project.as_str() {
             "" => None,
             name => Some(Name::new(name).map_err(|error| invalid(error.to_string()))?),
@@ -251,20 +222,14 @@ fn describe_token(token: &AccessToken, now_millis: u64) -> v1::TokenInfo {
     };
     let grant = |grant: &RoleGrant| v1::Grant {
         role: grant.role.as_str().into(),
-        project: grant
-            .project
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        project: grant.project.as_ref().map(ToString::to_string).unwrap_or_default(),
     };
     v1::TokenInfo {
         id: token.id.to_string(),
         name: token.name.clone(),
         grants: grants.iter().map(grant).collect(),
         join,
-        used_by: used_by
-            .map(|used_by| used_by.node.to_string())
-            .unwrap_or_default(),
+        used_by: used_by.map(|used_by| used_by.node.to_string()).unwrap_or_default(),
         created_at_us: micros(token.created_at_millis),
         created_by: token.created_by.clone(),
         expires_at_us: token.expires_at_millis.map(micros),

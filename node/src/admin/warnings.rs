@@ -82,9 +82,7 @@ impl WarningInputs<'_> {
         let member = self.placement.nodes.get(&node);
         let own_region = member.map(|member| member.name.clone());
         let other_region = || self.remote_nodes.get(&node).cloned();
-        own_region
-            .or_else(other_region)
-            .unwrap_or_else(|| format!("node {node}"))
+        own_region.or_else(other_region).unwrap_or_else(|| format!("node {node}"))
     }
 
     fn node_names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
@@ -108,10 +106,8 @@ impl WarningInputs<'_> {
     }
 
     fn warn_of_unavailable_shards(&self, output: &mut Vec<String>) {
-        let configured_shards = self
-            .placement
-            .policy
-            .map_or(0, |policy| usize::from(policy.shards));
+        let configured_shards =
+            self.placement.policy.map_or(0, |policy| usize::from(policy.shards));
         let unplaced = configured_shards.saturating_sub(self.placement.shards.len());
         if unplaced > 0 {
             output.push(format!(
@@ -194,11 +190,7 @@ impl WarningInputs<'_> {
 
     fn warn_of_full_disks(&self, output: &mut Vec<String>) {
         if !self.nearly_full.is_empty() {
-            let verb = if self.nearly_full.len() == 1 {
-                "is"
-            } else {
-                "are"
-            };
+            let verb = if self.nearly_full.len() == 1 { "is" } else { "are" };
             output.push(format!(
                 "{} {verb} nearly full: writes to shards with an in-sync replica there are refused with NEARLY_FULL; delete other files on the disk, add nodes or disk space, or raise store.max_bytes",
                 self.node_names(self.nearly_full.iter().copied())
@@ -209,10 +201,7 @@ impl WarningInputs<'_> {
     fn warn_of_full_indexes(&self, output: &mut Vec<String>) {
         let states = [
             (IndexSpace::Full, "is full: new keys"),
-            (
-                IndexSpace::NearlyFull,
-                "will soon be full: with a quarter more rows, new keys",
-            ),
+            (IndexSpace::NearlyFull, "will soon be full: with a quarter more rows, new keys"),
         ];
         for (space, state) in states {
             let usages = self.usages.iter();
@@ -235,16 +224,10 @@ impl WarningInputs<'_> {
     }
 
     fn check_quorum(&self, group: &GroupHealth) -> Option<String> {
-        let GroupHealth {
-            name,
-            voters,
-            impact,
-            ..
-        } = group;
+        let GroupHealth { name, voters, impact, .. } = group;
         let unreachable = voters.iter().copied();
-        let unreachable: Vec<NodeId> = unreachable
-            .filter(|node| self.is_unreachable(*node))
-            .collect();
+        let unreachable: Vec<NodeId> =
+            unreachable.filter(|node| self.is_unreachable(*node)).collect();
         let tolerated_losses = voters.len().saturating_sub(1) / 2;
         if !group.has_leader {
             // A node that knows no leader may not know the voters either.
@@ -287,9 +270,8 @@ impl WarningInputs<'_> {
             _ => "Start a node with role voter in each region",
         };
         let all: usize = regions.values().sum();
-        let indispensable = regions
-            .iter()
-            .filter(|(_, voters)| **voters > 0 && all - **voters <= all / 2);
+        let indispensable =
+            regions.iter().filter(|(_, voters)| **voters > 0 && all - **voters <= all / 2);
         output.extend(indispensable.map(|(region, voters)| {
             format!(
                 "global: region {region} has {voters} of {all} voters; without it, definitions, tokens and regions cannot be changed. {advice}. If the region is lost for good, run `atoll recover --group global --accept-loss` in another one"
@@ -302,10 +284,7 @@ impl WarningInputs<'_> {
         let unreachable: Vec<NodeId> = unreachable.filter(|node| !self.is_alive(*node)).collect();
         if !unreachable.is_empty() {
             let verb = if unreachable.len() == 1 { "is" } else { "are" };
-            output.push(format!(
-                "{} {verb} not reachable",
-                self.node_names(unreachable)
-            ));
+            output.push(format!("{} {verb} not reachable", self.node_names(unreachable)));
         }
     }
 
@@ -328,9 +307,7 @@ impl WarningInputs<'_> {
         }));
         if pairs.len() > MAX_NAMED_PAIRS {
             let count = pairs.len();
-            output.push(format!(
-                "in all, {count} pairs of nodes cannot reach each other"
-            ));
+            output.push(format!("in all, {count} pairs of nodes cannot reach each other"));
         }
     }
 
@@ -369,10 +346,7 @@ impl WarningInputs<'_> {
     }
 
     fn warn_of_wrong_clocks(&self, output: &mut Vec<String>) {
-        let alive = self
-            .wrong_clocks
-            .iter()
-            .filter(|node| self.is_alive(**node));
+        let alive = self.wrong_clocks.iter().filter(|node| self.is_alive(**node));
         output.extend(alive.map(|node| {
             let name = self.node_name(*node);
             format!(

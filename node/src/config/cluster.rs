@@ -101,9 +101,7 @@ impl RegionSection {
             ));
         }
         self.kafka.as_ref().map_or(Ok(()), KafkaSection::check)?;
-        self.object_store
-            .as_ref()
-            .map_or(Ok(()), ObjectStoreSection::check)
+        self.object_store.as_ref().map_or(Ok(()), ObjectStoreSection::check)
     }
 }
 
@@ -128,9 +126,7 @@ impl RegionConfigFile {
         let [region] = &file.regions[..] else {
             return Err("the file must have exactly one [[region]]; add further regions with files of their own".into());
         };
-        region
-            .check()
-            .map_err(|reason| format!("region {}: {reason}", region.name))?;
+        region.check().map_err(|reason| format!("region {}: {reason}", region.name))?;
         Ok(region.clone())
     }
 }
@@ -153,10 +149,7 @@ impl ClusterConfig {
     pub fn check(&self) -> Result<(), String> {
         let shards = self.cluster.shards;
         if shards == 0 || shards > limits::SHARDS {
-            return Err(format!(
-                "cluster.shards is {shards}; choose 1 to {}",
-                limits::SHARDS
-            ));
+            return Err(format!("cluster.shards is {shards}; choose 1 to {}", limits::SHARDS));
         }
         if self.regions.is_empty() || self.regions.len() > limits::REGIONS {
             return Err(format!(
@@ -178,9 +171,7 @@ impl ClusterConfig {
                     region.name
                 ));
             }
-            region
-                .check()
-                .map_err(|reason| format!("region {}: {reason}", region.name))?;
+            region.check().map_err(|reason| format!("region {}: {reason}", region.name))?;
         }
         self.check_transport()
     }
@@ -222,10 +213,7 @@ impl ClusterConfig {
                 max_future: default_max_future(),
                 secure: None,
             },
-            regions: vec![RegionSection {
-                copies: 1,
-                ..RegionSection::with_name(name)
-            }],
+            regions: vec![RegionSection { copies: 1, ..RegionSection::with_name(name) }],
         }
     }
 }
@@ -270,17 +258,8 @@ mod tests {
     fn documented_region_settings_are_accepted() {
         assert_eq!(check("", ""), Ok(()));
         let settings: ClusterConfig = toml::from_str(TWO).unwrap();
-        let kafka = |index: usize| {
-            settings.regions[index]
-                .kafka
-                .as_ref()
-                .unwrap()
-                .to_registry()
-        };
-        assert_eq!(
-            (kafka(0).partitions, kafka(0).retention_millis),
-            (64, 604_800_000)
-        );
+        let kafka = |index: usize| settings.regions[index].kafka.as_ref().unwrap().to_registry();
+        assert_eq!((kafka(0).partitions, kafka(0).retention_millis), (64, 604_800_000));
         assert_eq!(
             (kafka(1).security.as_str(), kafka(1).mechanism.as_deref()),
             ("sasl_ssl", Some("SCRAM-SHA-512"))
@@ -300,28 +279,12 @@ mod tests {
             ("\"7d\"", "\"1s\"", "choose 1m or more"),
             ("\"plaintext\"", "\"tls\"", "expected one of `plaintext`"),
             ("\"SCRAM-SHA-512\"", "\"MD5\"", "expected one of `PLAIN`"),
-            (
-                "mechanism = \"SCRAM-SHA-512\"",
-                "",
-                "kafka.mechanism is not set",
-            ),
-            (
-                "credentials = \"kafka-us\"",
-                "",
-                "NAME of a [credentials.NAME]",
-            ),
+            ("mechanism = \"SCRAM-SHA-512\"", "", "kafka.mechanism is not set"),
+            ("credentials = \"kafka-us\"", "", "NAME of a [credentials.NAME]"),
             ("\"sasl_ssl\"", "\"ssl\"", "leave kafka.mechanism out"),
             ("s3://atoll", "ftp://atoll", "write s3://BUCKET/PATH"),
-            (
-                "\"http://127.0.0.1:7070\"",
-                "\"127.0.0.1:7070\"",
-                "object_store.endpoint",
-            ),
-            (
-                "shop-prod",
-                "shop prod",
-                "Kafka does not allow in topic names",
-            ),
+            ("\"http://127.0.0.1:7070\"", "\"127.0.0.1:7070\"", "object_store.endpoint"),
+            ("shop-prod", "shop prod", "Kafka does not allow in topic names"),
         ];
         for (from, to, expected) in wrong {
             let reason = check(from, to).unwrap_err();

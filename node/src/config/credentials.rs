@@ -19,11 +19,7 @@ pub enum BrokerConfigError {
     #[error(
         "{owner}: the Kafka setting {key} is {found:?}, which this release does not know; upgrade this node"
     )]
-    UnknownValue {
-        owner: String,
-        key: &'static str,
-        found: String,
-    },
+    UnknownValue { owner: String, key: &'static str, found: String },
     /// The node has no section with the name that the region gives, or the region gives none.
     #[error(
         "{owner} needs credentials {name:?}, which this node does not have; add [credentials.{name}] \
@@ -34,11 +30,7 @@ pub enum BrokerConfigError {
     #[error(
         "[credentials.{name}] has no {key}, and {owner} needs it; set it in this node's settings"
     )]
-    MissingKey {
-        owner: String,
-        name: String,
-        key: &'static str,
-    },
+    MissingKey { owner: String, name: String, key: &'static str },
     #[error(
         "{owner} needs TLS or SCRAM to its brokers, and this binary was built without them; use the \
          package or the image, or build with `cargo build --release --features kafka-tls`"
@@ -100,12 +92,7 @@ fn format_read_error(error: &std::io::Error) -> String {
 }
 
 fn file_error(name: &str, key: &'static str, path: &Path, reason: String) -> CredentialFileError {
-    CredentialFileError {
-        name: name.into(),
-        key,
-        path: path.into(),
-        reason,
-    }
+    CredentialFileError { name: name.into(), key, path: path.into(), reason }
 }
 
 /// Builds the configuration with which this node connects to the brokers of `owner`. It reads the
@@ -115,11 +102,7 @@ pub fn broker_config(
     kafka: &KafkaConfig,
     settings: &NodeConfig,
 ) -> Result<BrokerConfig, BrokerConfigError> {
-    let input = BrokerConfigInput {
-        owner,
-        kafka,
-        settings,
-    };
+    let input = BrokerConfigInput { owner, kafka, settings };
     let config = input.read()?;
     if !config.security.is_supported() {
         let owner = owner.to_owned();
@@ -136,10 +119,7 @@ struct BrokerConfigInput<'a> {
 
 impl BrokerConfigInput<'_> {
     fn read(&self) -> Result<BrokerConfig, BrokerConfigError> {
-        Ok(BrokerConfig {
-            addresses: self.kafka.brokers.clone(),
-            security: self.security()?,
-        })
+        Ok(BrokerConfig { addresses: self.kafka.brokers.clone(), security: self.security()? })
     }
 
     fn security(&self) -> Result<BrokerSecurity, BrokerConfigError> {
@@ -150,19 +130,14 @@ impl BrokerConfigInput<'_> {
             KafkaSecurity::Plaintext => Ok(BrokerSecurity::Plaintext),
             KafkaSecurity::Ssl => Ok(BrokerSecurity::Ssl(self.authority()?)),
             KafkaSecurity::SaslPlaintext => Ok(BrokerSecurity::SaslPlaintext(self.credentials()?)),
-            KafkaSecurity::SaslSsl => Ok(BrokerSecurity::SaslSsl(
-                self.authority()?,
-                self.credentials()?,
-            )),
+            KafkaSecurity::SaslSsl => {
+                Ok(BrokerSecurity::SaslSsl(self.authority()?, self.credentials()?))
+            }
         }
     }
 
     fn unknown_value_error(&self, key: &'static str, found: &str) -> BrokerConfigError {
-        BrokerConfigError::UnknownValue {
-            owner: self.owner.to_owned(),
-            key,
-            found: found.into(),
-        }
+        BrokerConfigError::UnknownValue { owner: self.owner.to_owned(), key, found: found.into() }
     }
 
     /// The section that the region names, with its name, or `None` if the region names none.
@@ -196,10 +171,7 @@ impl BrokerConfigInput<'_> {
             name: name.into(),
             key,
         };
-        let username = section
-            .username
-            .clone()
-            .ok_or_else(|| missing_key("username"))?;
+        let username = section.username.clone().ok_or_else(|| missing_key("username"))?;
         let password = section.password(name)?;
         Ok(BrokerCredentials {
             mechanism: self.mechanism()?,
@@ -242,11 +214,7 @@ mod tests {
 
     fn resolve(kafka: &KafkaConfig, settings: &NodeConfig) -> Result<BrokerConfig, String> {
         let owner = "region eu";
-        let input = BrokerConfigInput {
-            owner,
-            kafka,
-            settings,
-        };
+        let input = BrokerConfigInput { owner, kafka, settings };
         input.read().map_err(|error| error.to_string())
     }
 
@@ -286,10 +254,7 @@ mod tests {
             security("sasl_ssl"),
             BrokerSecurity::SaslSsl(authority.clone(), credentials.clone())
         );
-        assert_eq!(
-            security("sasl_plaintext"),
-            BrokerSecurity::SaslPlaintext(credentials)
-        );
+        assert_eq!(security("sasl_plaintext"), BrokerSecurity::SaslPlaintext(credentials));
         assert_eq!(security("ssl"), BrokerSecurity::Ssl(authority));
         assert_eq!(security("plaintext"), BrokerSecurity::Plaintext);
     }
@@ -310,10 +275,7 @@ mod tests {
         let no_name = refused(section(None, None));
         assert!(no_name.contains("has no username"), "{no_name}");
         let no_password = refused(section(Some("atoll"), None));
-        assert!(
-            no_password.contains("has no password_file"),
-            "{no_password}"
-        );
+        assert!(no_password.contains("has no password_file"), "{no_password}");
         let no_file = refused(section(Some("atoll"), Some("/missing/file")));
         assert!(
             no_file.contains("credentials.kafka-eu.password_file is /missing/file"),
@@ -337,10 +299,7 @@ mod tests {
             format!("{:?}", resolve(&sasl("sasl_ssl"), &settings).unwrap()),
         ];
         for text in shown {
-            assert!(
-                text.contains("atoll") && !text.contains("hunter2"),
-                "{text}"
-            );
+            assert!(text.contains("atoll") && !text.contains("hunter2"), "{text}");
         }
     }
 }

@@ -29,10 +29,7 @@ const CREDENTIALS: &str = "credentials";
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("read settings from {path}: {source}")]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// The text is not TOML, or has an unknown key or an invalid value.
     #[error("invalid settings in {path}: {message}")]
     Invalid {
@@ -48,14 +45,9 @@ pub fn load<T: DeserializeOwned>(
     path: &Path,
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<(T, BTreeMap<String, String>), ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
-        path: path.to_owned(),
-        source,
-    })?;
-    let invalid = |message: String| ConfigError::Invalid {
-        path: path.to_owned(),
-        message,
-    };
+    let text = std::fs::read_to_string(path)
+        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let invalid = |message: String| ConfigError::Invalid { path: path.to_owned(), message };
     let mut table: Table = toml::from_str(&text).map_err(|error| invalid(one_line(&error)))?;
     refuse_passwords(&table).map_err(invalid)?;
     let mut sources = BTreeMap::new();
@@ -165,19 +157,12 @@ fn refuse_passwords(table: &Table) -> Result<(), String> {
 }
 
 fn one_line(error: &toml::de::Error) -> String {
-    error
-        .to_string()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
+    error.to_string().split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn parse_key(variable: &str) -> Option<Vec<String>> {
-    let rest = variable
-        .strip_prefix(PREFIX)
-        .filter(|_| !CLIENT_VARIABLES.contains(&variable))?;
-    rest.contains("__")
-        .then(|| rest.split("__").map(str::to_lowercase).collect())
+    let rest = variable.strip_prefix(PREFIX).filter(|_| !CLIENT_VARIABLES.contains(&variable))?;
+    rest.contains("__").then(|| rest.split("__").map(str::to_lowercase).collect())
 }
 
 /// Parses a value as TOML, or uses the text itself where that fails.
@@ -199,9 +184,7 @@ fn set_key(table: &mut Table, key: &[String], value: Value) -> String {
         [section, rest @ ..] => {
             let existing_section = table.keys().find(|known| is_same_key(known, section));
             let section = existing_section.unwrap_or(section).clone();
-            let inner = table
-                .entry(&section)
-                .or_insert_with(|| Value::Table(Table::new()));
+            let inner = table.entry(&section).or_insert_with(|| Value::Table(Table::new()));
             if !inner.is_table() {
                 *inner = Value::Table(Table::new());
             }
@@ -218,11 +201,7 @@ fn record_sources(
     sources: &mut BTreeMap<String, String>,
 ) {
     for (key, value) in table {
-        let path = if prefix.is_empty() {
-            key.clone()
-        } else {
-            format!("{prefix}.{key}")
-        };
+        let path = if prefix.is_empty() { key.clone() } else { format!("{prefix}.{key}") };
         match value {
             Value::Table(inner) => record_sources(&path, inner, source, sources),
             _ => {
@@ -263,20 +242,11 @@ mod tests {
         ];
         let (settings, sources): (NodeConfig, _) =
             load(file(NODE).path(), environment(&pairs)).unwrap();
-        assert_eq!(
-            (settings.node.name.as_str(), settings.cluster.seeds.len()),
-            ("eu-9", 1)
-        );
+        assert_eq!((settings.node.name.as_str(), settings.cluster.seeds.len()), ("eu-9", 1));
         assert_eq!(settings.store.max_bytes, ByteSize(1 << 30));
         let printed = print_with_sources(&settings, &sources);
-        assert!(
-            printed.contains("name = \"eu-9\"  # environment ATOLL_NODE__NAME"),
-            "{printed}"
-        );
-        assert!(
-            printed.contains("segment_bytes = \"64MiB\"  # default"),
-            "{printed}"
-        );
+        assert!(printed.contains("name = \"eu-9\"  # environment ATOLL_NODE__NAME"), "{printed}");
+        assert!(printed.contains("segment_bytes = \"64MiB\"  # default"), "{printed}");
     }
 
     #[test]
@@ -286,18 +256,9 @@ mod tests {
             loaded.unwrap_err().to_string()
         };
         let error = error_of(NODE, &[("ATOLL_NODE__MEMORY", "plenty")]);
-        assert!(
-            error.contains("in environment ATOLL_NODE__MEMORY:"),
-            "{error}"
-        );
-        let error = error_of(
-            &NODE.replace("1GiB", "plenty"),
-            &[("ATOLL_NODE__MEMORY", "1GiB")],
-        );
-        assert!(
-            !error.contains("environment") && error.contains("store.max_bytes"),
-            "{error}"
-        );
+        assert!(error.contains("in environment ATOLL_NODE__MEMORY:"), "{error}");
+        let error = error_of(&NODE.replace("1GiB", "plenty"), &[("ATOLL_NODE__MEMORY", "1GiB")]);
+        assert!(!error.contains("environment") && error.contains("store.max_bytes"), "{error}");
     }
 
     const CREDENTIALS: &str =
@@ -314,10 +275,7 @@ mod tests {
         let (settings, sources): (NodeConfig, _) = load(file.path(), environment(&pairs)).unwrap();
         let eu = settings.find_credentials("kafka-eu").unwrap();
         assert_eq!(eu.username.as_deref(), Some("other"));
-        assert_eq!(
-            eu.password.as_ref().map(|password| password.0.as_str()),
-            Some("12345")
-        );
+        assert_eq!(eu.password.as_ref().map(|password| password.0.as_str()), Some("12345"));
         assert_eq!(settings.credentials.len(), 2);
         let us = settings.find_credentials("kafka-us").unwrap();
         assert_eq!(us.username.as_deref(), Some("third"));
@@ -342,11 +300,9 @@ mod tests {
 
     #[test]
     fn error_names_the_unknown_key() {
-        let error = load::<NodeConfig>(
-            file(&format!("{NODE}colour = 1\n")).path(),
-            environment(&[]),
-        )
-        .unwrap_err();
+        let error =
+            load::<NodeConfig>(file(&format!("{NODE}colour = 1\n")).path(), environment(&[]))
+                .unwrap_err();
         assert!(error.to_string().contains("colour"), "{error}");
     }
 
@@ -355,12 +311,7 @@ mod tests {
         let text =
             "[cluster]\nname = \"c\"\n[[region]]\nname = \"eu\"\ncopies = 2\nmin_in_sync = 3\n";
         let (settings, _): (ClusterConfig, _) = load(file(text).path(), environment(&[])).unwrap();
-        assert!(
-            settings
-                .check()
-                .unwrap_err()
-                .contains("min_in_sync from 1 to copies")
-        );
+        assert!(settings.check().unwrap_err().contains("min_in_sync from 1 to copies"));
         assert_eq!(ClusterConfig::single().check(), Ok(()));
     }
 }

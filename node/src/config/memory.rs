@@ -57,9 +57,7 @@ impl MemoryBudget {
             remote_read_cache: configured(settings.remote_read_cache.memory)
                 .unwrap_or((divided / 64).min(MAX_REMOTE_READ_CACHE_BYTES)),
             // Small segments are configured on machines with little memory.
-            log_tail: (divided / 32)
-                .min(largest_tail)
-                .min(settings.store.segment_bytes.0),
+            log_tail: (divided / 32).min(largest_tail).min(settings.store.segment_bytes.0),
             requests: (divided / 8).min(MAX_PENDING_REQUEST_BYTES as u64),
             responses: (divided / 4).min(MAX_PENDING_RESPONSE_BYTES as u64),
             scans: (divided / MEMORY_PER_SCAN).min(MAX_SCANS as u64),
@@ -72,11 +70,7 @@ impl MemoryBudget {
             .unwrap_or((rest / 4).min(MAX_ROW_CACHE_BYTES).min(beside_index));
         // Large caches must not leave the node without an index.
         let index = index.unwrap_or(rest.saturating_sub(row_cache).max(divided / 16));
-        Self {
-            index,
-            row_cache,
-            ..buffers
-        }
+        Self { index, row_cache, ..buffers }
     }
 
     /// Fails if the node may use more than its memory. The error says what to change.
@@ -160,11 +154,7 @@ mod tests {
             settings.store.index_memory = index_mib.map(|mib| ByteSize(mib * MIB));
             settings.store.row_cache = cache_mib.map(|mib| ByteSize(mib * MIB));
             let budget = MemoryBudget::new(&settings, u64::MAX);
-            (
-                budget.index / MIB,
-                budget.row_cache / MIB,
-                budget.check().is_ok(),
-            )
+            (budget.index / MIB, budget.row_cache / MIB, budget.check().is_ok())
         };
         assert_eq!(budget(None, Some(0)), (288, 0, true));
         assert_eq!(budget(Some(8), None), (8, 72, true));

@@ -273,8 +273,7 @@ impl ListenSection {
             ("link", self.link),
             ("gossip", self.gossip),
         ];
-        all.into_iter()
-            .find(|(_, address)| !address.ip().is_loopback())
+        all.into_iter().find(|(_, address)| !address.ip().is_loopback())
     }
 }
 
@@ -399,10 +398,7 @@ pub struct RemoteReadCacheSection {
 
 impl Default for RemoteReadCacheSection {
     fn default() -> Self {
-        Self {
-            memory: None,
-            disk: ByteSize(1 << 30),
-        }
+        Self { memory: None, disk: ByteSize(1 << 30) }
     }
 }
 

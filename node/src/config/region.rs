@@ -80,12 +80,7 @@ fn default_retention() -> ConfigDuration {
 }
 
 impl KafkaSecurity {
-    pub const ALL: [Self; 4] = [
-        Self::Plaintext,
-        Self::Ssl,
-        Self::SaslPlaintext,
-        Self::SaslSsl,
-    ];
+    pub const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
 
     /// The name in settings and in the registry.
     #[must_use]
@@ -112,7 +107,7 @@ impl KafkaSection {
     pub(super) fn check(&self) -> Result<(), String> {
         if self.brokers.is_empty() {
             return Err(
-                "kafka.brokers is empty; name some brokers, as in [\"kafka-1:9092\"]".into(),
+                "kafka.brokers is empty; name some brokers, as in [\"kafka-1:9092\"]".into()
             );
         }
         if let Some(broker) = self.brokers.iter().find(|broker| !is_host_and_port(broker)) {
@@ -129,7 +124,7 @@ impl KafkaSection {
         }
         if self.replication == 0 {
             return Err(
-                "kafka.replication is 0; choose 1 or more brokers for each partition".into(),
+                "kafka.replication is 0; choose 1 or more brokers for each partition".into()
             );
         }
         if self.retention.0 < Duration::from_secs(60) {
@@ -183,9 +178,7 @@ impl ObjectStoreSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
     pub(super) fn check(&self) -> Result<(), String> {
-        let rest = SCHEMES
-            .iter()
-            .find_map(|scheme| self.url.strip_prefix(scheme));
+        let rest = SCHEMES.iter().find_map(|scheme| self.url.strip_prefix(scheme));
         if rest.is_none_or(str::is_empty) {
             return Err(format!(
                 "object_store.url is {:?}; write s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///PATH",
@@ -193,9 +186,7 @@ impl ObjectStoreSection {
             ));
         }
         let has_http_scheme = |endpoint: &String| {
-            ["http://", "https://"]
-                .iter()
-                .any(|scheme| endpoint.starts_with(scheme))
+            ["http://", "https://"].iter().any(|scheme| endpoint.starts_with(scheme))
         };
         match &self.endpoint {
             Some(endpoint) if !has_http_scheme(endpoint) => Err(format!(
@@ -207,10 +198,7 @@ impl ObjectStoreSection {
 
     /// The registry's form of these settings.
     pub(crate) fn to_registry(&self) -> region::ObjectStoreConfig {
-        region::ObjectStoreConfig {
-            url: self.url.clone(),
-            endpoint: self.endpoint.clone(),
-        }
+        region::ObjectStoreConfig { url: self.url.clone(), endpoint: self.endpoint.clone() }
     }
 }
 

@@ -20,12 +20,8 @@ pub struct ConfigDuration(pub Duration);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ItemCount(pub u64);
 
-const COUNT_UNITS: [(&str, u64); 4] = [
-    ("G", 1_000_000_000),
-    ("M", 1_000_000),
-    ("k", 1_000),
-    ("", 1),
-];
+const COUNT_UNITS: [(&str, u64); 4] =
+    [("G", 1_000_000_000), ("M", 1_000_000), ("k", 1_000), ("", 1)];
 
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
@@ -57,9 +53,7 @@ pub struct ParseUnitError {
 }
 
 fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let factor = units.iter().find(|(name, _)| *name == unit.trim())?.1;
     number.parse::<u64>().ok()?.checked_mul(factor)
@@ -69,10 +63,8 @@ fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 /// value.
 fn format_with_unit(number: u64, units: &[(&str, u64)], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let divides = |factor: u64| number >= factor && number.is_multiple_of(factor);
-    let largest = units
-        .iter()
-        .filter(|(_, factor)| divides(*factor))
-        .max_by_key(|(_, factor)| *factor);
+    let largest =
+        units.iter().filter(|(_, factor)| divides(*factor)).max_by_key(|(_, factor)| *factor);
     let (name, factor) = largest.unwrap_or(&units[units.len() - 1]);
     write!(f, "{}{name}", number / factor)
 }
@@ -83,10 +75,7 @@ impl FromStr for ByteSize {
         let expected = "a size such as 4096, 64MiB, 800GiB or 2TB";
         parse(text.trim(), &SIZE_UNITS)
             .map(Self)
-            .ok_or_else(|| ParseUnitError {
-                given: text.into(),
-                expected,
-            })
+            .ok_or_else(|| ParseUnitError { given: text.into(), expected })
     }
 }
 
@@ -96,10 +85,7 @@ impl FromStr for ItemCount {
         let expected = "a whole number such as 200, 50k, 500M or 2G";
         parse(text.trim(), &COUNT_UNITS)
             .map(Self)
-            .ok_or_else(|| ParseUnitError {
-                given: text.into(),
-                expected,
-            })
+            .ok_or_else(|| ParseUnitError { given: text.into(), expected })
     }
 }
 
@@ -114,10 +100,7 @@ impl FromStr for ConfigDuration {
         proto::duration::parse(text)
             .filter(is_printable)
             .map(Self)
-            .ok_or_else(|| ParseUnitError {
-                given: text.into(),
-                expected,
-            })
+            .ok_or_else(|| ParseUnitError { given: text.into(), expected })
     }
 }
 
@@ -129,11 +112,7 @@ impl fmt::Display for ByteSize {
 
 impl fmt::Display for ConfigDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        format_with_unit(
-            u64::try_from(self.0.as_micros()).unwrap_or(u64::MAX),
-            &DURATION_UNITS,
-            f,
-        )
+        format_with_unit(u64::try_from(self.0.as_micros()).unwrap_or(u64::MAX), &DURATION_UNITS, f)
     }
 }
 
@@ -204,14 +183,9 @@ mod tests {
     #[test]
     fn size_may_be_a_plain_number() {
         for (text, bytes) in [("0", 0), ("4096", 4_096), ("\"4096\"", 4_096)] {
-            assert_eq!(
-                serde_json::from_str::<ByteSize>(text).unwrap(),
-                ByteSize(bytes)
-            );
+            assert_eq!(serde_json::from_str::<ByteSize>(text).unwrap(), ByteSize(bytes));
         }
-        let message = serde_json::from_str::<ConfigDuration>("5")
-            .unwrap_err()
-            .to_string();
+        let message = serde_json::from_str::<ConfigDuration>("5").unwrap_err().to_string();
         assert!(message.contains("500ms"), "{message}");
         let message = serde_json::from_str::<ByteSize>("1.5").unwrap_err();
         assert!(message.to_string().contains("in quotes"), "{message}");
@@ -221,10 +195,7 @@ mod tests {
     fn text_without_number_or_known_unit_is_refused_with_examples() {
         for text in ["", "GiB", "5 parsecs", "-1s", "0.5us", "1.5GiB"] {
             assert!(text.parse::<ByteSize>().is_err(), "{text:?} was accepted");
-            assert!(
-                text.parse::<ConfigDuration>().is_err(),
-                "{text:?} was accepted"
-            );
+            assert!(text.parse::<ConfigDuration>().is_err(), "{text:?} was accepted");
             assert!(text.parse::<ItemCount>().is_err(), "{text:?} was accepted");
         }
         let message = "5".parse::<ConfigDuration>().unwrap_err().to_string();

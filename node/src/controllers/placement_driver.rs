@@ -184,11 +184,7 @@ impl PlacementDriver {
         let mut queued = Vec::new();
         while proposals.recv_many(&mut queued, MAX_CHANGES).await > 0 {
             let placement = self.group.latest();
-            let to_update = |ShardProposal {
-                                 shard,
-                                 proposal,
-                                 committed,
-                             }| {
+            let to_update = |ShardProposal { shard, proposal, committed }| {
                 let config = placement.shards.get(&shard)?;
                 Some(ShardUpdate {
                     shard,
@@ -272,11 +268,7 @@ impl PlacementDriver {
         if status.is_leader {
             self.update_policy();
         }
-        let leadership = if status.is_leader {
-            Leadership::Leader
-        } else {
-            Leadership::Follower
-        };
+        let leadership = if status.is_leader { Leadership::Leader } else { Leadership::Follower };
         [
             ControllerEvent::LeadershipChanged(leadership),
             ControllerEvent::Voters(status.voters),
@@ -295,8 +287,7 @@ impl PlacementDriver {
             self.mesh.suggest_address(*voter, &peer.address);
             let method = methods::PeerMessage::Report as u8;
             // A lost report is harmless; the next one follows soon.
-            self.mesh
-                .send(*voter, TrafficClass::Metadata, method, payload.clone());
+            self.mesh.send(*voter, TrafficClass::Metadata, method, payload.clone());
         }
     }
 
@@ -314,9 +305,7 @@ impl PlacementDriver {
         };
         let group = self.group.clone();
         tokio::spawn(async move {
-            let result = group
-                .propose(&PlacementCommand::SetPolicy(policy), PROPOSE_TIMEOUT)
-                .await;
+            let result = group.propose(&PlacementCommand::SetPolicy(policy), PROPOSE_TIMEOUT).await;
             if let Err(error) = result {
                 tracing::debug!(%error, "the region's placement policy could not be updated from the registry; retrying");
             }
@@ -364,10 +353,7 @@ impl PlacementDriver {
     async fn collect_report(&self) -> Option<NodeStatusReport> {
         let (reply, report) = oneshot::channel();
         let request = async {
-            self.shard_events
-                .send(ShardDriverEvent::Report(reply))
-                .await
-                .ok()?;
+            self.shard_events.send(ShardDriverEvent::Report(reply)).await.ok()?;
             report.await.ok()
         };
         match timeout(SYNC_TIMEOUT, request).await {
@@ -441,12 +427,7 @@ fn changed_configurations(
     };
     let changed = placement.shards.iter().filter(differs);
     changed
-        .map(|(shard, config)| {
-            (
-                *shard,
-                region_view::configuration(*shard, config, placement),
-            )
-        })
+        .map(|(shard, config)| (*shard, region_view::configuration(*shard, config, placement)))
         .collect()
 }
 
@@ -481,11 +462,7 @@ pub async fn set_voters<S: StateMachine>(
     let Some(member) = group.member() else {
         return;
     };
-    let voter_ids = voters
-        .keys()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(", ");
+    let voter_ids = voters.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match timeout(CHANGE_VOTERS_TIMEOUT, member.change_voters(voters)).await {
         Ok(Ok(())) => {
             tracing::info!(group = %group.id(), voters = %voter_ids, "the voters of a metadata group were changed");
@@ -533,10 +510,7 @@ fn peer_addresses(
         let member = placement.nodes.get(node)?;
         Some((
             *node,
-            PeerAddress {
-                address: member.addresses.peer.clone(),
-                location: member.zone.clone(),
-            },
+            PeerAddress { address: member.addresses.peer.clone(), location: member.zone.clone() },
         ))
     };
     voters.iter().filter_map(peer).collect()

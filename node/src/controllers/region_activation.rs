@@ -67,10 +67,7 @@ async fn activate(region: RegionId, global: &MetadataGroup<Registry>, clock: &dy
         Ok(applied) => match applied.outcome {
             RegistryOutcome::Done { .. } => tracing::info!("the region is active"),
             RegistryOutcome::Refused { refusals, .. } => {
-                tracing::info!(
-                    ?refusals,
-                    "the registry refused to activate the region; retrying"
-                );
+                tracing::info!(?refusals, "the registry refused to activate the region; retrying");
             }
         },
         Err(error) => tracing::info!(%error, "the region could not be activated yet; retrying"),

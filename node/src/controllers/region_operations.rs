@@ -82,11 +82,8 @@ async fn request_copies(
     shard_events: &mpsc::Sender<ShardDriverEvent>,
     requests: Vec<StreamCopyRequest>,
 ) {
-    let _ = shard_events
-        .send(ShardDriverEvent::Link(RegionLinkEvent::RequestCopies(
-            requests,
-        )))
-        .await;
+    let _ =
+        shard_events.send(ShardDriverEvent::Link(RegionLinkEvent::RequestCopies(requests))).await;
 }
 
 /// Collects the report of this node's shards; `None` if they have stopped.
@@ -94,10 +91,7 @@ async fn collect_own_report(
     shard_events: &mpsc::Sender<ShardDriverEvent>,
 ) -> Option<NodeStreamReport> {
     let (reply, response) = oneshot::channel();
-    shard_events
-        .send(ShardDriverEvent::ReplicationStatus(reply))
-        .await
-        .ok()?;
+    shard_events.send(ShardDriverEvent::ReplicationStatus(reply)).await.ok()?;
     response.await.ok()
 }
 
@@ -116,10 +110,7 @@ impl RegionOperationDriver {
             PeerCall::ReplicationStatus,
             Arc::new(ReplicationStatusHandler(shard_events.clone())),
         );
-        peers.register(
-            PeerCall::RegionCopies,
-            Arc::new(RegionCopyHandler(shard_events.clone())),
-        );
+        peers.register(PeerCall::RegionCopies, Arc::new(RegionCopyHandler(shard_events.clone())));
         let driver = Self {
             global: Arc::clone(global),
             region_directory: region_directory.clone(),
@@ -185,8 +176,7 @@ impl RegionOperationDriver {
         for region_members in members_by_region {
             let members = region_members.members.values();
             for member in members.filter(|member| member.store.is_some()) {
-                self.mesh
-                    .suggest_address(member.node, &member.addresses.peer);
+                self.mesh.suggest_address(member.node, &member.addresses.peer);
                 let (region, node) = (region_members.region, member.node);
                 requests.push(async move { (region, node, self.fetch_report(node).await) });
             }
@@ -202,18 +192,11 @@ impl RegionOperationDriver {
 
     async fn fetch_report(&self, node: NodeId) -> Option<NodeStreamReport> {
         if node == self.mesh.local_node().node {
-            return timeout(REPORT_TIMEOUT, collect_own_report(&self.shard_events))
-                .await
-                .ok()?;
+            return timeout(REPORT_TIMEOUT, collect_own_report(&self.shard_events)).await.ok()?;
         }
         let call = PeerCall::ReplicationStatus as u8;
-        let response = self.mesh.call(
-            node,
-            TrafficClass::Request,
-            call,
-            Bytes::new(),
-            REPORT_TIMEOUT,
-        );
+        let response =
+            self.mesh.call(node, TrafficClass::Request, call, Bytes::new(), REPORT_TIMEOUT);
         serde_json::from_slice(&response.await.ok()?).ok()
     }
 
@@ -221,10 +204,7 @@ impl RegionOperationDriver {
     async fn send_copy_requests(&self, requests: Vec<StreamCopyRequest>) {
         let mut by_node: BTreeMap<NodeId, Vec<StreamCopyRequest>> = BTreeMap::new();
         for request in requests {
-            by_node
-                .entry(request.target_node)
-                .or_default()
-                .push(request);
+            by_node.entry(request.target_node).or_default().push(request);
         }
         if let Some(requests) = by_node.remove(&self.mesh.local_node().node) {
             request_copies(&self.shard_events, requests).await;
@@ -232,13 +212,8 @@ impl RegionOperationDriver {
         let calls = by_node.into_iter().map(|(node, requests)| async move {
             let json = serde_json::to_vec(&requests).expect("a copy request is plain data");
             let call = PeerCall::RegionCopies as u8;
-            let response = self.mesh.call(
-                node,
-                TrafficClass::Request,
-                call,
-                json.into(),
-                REPORT_TIMEOUT,
-            );
+            let response =
+                self.mesh.call(node, TrafficClass::Request, call, json.into(), REPORT_TIMEOUT);
             // A lost request is repeated at the next check.
             let _ = response.await;
         });

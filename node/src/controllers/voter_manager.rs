@@ -85,12 +85,8 @@ impl VoterManager {
             // Nodes that are no longer candidates are dropped.
             let is_watched =
                 |node: &NodeId| candidates.contains_key(node) || status.voters.contains(node);
-            observations
-                .last_response
-                .retain(|node, _| is_watched(node));
-            observations
-                .last_response
-                .extend(responsive.iter().map(|node| (*node, now)));
+            observations.last_response.retain(|node, _| is_watched(node));
+            observations.last_response.extend(responsive.iter().map(|node| (*node, now)));
             let unresponsive = candidates.keys().filter(|node| !responsive.contains(node));
             observations.unresponsive = unresponsive.copied().collect();
             let is_replaceable = |node: &&NodeId| {
@@ -104,15 +100,9 @@ impl VoterManager {
                     || (silent_for >= REPLACE_RENAMED_AFTER
                         && self.has_successor(**node, &responsive))
             };
-            let replaceable = status
-                .voters
-                .iter()
-                .filter(is_replaceable)
-                .copied()
-                .collect();
+            let replaceable = status.voters.iter().filter(is_replaceable).copied().collect();
             maintain_voters(&self.global, &candidates).await;
-            self.update_voters(&candidates, &responsive, &status.voters, &replaceable)
-                .await;
+            self.update_voters(&candidates, &responsive, &status.voters, &replaceable).await;
         }
     }
 
@@ -131,24 +121,13 @@ impl VoterManager {
             return self.remote_candidates(unresponsive);
         }
         let placement = self.regional.latest();
-        let members = placement
-            .nodes
-            .values()
-            .filter(|member| placement.may_vote(member));
+        let members = placement.nodes.values().filter(|member| placement.may_vote(member));
         let own_candidates = members.map(|member| {
             let address = member.addresses.peer.clone();
             let region = self.region.clone();
-            (
-                member.node,
-                PeerAddress {
-                    address,
-                    location: region,
-                },
-            )
+            (member.node, PeerAddress { address, location: region })
         });
-        own_candidates
-            .chain(self.remote_candidates(unresponsive))
-            .collect()
+        own_candidates.chain(self.remote_candidates(unresponsive)).collect()
     }
 
     /// Whether another node has taken over the name of a node and responds.
@@ -156,9 +135,7 @@ impl VoterManager {
         let is_responsive = |other| responsive.contains(&other);
         let placement = self.regional.latest();
         let other_regions = self.region_directory.others();
-        let other_regions = other_regions
-            .iter()
-            .map(|region_members| &region_members.members);
+        let other_regions = other_regions.iter().map(|region_members| &region_members.members);
         let mut regions = other_regions.chain([&placement.nodes]);
         regions.any(|members| has_replacement(members, node, is_responsive))
     }
@@ -178,10 +155,7 @@ impl VoterManager {
         });
         let responses = join_all(probes).await;
         let nodes = candidates.keys().zip(responses);
-        nodes
-            .filter(|(_, is_responsive)| *is_responsive)
-            .map(|(node, _)| *node)
-            .collect()
+        nodes.filter(|(_, is_responsive)| *is_responsive).map(|(node, _)| *node).collect()
     }
 
     /// Selects new voters, and changes the group if they differ from the current ones.
@@ -216,12 +190,8 @@ impl VoterManager {
             // The first node of the cluster has not registered yet.
             return;
         }
-        let selected = select_voters(
-            &voter_candidates,
-            &remaining,
-            replaceable,
-            VoterSpread::Regions,
-        );
+        let selected =
+            select_voters(&voter_candidates, &remaining, replaceable, VoterSpread::Regions);
         let leader = self.mesh.local_node().node;
         let selected = retain_leader(selected, &voter_candidates, leader);
         if selected == *current || selected.is_empty() {
@@ -229,10 +199,7 @@ impl VoterManager {
         }
         let known_addresses = self.global.voters();
         let peer = |node: &NodeId| {
-            Some((
-                *node,
-                candidates.get(node).or(known_addresses.get(node))?.clone(),
-            ))
+            Some((*node, candidates.get(node).or(known_addresses.get(node))?.clone()))
         };
         let new_voters = selected.iter().filter_map(peer).collect();
         if !is_own_region_removed {

@@ -32,11 +32,8 @@ pub fn start(
     storage: &dyn NodeStorage,
     background: &mut BackgroundTasks,
 ) -> (AccessGuard, Arc<AuditLog>, GuardRevision) {
-    let audit_log = audit_log::start(
-        storage.audit_log_directory(),
-        components.blocking,
-        background,
-    );
+    let audit_log =
+        audit_log::start(storage.audit_log_directory(), components.blocking, background);
     let clock = Arc::clone(&components.clock);
     let guard = AccessGuard::new(clock).with_audit_log(Arc::clone(&audit_log));
     let mut catalogs = global.catalogs();

@@ -86,11 +86,7 @@ fn append(directory: &Path, entry: &AuditLogEntry) -> io::Result<()> {
     }
     let mut line = serde_json::to_vec(entry)?;
     line.push(b'\n');
-    let mut file = File::options()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(&path)?;
+    let mut file = File::options().create(true).append(true).mode(0o600).open(&path)?;
     file.write_all(&line)?;
     file.sync_data()
 }
@@ -109,10 +105,7 @@ fn rotate_files(directory: &Path) -> io::Result<()> {
 /// Reads the entries of earlier process runs. Skips lines that cannot be parsed, such as one that
 /// was only partly written.
 fn read_newest(directory: &Path) -> VecDeque<AuditLogEntry> {
-    let files = [
-        directory.join(format!("{FILE_NAME}.1")),
-        directory.join(FILE_NAME),
-    ];
+    let files = [directory.join(format!("{FILE_NAME}.1")), directory.join(FILE_NAME)];
     let mut newest = VecDeque::new();
     for file in files.iter().filter_map(|path| File::open(path).ok()) {
         for line in BufReader::new(file).lines().map_while(Result::ok) {
@@ -152,10 +145,8 @@ mod tests {
         let mut text = fs::read_to_string(&path).unwrap();
         text.truncate(text.len() - 5);
         fs::write(&path, text).unwrap();
-        let read: Vec<u64> = read_newest(folder.path())
-            .iter()
-            .map(|entry| entry.at_millis)
-            .collect();
+        let read: Vec<u64> =
+            read_newest(folder.path()).iter().map(|entry| entry.at_millis).collect();
         assert_eq!(read, [0, 1]);
     }
 
@@ -165,18 +156,10 @@ mod tests {
         let path = folder.path().join(FILE_NAME);
         for number in 0..10 {
             append(folder.path(), &entry(number)).unwrap();
-            File::options()
-                .write(true)
-                .open(&path)
-                .unwrap()
-                .set_len(MAX_FILE_BYTES)
-                .unwrap();
+            File::options().write(true).open(&path).unwrap().set_len(MAX_FILE_BYTES).unwrap();
         }
         append(folder.path(), &entry(10)).unwrap();
-        assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
-            1 + MAX_OLDER_FILES
-        );
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1 + MAX_OLDER_FILES);
         assert!(fs::metadata(&path).unwrap().len() < 1_000);
     }
 }

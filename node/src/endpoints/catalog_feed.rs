@@ -28,9 +28,7 @@ impl CatalogFeed {
         background: &mut BackgroundTasks,
     ) -> Result<Arc<Self>, ApiError> {
         let mut catalogs = global.catalogs();
-        let first = Arc::new(GatewayCatalog::from_registry(
-            &catalogs.borrow_and_update(),
-        )?);
+        let first = Arc::new(GatewayCatalog::from_registry(&catalogs.borrow_and_update())?);
         let (sender, receiver) = watch::channel(first);
         background.spawn(async move {
             while catalogs.changed().await.is_ok() {

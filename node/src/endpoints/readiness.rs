@@ -174,11 +174,7 @@ pub fn count_unreadable_shards(
     let in_sync =
         shards.filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me));
     in_sync
-        .filter(|(shard, _)| {
-            statuses
-                .get(**shard)
-                .is_none_or(|status| !status.is_readable)
-        })
+        .filter(|(shard, _)| statuses.get(**shard).is_none_or(|status| !status.is_readable))
         .count()
 }
 
@@ -212,11 +208,7 @@ mod tests {
                 };
                 (ShardId(*shard), status)
             };
-            count_unreadable_shards(
-                &placement,
-                NodeId(1),
-                &shards.iter().map(to_status).collect(),
-            )
+            count_unreadable_shards(&placement, NodeId(1), &shards.iter().map(to_status).collect())
         };
         assert_eq!(count_unreadable(&[]), 2);
         assert_eq!(count_unreadable(&[(0, true), (1, false)]), 1);

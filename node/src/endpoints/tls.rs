@@ -157,11 +157,7 @@ fn load_identity(
         (Some(certificate), Some(key)) => (read_file(certificate)?, read_file(key)?),
         _ => load_own_certificate(storage)?,
     };
-    Ok(ServerTlsIdentity {
-        certificate,
-        key,
-        client_authorities,
-    })
+    Ok(ServerTlsIdentity { certificate, key, client_authorities })
 }
 
 fn load_own_certificate(storage: &dyn NodeStorage) -> Result<(String, String), StartError> {
@@ -171,9 +167,6 @@ fn load_own_certificate(storage: &dyn NodeStorage) -> Result<(String, String), S
                        set tls.certificate_file and tls.key_file";
         StartError::Setting(message.into())
     })?;
-    let chain = format!(
-        "{}{}",
-        identity.credentials.certificate, identity.credentials.authority
-    );
+    let chain = format!("{}{}", identity.credentials.certificate, identity.credentials.authority);
     Ok((chain, identity.key))
 }

@@ -85,9 +85,7 @@ impl AddressExchange {
         });
         let voter_calls = voters.into_iter().map(|node| {
             let class = TrafficClass::Metadata;
-            let call = self
-                .mesh
-                .call(node, class, method, request.clone(), CALL_TIMEOUT);
+            let call = self.mesh.call(node, class, method, request.clone(), CALL_TIMEOUT);
             async move {
                 let response = call.await.map_err(|error| error.to_string());
                 self.handle_response(&node.to_string(), response);

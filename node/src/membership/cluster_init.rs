@@ -142,43 +142,26 @@ async fn try_init(
         security: transport::security::PeerSecurity::default(),
     };
     let payload = serde_json::to_vec(options).expect("settings are plain data");
-    let result = call_address(
-        network,
-        &me,
-        address,
-        PeerCall::Init as u8,
-        payload.into(),
-        timeout,
-    )
-    .await;
+    let result =
+        call_address(network, &me, address, PeerCall::Init as u8, payload.into(), timeout).await;
     let address = address.to_owned();
     match result {
-        Ok((_, response)) => {
-            serde_json::from_slice(&response).map_err(|error| InitError::Refused {
-                address,
-                reason: format!("its response cannot be read: {error}"),
-            })
-        }
+        Ok((_, response)) => serde_json::from_slice(&response).map_err(|error| {
+            InitError::Refused { address, reason: format!("its response cannot be read: {error}") }
+        }),
         Err(SingleCallError::Unreachable(error))
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
             match probe(network, &me, &address).await {
                 Some(ClusterProbeOutcome::SecureCluster) => Err(InitError::Secured { address }),
-                Some(_) | None => Err(InitError::Refused {
-                    address,
-                    reason: error.to_string(),
-                }),
+                Some(_) | None => Err(InitError::Refused { address, reason: error.to_string() }),
             }
         }
-        Err(SingleCallError::Unreachable(error)) => Err(InitError::Unreachable {
-            address,
-            reason: error.to_string(),
-        }),
+        Err(SingleCallError::Unreachable(error)) => {
+            Err(InitError::Unreachable { address, reason: error.to_string() })
+        }
         Err(SingleCallError::Call(PeerCallError::Failed(peer_handler_error))) => {
-            Err(InitError::Refused {
-                address,
-                reason: peer_handler_error.0,
-            })
+            Err(InitError::Refused { address, reason: peer_handler_error.0 })
         }
         Err(SingleCallError::Call(_)) => Err(InitError::Unknown { address }),
     }
@@ -250,10 +233,7 @@ impl PeerCallHandler for InitHandler {
             Err(TrySendError::Full(_)) => return Err(PeerHandlerError(INITIALIZING.into())),
             Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
         }
-        let cluster = response
-            .await
-            .map_err(|_| self.closed_error())?
-            .map_err(PeerHandlerError)?;
+        let cluster = response.await.map_err(|_| self.closed_error())?.map_err(PeerHandlerError)?;
         let json =
             serde_json::to_vec(&cluster).map_err(|error| PeerHandlerError(error.to_string()))?;
         Ok(json.into())
@@ -446,10 +426,7 @@ pub fn check_security(
     registry: &Registry,
     me: &LocalNode,
 ) -> Result<(), String> {
-    match (
-        registry.access.authority.is_some(),
-        me.security.has_certificate(),
-    ) {
+    match (registry.access.authority.is_some(), me.security.has_certificate()) {
         (true, false) => Err(format!(
             "the cluster is secured, but secrets/ in {} has no certificate for this node; put a join token in \
              cluster.join_token_file",
@@ -524,10 +501,7 @@ pub fn region_settings(region: &RegionSection, durability: Durability) -> region
         min_in_sync: region.min_in_sync,
         durability,
         kafka: region.kafka.as_ref().map(KafkaSection::to_registry),
-        objects: region
-            .object_store
-            .as_ref()
-            .map(ObjectStoreSection::to_registry),
+        objects: region.object_store.as_ref().map(ObjectStoreSection::to_registry),
     }
 }
 
@@ -562,14 +536,8 @@ mod tests {
             process_run: ProcessRunId(1),
             security: transport::security::PeerSecurity::default(),
         };
-        let handler = InitHandler {
-            requests,
-            me: me.clone(),
-        };
-        let options = InitOptions {
-            config: ClusterConfig::single(),
-            restore: None,
-        };
+        let handler = InitHandler { requests, me: me.clone() };
+        let options = InitOptions { config: ClusterConfig::single(), restore: None };
         let payload = || Bytes::from(serde_json::to_vec(&options).unwrap());
         let call = async || handler.call(NodeId(2), payload()).await.unwrap_err().0;
         let initializer = async {

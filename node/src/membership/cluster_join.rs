@@ -69,10 +69,7 @@ impl JoinResponse {
 }
 
 fn group_info(voters: &BTreeMap<NodeId, PeerAddress>) -> GroupInfo {
-    GroupInfo {
-        voters: voters.clone(),
-        ..GroupInfo::default()
-    }
+    GroupInfo { voters: voters.clone(), ..GroupInfo::default() }
 }
 
 /// Calls the seeds one after the other, until one answers with the peers of the groups. The error
@@ -103,18 +100,9 @@ pub async fn call_seed(
         cluster_name: settings.cluster.name.clone(),
         region: settings.node.region.to_string(),
     };
-    let payload: Bytes = serde_json::to_vec(&request)
-        .expect("a join request is plain data")
-        .into();
+    let payload: Bytes = serde_json::to_vec(&request).expect("a join request is plain data").into();
     let network = &*components.network;
-    let call = call_address(
-        network,
-        me,
-        seed,
-        PeerCall::Join as u8,
-        payload,
-        SEED_TIMEOUT,
-    );
+    let call = call_address(network, me, seed, PeerCall::Join as u8, payload, SEED_TIMEOUT);
     let (node, response) = call.await.map_err(|error| error.to_string())?;
     let response = serde_json::from_slice(&response)
         .map_err(|error| format!("its response cannot be read: {error}"))?;
@@ -159,9 +147,7 @@ impl JoinHandler {
         }
         let Some(region) = registry.region(&request.region) else {
             let known = registry.regions.values();
-            let known: Vec<_> = known
-                .map(|region| region.settings.name.to_string())
-                .collect();
+            let known: Vec<_> = known.map(|region| region.settings.name.to_string()).collect();
             return Err(format!(
                 "the cluster has no region {:?}, only {}; correct node.region",
                 request.region,

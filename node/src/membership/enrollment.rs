@@ -107,16 +107,10 @@ pub struct AuthorityProbeHandler(pub SigningAuthority);
 impl PeerCallHandler for EnrollmentHandler {
     async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let Some(authority) = self.0.signing.authority() else {
-            return self
-                .0
-                .forward_to_voters(from, PeerCall::Enroll, payload)
-                .await;
+            return self.0.forward_to_voters(from, PeerCall::Enroll, payload).await;
         };
         let enrollment: EnrollmentRequest = parse(&payload)?;
-        self.0
-            .use_join_token(&enrollment)
-            .await
-            .map_err(PeerHandlerError)?;
+        self.0.use_join_token(&enrollment).await.map_err(PeerHandlerError)?;
         self.0.sign(&authority, &enrollment.asks)
     }
 }
@@ -137,9 +131,7 @@ impl PeerCallHandler for RenewalHandler {
             )));
         }
         if self.0.is_removed(from) {
-            return Err(PeerHandlerError(format!(
-                "node {from} is no longer a member"
-            )));
+            return Err(PeerHandlerError(format!("node {from} is no longer a member")));
         }
         self.0.sign(&authority, &request)
     }
@@ -187,9 +179,7 @@ impl CertificateIssuer {
         authority: &CertificateAuthority,
         request: &CertificateRequest,
     ) -> Result<Bytes, PeerHandlerError> {
-        let credentials = self
-            .issue_credentials(authority, request)
-            .map_err(PeerHandlerError)?;
+        let credentials = self.issue_credentials(authority, request).map_err(PeerHandlerError)?;
         let json = serde_json::to_vec(&credentials)
             .map_err(|error| PeerHandlerError(error.to_string()))?;
         tracing::info!(node = %request.node, "signed a node's certificate");
@@ -204,11 +194,7 @@ impl CertificateIssuer {
         if self.has_removal_record(request.node) {
             return Err(NodeRemovedError(request.node).to_string());
         }
-        let cluster = self
-            .me
-            .cluster
-            .cluster()
-            .ok_or("this node belongs to no cluster yet")?;
+        let cluster = self.me.cluster.cluster().ok_or("this node belongs to no cluster yet")?;
         let now = self.clock.now().wall_millis();
         let credentials = authority.issue_credentials(cluster, request, now);
         let credentials = credentials.map_err(|error| error.to_string())?;
@@ -225,9 +211,7 @@ impl CertificateIssuer {
     ) -> Result<Bytes, PeerHandlerError> {
         let voters = self.global.voters();
         if voters.contains_key(&from) {
-            return Err(PeerHandlerError(
-                "this node cannot sign certificates".into(),
-            ));
+            return Err(PeerHandlerError("this node cannot sign certificates".into()));
         }
         self.call_in_turn(&voters, call, payload).await
     }
@@ -276,10 +260,7 @@ impl CertificateIssuer {
         }
         let is_member = self.global.voters().contains_key(&request.node)
             || self.regional.latest().nodes.contains_key(&request.node)
-            || self
-                .region_directory
-                .find_remote_node(request.node)
-                .is_some()
+            || self.region_directory.find_remote_node(request.node).is_some()
             || request.node == self.me.node;
         !is_member
             || has_valid_previous_certificate(
@@ -309,11 +290,7 @@ impl CertificateIssuer {
 
     /// Checks the join token of a node, and binds the token to that node in the registry.
     async fn use_join_token(&self, enrollment: &EnrollmentRequest) -> Result<(), String> {
-        let cluster = self
-            .me
-            .cluster
-            .cluster()
-            .ok_or("this node belongs to no cluster yet")?;
+        let cluster = self.me.cluster.cluster().ok_or("this node belongs to no cluster yet")?;
         let secret = TokenSecret::parse(&enrollment.token).map_err(|error| error.to_string())?;
         let registry = self.global.latest();
         let token = registry.access.tokens.get(&secret.id());
@@ -336,19 +313,14 @@ impl CertificateIssuer {
             idempotency_key: None,
             author: format!("node {}", enrollment.asks.node),
             at_millis: self.clock.now().wall_millis(),
-            request: RegistryRequest::UseJoinToken {
-                id,
-                node: joined_node,
-            },
+            request: RegistryRequest::UseJoinToken { id, node: joined_node },
         };
         let applied = self.global.propose(&command, PROPOSE_TIMEOUT).await;
         match applied.map_err(|error| error.to_string())?.outcome {
             RegistryOutcome::Done { .. } => Ok(()),
             RegistryOutcome::Refused { refusals, .. } => {
-                let reasons: Vec<_> = refusals
-                    .iter()
-                    .map(|request_error| request_error.message.as_str())
-                    .collect();
+                let reasons: Vec<_> =
+                    refusals.iter().map(|request_error| request_error.message.as_str()).collect();
                 Err(reasons.join("; "))
             }
         }
@@ -367,10 +339,7 @@ fn has_valid_previous_certificate(
         let (certificate, at_millis) = previous?;
         let key = public_key_bytes(&request.public_key)?;
         let authority = registry.access.authority.as_deref()?;
-        let previous = PreviousCertificate {
-            certificate,
-            at_millis: *at_millis,
-        };
+        let previous = PreviousCertificate { certificate, at_millis: *at_millis };
         Some(previous.is_signed_by(authority, cluster, request.node, &key))
     };
     check().unwrap_or(false)

@@ -112,12 +112,8 @@ impl GossipDependencies {
     async fn gossip(&self, socket: Box<dyn Socket>, liveness_sender: &LivenessSender) -> String {
         let own_address = self.own_address().await;
         let transport = OpenedTransport(Mutex::new(Some(socket)));
-        let spawned = spawn_chitchat(
-            self.config(own_address),
-            self.node_info().to_pairs(),
-            &transport,
-        )
-        .await;
+        let spawned =
+            spawn_chitchat(self.config(own_address), self.node_info().to_pairs(), &transport).await;
         let handle = match spawned {
             Ok(handle) => handle,
             Err(error) => return format!("{error:#}"),
@@ -149,9 +145,7 @@ impl GossipDependencies {
     async fn resolve(&self, address: &str, same_family_as: SocketAddr) -> Option<SocketAddr> {
         let addresses = timeout(RESOLVE_TIMEOUT, self.datagrams.resolve(address)).await;
         let addresses = addresses.ok()?.ok()?;
-        addresses
-            .into_iter()
-            .find(|resolved| resolved.is_ipv4() == same_family_as.is_ipv4())
+        addresses.into_iter().find(|resolved| resolved.is_ipv4() == same_family_as.is_ipv4())
     }
 
     fn config(&self, own_address: SocketAddr) -> ChitchatConfig {
@@ -227,11 +221,7 @@ impl GossipDependencies {
             let livenesses = handle
                 .with_chitchat(|chitchat| read_livenesses(chitchat, &self.region.placement()))
                 .await;
-            let is_silent = |node| {
-                livenesses
-                    .get(node)
-                    .is_none_or(|liveness| !liveness.is_alive)
-            };
+            let is_silent = |node| livenesses.get(node).is_none_or(|liveness| !liveness.is_alive);
             let placement = self.region.placement();
             let silent = placement
                 .nodes

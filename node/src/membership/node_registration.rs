@@ -111,10 +111,7 @@ pub async fn maintain_registration(
                     return;
                 }
                 // The node stops once it has lost its votes, see `node_removal`.
-                PlacementOutcome::Refused {
-                    refusal: PlacementError::NodeRemoved(_),
-                    ..
-                } => return,
+                PlacementOutcome::Refused { refusal: PlacementError::NodeRemoved(_), .. } => return,
                 PlacementOutcome::Refused { refusal, .. } => {
                     tracing::info!(%refusal, "the registration of this node was refused; retrying");
                     sleep(RETRY_INTERVAL).await;
@@ -131,17 +128,14 @@ pub async fn maintain_registration(
 /// Whether the placement has a current entry for the node. Operators control draining, so those
 /// fields are ignored.
 fn is_current(placement: &Placement, own_node: &RegisteredNode) -> bool {
-    placement
-        .nodes
-        .get(&own_node.node)
-        .is_some_and(|registered| {
-            let own_node = RegisteredNode {
-                draining: registered.draining,
-                fewer_copies: registered.fewer_copies,
-                ..own_node.clone()
-            };
-            **registered == own_node
-        })
+    placement.nodes.get(&own_node.node).is_some_and(|registered| {
+        let own_node = RegisteredNode {
+            draining: registered.draining,
+            fewer_copies: registered.fewer_copies,
+            ..own_node.clone()
+        };
+        **registered == own_node
+    })
 }
 
 /// Passes the addresses of the region's nodes to the mesh, and follows their changes.
@@ -152,9 +146,7 @@ pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc
         let placement = Arc::clone(&states.borrow_and_update());
         let others = placement.nodes.values().filter(|member| member.node != me);
         mesh.set_addresses(
-            others
-                .map(|member| (member.node, member.addresses.peer.clone()))
-                .collect(),
+            others.map(|member| (member.node, member.addresses.peer.clone())).collect(),
         );
         if states.changed().await.is_err() {
             return;

@@ -68,9 +68,7 @@ impl RemovalEnforcer {
 /// unknown. A group may need the vote of a removed node to take that vote away: with two voters,
 /// refusing one of them would stop the group for good.
 fn has_no_vote(node: NodeId, groups: [BTreeSet<NodeId>; 2]) -> bool {
-    groups
-        .iter()
-        .all(|voters| !voters.is_empty() && !voters.contains(&node))
+    groups.iter().all(|voters| !voters.is_empty() && !voters.contains(&node))
 }
 
 #[cfg(test)]

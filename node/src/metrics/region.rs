@@ -44,10 +44,7 @@ impl Collector for RegionMetrics {
             encoder.encode_descriptor("atoll_shard_role", help, None, MetricType::Gauge)?;
         let statuses = self.0.shard_status_table.read();
         for (role, name) in ROLES {
-            let count = statuses
-                .values()
-                .filter(|status| status.role == role)
-                .count();
+            let count = statuses.values().filter(|status| status.role == role).count();
             let count = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
             count.encode(family.encode_family(&[("role", name)])?)?;
         }
@@ -160,10 +157,9 @@ impl RegionMetrics {
         let kind = ConstCounter::new(0_u64).metric_type();
         let mut family = encoder.encode_descriptor("atoll_region_calls", help, None, kind)?;
         for region in regions().filter(|region| region.id != self.0.region.id()) {
-            for (call_kind, label) in [
-                (CrossRegionCallKind::Lookup, "lookup"),
-                (CrossRegionCallKind::Write, "write"),
-            ] {
+            for (call_kind, label) in
+                [(CrossRegionCallKind::Lookup, "lookup"), (CrossRegionCallKind::Write, "write")]
+            {
                 let labels = [("region", region.settings.name.as_str()), ("kind", label)];
                 let count = ConstCounter::new(others.success_count(region.id, call_kind));
                 count.encode(family.encode_family(&labels)?)?;

@@ -99,11 +99,7 @@ fn encode_links(
     let help = "Shards whose primary is this node, by the state of their link to another region";
     let name = "atoll_replication_link_state";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    for region in report
-        .staleness_by_region
-        .keys()
-        .filter(|region| **region != own_region)
-    {
+    for region in report.staleness_by_region.keys().filter(|region| **region != own_region) {
         let origin = region_name(*region, registry);
         let counts = report.link_counts(*region);
         for (state, shards) in ReportedLinkState::STATE_NAMES.into_iter().zip(counts) {
@@ -132,11 +128,7 @@ fn encode_record_counts(
     for ((origin, outcome), records) in all_records {
         let (direction, result) = outcome.labels();
         let origin = region_name(origin, catalog.registry());
-        let labels = [
-            ("origin", &*origin),
-            ("direction", direction),
-            ("result", result),
-        ];
+        let labels = [("origin", &*origin), ("direction", direction), ("result", result)];
         ConstCounter::new(records).encode(family.encode_family(&labels)?)?;
     }
     let help = "Cells received from another region that conflicted with a version from this or a third region; one of the two versions was dropped";
@@ -148,10 +140,8 @@ fn encode_record_counts(
     all_conflicts.extend(&counts.conflicts);
     for (view, cells) in all_conflicts {
         let catalog_view = catalog.view(view);
-        let label = catalog_view.map_or_else(
-            || view.to_string(),
-            |catalog_view| catalog_view.view.label(),
-        );
+        let label =
+            catalog_view.map_or_else(|| view.to_string(), |catalog_view| catalog_view.view.label());
         ConstCounter::new(cells).encode(family.encode_family(&[("view", label)])?)?;
     }
     Ok(())
@@ -206,10 +196,7 @@ mod tests {
     #[test]
     fn unknown_staleness_is_nan_and_link_states_without_shards_are_zero() {
         let (own_region, other_region) = (RegionId(1), RegionId(2));
-        let backlog = |bytes| OutboxBacklog {
-            entries: Some(1),
-            bytes,
-        };
+        let backlog = |bytes| OutboxBacklog { entries: Some(1), bytes };
         let text = encode_to_text(NodeLagReport {
             readable: [ShardId(0)].into(),
             staleness_by_region: [
@@ -220,10 +207,7 @@ mod tests {
             primaries: [ShardId(0), ShardId(1)].into(),
             links: [
                 ((ShardId(0), other_region), ReportedLinkState::Live),
-                (
-                    (ShardId(1), other_region),
-                    ReportedLinkState::Blocked("wait".into()),
-                ),
+                ((ShardId(1), other_region), ReportedLinkState::Blocked("wait".into())),
             ]
             .into(),
             outboxes: [
@@ -246,10 +230,7 @@ mod tests {
             "atoll_merge_conflicts_total{view=\"7\"} 5",
             "atoll_divergent_rows_total 6",
         ] {
-            assert!(
-                text.lines().any(|encoded| encoded == line),
-                "{line}\n{text}"
-            );
+            assert!(text.lines().any(|encoded| encoded == line), "{line}\n{text}");
         }
     }
 

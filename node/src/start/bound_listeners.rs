@@ -96,20 +96,13 @@ pub(super) async fn bind(
     let mut grpc = listen_at(components, "grpc", listen.grpc).await?;
     let mut http = listen_at(components, "http", listen.http).await?;
     if let Some(tls) = &tls {
-        grpc = tls
-            .wrap_grpc_listener(grpc)
-            .map_err(io("read the address of the gRPC listener"))?;
-        http = tls
-            .wrap_http_listener(http)
-            .map_err(io("read the address of the HTTP listener"))?;
+        grpc = tls.wrap_grpc_listener(grpc).map_err(io("read the address of the gRPC listener"))?;
+        http = tls.wrap_http_listener(http).map_err(io("read the address of the HTTP listener"))?;
     }
     let share =
         |listener| SharedListener::new(listener).map_err(io("read the address of a listener"));
     let (grpc, http) = (share(grpc)?, share(http)?);
-    let gossip = components
-        .datagrams
-        .open(listen.gossip, &GossipAuthentication::Disabled)
-        .await;
+    let gossip = components.datagrams.open(listen.gossip, &GossipAuthentication::Disabled).await;
     Ok(BoundListeners {
         grpc,
         http,
@@ -155,23 +148,15 @@ impl PreJoinServers {
         };
         let max_connections = listeners.limits.connections;
         let router = gateway::http::not_ready_router(readiness.subscribe());
-        let http = listeners
-            .http
-            .serve_http(router, max_connections, stopping());
+        let http = listeners.http.serve_http(router, max_connections, stopping());
         let services = gateway::grpc::not_ready_services(&readiness.subscribe());
         let clock = Arc::clone(&components.clock);
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
         let guard = AccessGuard::new(clock);
         let grpc =
-            listeners
-                .grpc
-                .serve_grpc(services, guard, admission, max_connections, stopping());
+            listeners.grpc.serve_grpc(services, guard, admission, max_connections, stopping());
         let servers = [http, grpc].map(tokio::spawn);
-        Self {
-            readiness,
-            stop,
-            servers,
-        }
+        Self { readiness, stop, servers }
     }
 
     /// Stops the servers; the addresses stay bound. Clients connect again, and streams that watch
@@ -180,10 +165,7 @@ impl PreJoinServers {
         drop(self.readiness);
         self.stop.send_replace(true);
         for mut server in self.servers {
-            if timeout(PRE_JOIN_SHUTDOWN_TIMEOUT, &mut server)
-                .await
-                .is_err()
-            {
+            if timeout(PRE_JOIN_SHUTDOWN_TIMEOUT, &mut server).await.is_err() {
                 server.abort();
                 // The server has now stopped accepting connections in either case.
                 let _ = server.await;

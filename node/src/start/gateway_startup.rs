@@ -72,12 +72,7 @@ pub(super) fn prepare<'a>(
     background: &mut BackgroundTasks,
 ) -> Result<(GatewayStartup<'a>, Arc<AdminHandler>), StartError> {
     let (settings, components) = (environment.settings, environment.components);
-    let JoinedCluster {
-        groups,
-        global,
-        region_directory,
-        ..
-    } = cluster;
+    let JoinedCluster { groups, global, region_directory, .. } = cluster;
     let (guard, audit_log, guard_revision) =
         access_guard::start(global, components, storage, background);
     let gateway = GatewayStartup {
@@ -149,16 +144,10 @@ fn register_row_handlers(
         runtime.shard_events.clone(),
         components,
     );
-    runtime
-        .peers
-        .register(PeerCall::Digest, Arc::new(checker.clone()));
-    checker
-        .clone()
-        .start_scrubber(Arc::clone(global), background);
+    runtime.peers.register(PeerCall::Digest, Arc::new(checker.clone()));
+    checker.clone().start_scrubber(Arc::clone(global), background);
     let explainer = RowExplainer(checker.clone());
-    runtime
-        .peers
-        .register(PeerCall::Row, Arc::new(explainer.clone()));
+    runtime.peers.register(PeerCall::Row, Arc::new(explainer.clone()));
     (checker, explainer)
 }
 
@@ -170,11 +159,7 @@ fn register_source_handler(
     global: &Arc<RegistryClient>,
     groups: &MetadataGroups,
 ) -> Arc<SourceOperator> {
-    let NodeEnvironment {
-        settings,
-        components,
-        ..
-    } = environment;
+    let NodeEnvironment { settings, components, .. } = environment;
     let operator = Arc::new(SourceOperator {
         global: Arc::clone(global),
         regional: groups.regional.clone(),
@@ -209,9 +194,7 @@ fn register_lag_handler(
         Arc::clone(&runtime.mesh),
         Arc::clone(&components.clock),
     );
-    runtime
-        .peers
-        .register(PeerCall::Lag, Arc::new(lags.clone()));
+    runtime.peers.register(PeerCall::Lag, Arc::new(lags.clone()));
     lags
 }
 
@@ -385,9 +368,7 @@ impl GatewayStartup<'_> {
         let clock = Arc::clone(&self.components.clock);
         let forwarded_write_handler =
             ForwardedWriteHandler::new(Arc::clone(&write_router), global.catalogs(), clock);
-        runtime
-            .peers
-            .register(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
+        runtime.peers.register(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
         write_router
     }
 
@@ -434,10 +415,7 @@ impl GatewayStartup<'_> {
         let me = runtime.mesh.local_node();
         let service = Arc::new(IngestService {
             region: runtime.region.id(),
-            own_id: PrimaryId {
-                node: me.node,
-                process_run: me.process_run,
-            },
+            own_id: PrimaryId { node: me.node, process_run: me.process_run },
             placements: operator.regional.watch(),
             proposer: Arc::new(operator.regional.clone()),
             connector: operator.connector.clone(),
@@ -457,12 +435,7 @@ impl GatewayStartup<'_> {
         admin: Arc<AdminHandler>,
         background: &mut BackgroundTasks,
     ) -> (SocketAddr, SocketAddr) {
-        let ClientListeners {
-            grpc,
-            http,
-            max_connections,
-            ..
-        } = listeners;
+        let ClientListeners { grpc, http, max_connections, .. } = listeners;
         let dependencies = self.gateway_dependencies(runtime, readiness, Arc::clone(&admin));
         let gateway = &Arc::new(Gateway::new(dependencies));
         let addresses = (grpc.address(), http.address());

@@ -94,9 +94,8 @@ impl MetadataStartup<'_> {
         init_requests: &mut mpsc::Receiver<InitRequest>,
         background: &mut BackgroundTasks,
     ) -> Result<MetadataGroups, MetadataError> {
-        let global = self
-            .join_or_init_cluster(GroupStartup { groups, background }, init_requests)
-            .await?;
+        let global =
+            self.join_or_init_cluster(GroupStartup { groups, background }, init_requests).await?;
         self.connect_to_global_group(&global).await?;
         let registry = self.wait_for_registry(&global).await;
         let group = self.wait_for_regional_group(&global, &registry).await?;
@@ -112,11 +111,7 @@ impl MetadataStartup<'_> {
         self.regional.get_or_init(|| regional.clone());
         self.init_regional_group(&global, &regional, group).await?;
         self.connect_to_regional_group(&global, &regional).await?;
-        Ok(MetadataGroups {
-            global,
-            regional,
-            region,
-        })
+        Ok(MetadataGroups { global, regional, region })
     }
 
     fn can_vote(&self) -> bool {
@@ -125,9 +120,7 @@ impl MetadataStartup<'_> {
 
     /// Sets the reason that `/readyz` gives, and logs it if it is a new one.
     fn report_waiting(&self, reason: String) {
-        let previous = self
-            .readiness
-            .send_replace(Readiness::NotReady(reason.clone()));
+        let previous = self.readiness.send_replace(Readiness::NotReady(reason.clone()));
         if !matches!(previous, Readiness::NotReady(previous) if previous == reason) {
             tracing::info!(%reason, "the node waits");
         }
@@ -143,9 +136,7 @@ impl MetadataStartup<'_> {
         let timing = load_or_choose_timing(&*self.disk, regions).map_err(|error| {
             MetadataError::Disk(io("store the timing of the global group")(error).to_string())
         })?;
-        let global = self
-            .start_group(RaftGroupId::Global, timing, startup.background)
-            .await?;
+        let global = self.start_group(RaftGroupId::Global, timing, startup.background).await?;
         startup.groups.set_global(global.member().cloned());
         Ok(global)
     }
@@ -157,11 +148,8 @@ impl MetadataStartup<'_> {
         timing: RaftTiming,
         background: &mut BackgroundTasks,
     ) -> Result<MetadataGroup<S>, MetadataError> {
-        let member = if self.can_vote() {
-            Some(self.start_raft_member(id, timing).await?)
-        } else {
-            None
-        };
+        let member =
+            if self.can_vote() { Some(self.start_raft_member(id, timing).await?) } else { None };
         let last_report = LastReportFile::open(
             Arc::clone(&self.disk),
             format!("raft/{id}"),
@@ -198,12 +186,9 @@ impl MetadataStartup<'_> {
         id: RaftGroupId,
         timing: RaftTiming,
     ) -> Result<RaftGroup<S>, MetadataError> {
-        let applied = self
-            .storage
-            .applied_state(&id.to_string())
-            .map_err(|error| {
-                MetadataError::Disk(io("open the applied state of the metadata")(error).to_string())
-            })?;
+        let applied = self.storage.applied_state(&id.to_string()).map_err(|error| {
+            MetadataError::Disk(io("open the applied state of the metadata")(error).to_string())
+        })?;
         let files = RaftGroupStorage {
             disk: Arc::clone(&self.disk),
             directory: format!("raft/{id}"),
@@ -286,11 +271,7 @@ impl MetadataStartup<'_> {
             let registry = global.latest();
             let region = registry.regions.get(&region_id).ok_or_else(no_region)?;
             if let Some(group) = region.group {
-                return Ok(RegionalGroupEntry {
-                    region: region_id,
-                    number: group.number,
-                    is_new,
-                });
+                return Ok(RegionalGroupEntry { region: region_id, number: group.number, is_new });
             }
             self.report_waiting(format!("region {name} has no group yet"));
             if self.can_vote() {
@@ -299,10 +280,7 @@ impl MetadataStartup<'_> {
                     expected_number: None,
                     created_by: self.me.node,
                 };
-                match self
-                    .propose_change(global, "create the region's group", request)
-                    .await
-                {
+                match self.propose_change(global, "create the region's group", request).await {
                     Ok(has_changed) => is_new |= has_changed,
                     // If another node was first, its group appears in the registry shortly.
                     Err(MetadataError::Refused { .. }) => {}
@@ -351,15 +329,11 @@ impl MetadataStartup<'_> {
         let operation = "initialize the region's placement";
         let command = PlacementCommand::SetPolicy(policy);
         let applied = regional.propose(&command, INIT_TIMEOUT).await;
-        match applied
-            .map_err(|source| MetadataError::Propose { operation, source })?
-            .outcome
-        {
+        match applied.map_err(|source| MetadataError::Propose { operation, source })?.outcome {
             PlacementOutcome::Done { .. } => Ok(()),
-            PlacementOutcome::Refused { refusal, .. } => Err(MetadataError::Refused {
-                operation,
-                reason: refusal.to_string(),
-            }),
+            PlacementOutcome::Refused { refusal, .. } => {
+                Err(MetadataError::Refused { operation, reason: refusal.to_string() })
+            }
         }
     }
 
@@ -390,24 +364,16 @@ impl MetadataStartup<'_> {
         request: RegistryRequest,
     ) -> Result<bool, MetadataError> {
         let at_millis = self.components.clock.now().wall_millis();
-        let command = RegistryCommand {
-            idempotency_key: None,
-            author: "atoll".into(),
-            at_millis,
-            request,
-        };
+        let command =
+            RegistryCommand { idempotency_key: None, author: "atoll".into(), at_millis, request };
         let applied = global.propose(&command, INIT_TIMEOUT).await;
-        let outcome = applied
-            .map_err(|source| MetadataError::Propose { operation, source })?
-            .outcome;
+        let outcome =
+            applied.map_err(|source| MetadataError::Propose { operation, source })?.outcome;
         let refusals = match outcome {
             RegistryOutcome::Done { changed, .. } => return Ok(changed),
             RegistryOutcome::Refused { refusals, .. } => refusals,
         };
-        let reasons: Vec<_> = refusals
-            .iter()
-            .map(|error| error.message.as_str())
-            .collect();
+        let reasons: Vec<_> = refusals.iter().map(|error| error.message.as_str()).collect();
         let reason = reasons.join("; ");
         Err(MetadataError::Refused { operation, reason })
     }
@@ -432,10 +398,7 @@ const MARKER_FILE: &str = "between-regions";
 /// A member of the global group needs its Raft timeouts at its start, before it can read the
 /// group's state, so a marker file stores the choice.
 fn load_or_choose_timing(disk: &dyn Disk, regions: Option<usize>) -> std::io::Result<RaftTiming> {
-    let has_marker = disk
-        .list(MARKER_DIRECTORY)?
-        .iter()
-        .any(|name| name == MARKER_FILE);
+    let has_marker = disk.list(MARKER_DIRECTORY)?.iter().any(|name| name == MARKER_FILE);
     if has_marker {
         return Ok(RaftTiming::between_regions());
     }
@@ -443,8 +406,7 @@ fn load_or_choose_timing(disk: &dyn Disk, regions: Option<usize>) -> std::io::Re
         return Ok(RaftTiming::within_a_region());
     }
     disk.create_dir(MARKER_DIRECTORY)?;
-    disk.create(&format!("{MARKER_DIRECTORY}/{MARKER_FILE}"), 0)?
-        .sync()?;
+    disk.create(&format!("{MARKER_DIRECTORY}/{MARKER_FILE}"), 0)?.sync()?;
     disk.sync_dir(MARKER_DIRECTORY)?;
     Ok(RaftTiming::between_regions())
 }

@@ -68,13 +68,7 @@ impl PeerRuntime {
     pub(super) fn accept_init_requests(&self) -> mpsc::Receiver<InitRequest> {
         let (sender, requests) = mpsc::channel(1);
         let me = self.me.clone();
-        self.peers.register(
-            PeerCall::Init,
-            Arc::new(InitHandler {
-                requests: sender,
-                me,
-            }),
-        );
+        self.peers.register(PeerCall::Init, Arc::new(InitHandler { requests: sender, me }));
         requests
     }
 
@@ -83,8 +77,7 @@ impl PeerRuntime {
     pub(super) fn register_position_handler(&self) -> PositionCollector {
         let (shard_events, mesh) = (self.shard_events.clone(), Arc::clone(&self.mesh));
         let collector = PositionCollector::new(shard_events, mesh, self.progress.clone());
-        self.peers
-            .register(PeerCall::Positions, Arc::new(collector.clone()));
+        self.peers.register(PeerCall::Positions, Arc::new(collector.clone()));
         collector
     }
 }
@@ -92,12 +85,7 @@ impl PeerRuntime {
 /// Connects the node to other nodes, and starts to accept their connections. If the data directory
 /// belongs to a cluster, the node connects as a member of it.
 pub(super) fn connect(
-    NodeEnvironment {
-        settings,
-        components,
-        clocks,
-        ..
-    }: NodeEnvironment<'_>,
+    NodeEnvironment { settings, components, clocks, .. }: NodeEnvironment<'_>,
     storage: &dyn NodeStorage,
     listener: Box<dyn Listener>,
     max_handshakes: usize,
@@ -114,11 +102,7 @@ pub(super) fn connect(
     let groups = Arc::new(LocalRaftGroups::default());
     let dispatcher = PeerDispatcher::new(Arc::clone(&groups), shard_events.clone());
     let handler = Arc::new(dispatcher);
-    let mesh = Arc::new(Mesh::new(
-        me.clone(),
-        Arc::clone(&components.network),
-        handler.clone(),
-    ));
+    let mesh = Arc::new(Mesh::new(me.clone(), Arc::clone(&components.network), handler.clone()));
     let exchange = Arc::new(AddressExchange::new(
         settings,
         Arc::clone(&components.network),
@@ -157,10 +141,7 @@ pub(super) fn register_membership_handlers(
     let (me, peers) = (&peering.me, &peering.peers);
     let (global, regional) = (groups.global.clone(), groups.regional.clone());
     let region_directory = RegionDirectory::new(groups.region, global.clone(), regional.clone());
-    let states = MetadataStateHandler {
-        global: global.clone(),
-        regional: regional.clone(),
-    };
+    let states = MetadataStateHandler { global: global.clone(), regional: regional.clone() };
     peers.register(PeerCall::State, Arc::new(states));
     start_clock_comparison(peering, groups, background);
     let handler = JoinHandler {
@@ -181,11 +162,7 @@ pub(super) fn register_membership_handlers(
         PeerCall::ExchangeDirectory,
         Arc::new(DirectoryHandler(region_directory.clone())),
     );
-    background.spawn(
-        region_directory
-            .clone()
-            .run_exchange(Arc::clone(&peering.mesh)),
-    );
+    background.spawn(region_directory.clone().run_exchange(Arc::clone(&peering.mesh)));
     let removals = RemovalEnforcer {
         global: global.clone(),
         regional: regional.clone(),
@@ -194,10 +171,7 @@ pub(super) fn register_membership_handlers(
     };
     background.spawn(removals.run());
     let mesh = Arc::clone(&peering.mesh);
-    background.spawn(node_registration::update_mesh_addresses(
-        regional.clone(),
-        mesh,
-    ));
+    background.spawn(node_registration::update_mesh_addresses(regional.clone(), mesh));
     background.spawn(node_registration::run_group_discovery(
         settings.clone(),
         components.clone(),
@@ -205,14 +179,7 @@ pub(super) fn register_membership_handlers(
         global,
         regional,
     ));
-    start_enrollment(
-        environment,
-        peering,
-        groups,
-        &region_directory,
-        storage,
-        background,
-    )?;
+    start_enrollment(environment, peering, groups, &region_directory, storage, background)?;
     Ok(region_directory)
 }
 
@@ -255,15 +222,9 @@ fn start_enrollment(
         signing: SigningAuthority::load(&**storage).map_err(StartError::Setting)?,
     };
     let peers = &peering.peers;
-    peers.register(
-        PeerCall::Enroll,
-        Arc::new(EnrollmentHandler(issuer.clone())),
-    );
+    peers.register(PeerCall::Enroll, Arc::new(EnrollmentHandler(issuer.clone())));
     peers.register(PeerCall::Renew, Arc::new(RenewalHandler(issuer.clone())));
-    peers.register(
-        PeerCall::Authority,
-        Arc::new(AuthorityKeyHandler(issuer.clone())),
-    );
+    peers.register(PeerCall::Authority, Arc::new(AuthorityKeyHandler(issuer.clone())));
     let handler = AuthorityProbeHandler(issuer.signing.clone());
     peers.register(PeerCall::ProbeAuthority, Arc::new(handler));
     background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));

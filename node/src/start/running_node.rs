@@ -113,13 +113,9 @@ impl RunningNode {
     /// to take over.
     pub async fn hand_over(&self) {
         self.hand_over_shards().await;
-        let MetadataGroups {
-            global, regional, ..
-        } = &self.groups;
-        let leaderships = join(
-            regional.transfer_leadership(|_| true),
-            global.transfer_leadership(|_| true),
-        );
+        let MetadataGroups { global, regional, .. } = &self.groups;
+        let leaderships =
+            join(regional.transfer_leadership(|_| true), global.transfer_leadership(|_| true));
         if timeout(LEADERSHIP_TIMEOUT, leaderships).await.is_err() {
             tracing::warn!("no other node leads this node's metadata groups yet; it stops anyway");
         }
@@ -147,9 +143,7 @@ impl RunningNode {
         let others = placement.nodes.keys().filter(|node| **node != me);
         let others = others.copied().collect();
         let notified =
-            self.groups
-                .regional
-                .wait_until_received_by(others, placement.revision, NOTIFY_TIMEOUT);
+            self.groups.regional.wait_until_received_by(others, placement.revision, NOTIFY_TIMEOUT);
         notified.await;
     }
 

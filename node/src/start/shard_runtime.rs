@@ -135,19 +135,8 @@ pub(super) async fn start_shards(
         sync_policy: settings.store.sync_policy(),
         injected_bug: components.injected_bug,
     });
-    let end = run_driver(
-        driver,
-        shard_events.clone(),
-        shard_event_queue,
-        components,
-        background,
-    );
-    store_maintenance::start(
-        Arc::clone(&store),
-        table.clone(),
-        components.blocking,
-        background,
-    );
+    let end = run_driver(driver, shard_events.clone(), shard_event_queue, components, background);
+    store_maintenance::start(Arc::clone(&store), table.clone(), components.blocking, background);
     let placement_driver = PlacementDriver {
         group: groups.regional.clone(),
         global: groups.global.clone(),
@@ -272,10 +261,7 @@ fn run_driver(
     let (end_sender, end) = watch::channel(None);
     let report_end = move |error: Option<String>| drop(end_sender.send(Some(error)));
     if matches!(components.blocking, BlockingExecutor::Inline) {
-        background.spawn(shard::runner::send_ticks(
-            shard_events.clone(),
-            driver.activity(),
-        ));
+        background.spawn(shard::runner::send_ticks(shard_events.clone(), driver.activity()));
     }
     shard::runner::spawn_driver(
         driver,
@@ -298,10 +284,7 @@ fn register_read_handlers(
     table: &ShardStatusTable,
     global: &RegistryClient,
 ) -> LocalShardReader {
-    let (clock, executor) = (
-        &environment.components.clock,
-        environment.components.blocking,
-    );
+    let (clock, executor) = (&environment.components.clock, environment.components.blocking);
     let local_shard_reader = LocalShardReader::new(
         Arc::clone(store),
         table.clone(),
@@ -313,13 +296,8 @@ fn register_read_handlers(
     let cluster = cluster.expect("a node with metadata belongs to a cluster");
     let slow_threshold = environment.settings.log.slow_lookup();
     let responses = Arc::clone(&environment.call_memory.responses);
-    let handler = FetchHandler::new(
-        cluster,
-        local_shard_reader.clone(),
-        responses,
-        slow_threshold,
-        clock,
-    );
+    let handler =
+        FetchHandler::new(cluster, local_shard_reader.clone(), responses, slow_threshold, clock);
     peers.register(PeerCall::Fetch, Arc::new(handler));
     let scans = ScanHandler::new(
         Arc::clone(store),
@@ -392,11 +370,8 @@ impl RegionTransport {
         let confirmations = Confirmations::default();
         let handler = ConfirmationHandler(confirmations.clone());
         peers.register(PeerCall::Confirmations, Arc::new(handler));
-        let link_transport = cluster
-            .global
-            .catalog()
-            .cluster_settings()
-            .map(|settings| settings.transport);
+        let link_transport =
+            cluster.global.catalog().cluster_settings().map(|settings| settings.transport);
         let endpoint = match link_transport {
             Some(LinkTransport::Direct) => {
                 let address = environment.settings.listen.link;
@@ -444,12 +419,7 @@ impl RegionTransport {
             copy_commands,
             confirmations,
         };
-        let transport = Self {
-            endpoint,
-            kafka,
-            table,
-            copy_command_queue,
-        };
+        let transport = Self { endpoint, kafka, table, copy_command_queue };
         Ok((transport, links))
     }
 

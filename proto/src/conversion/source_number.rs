@@ -24,38 +24,26 @@ impl SourceNumber {
     /// A number that the source has as a float of 16 bits.
     #[must_use]
     pub fn from_float16(value: f16) -> Self {
-        Self::Float {
-            value: value.to_f64(),
-            mantissa_bits: 11,
-        }
+        Self::Float { value: value.to_f64(), mantissa_bits: 11 }
     }
 
     /// A number that the source has as a float of 32 bits.
     #[must_use]
     pub fn from_float32(value: f32) -> Self {
-        Self::Float {
-            value: f64::from_bits(widen_float_bits(value.to_bits())),
-            mantissa_bits: 24,
-        }
+        Self::Float { value: f64::from_bits(widen_float_bits(value.to_bits())), mantissa_bits: 24 }
     }
 
     /// A number that the source has as a float of 64 bits.
     #[must_use]
     pub const fn from_float64(value: f64) -> Self {
-        Self::Float {
-            value,
-            mantissa_bits: 53,
-        }
+        Self::Float { value, mantissa_bits: 53 }
     }
 
     /// Converts a whole number. `name` is that of the integer type, for messages.
     pub fn to_integer<T: TryFrom<i128>>(&self, name: &str) -> Result<T, InvalidValueError> {
         let whole = match self {
             Self::Integer(value) => Some(*value),
-            Self::Float {
-                value,
-                mantissa_bits,
-            } => {
+            Self::Float { value, mantissa_bits } => {
                 if value.is_finite() && value.abs() >= 2_f64.powi(*mantissa_bits) {
                     return Err(InvalidValueError(format!(
                         "{value} may have lost digits, because its type of float is exact only below 2^{mantissa_bits}; write it as an integer"

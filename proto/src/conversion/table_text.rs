@@ -13,10 +13,9 @@ pub fn parse(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueErro
     match ty {
         FeatureType::Scalar(scalar) => parse_scalar(scalar, text),
         FeatureType::List(_) | FeatureType::Vector(..) => match value_json::parse(ty, text)? {
-            TypedValue::Null => Err(InvalidValueError::new(
-                text,
-                format_args!("is not a value of type {ty}"),
-            )),
+            TypedValue::Null => {
+                Err(InvalidValueError::new(text, format_args!("is not a value of type {ty}")))
+            }
             value => Ok(value),
         },
     }

@@ -15,11 +15,7 @@ use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 fn check_text(ty: &str, text: &str, expected: TypedValue) {
-    assert_eq!(
-        table_text::parse(ty.parse().unwrap(), text),
-        Ok(expected),
-        "{text}"
-    );
+    assert_eq!(table_text::parse(ty.parse().unwrap(), text), Ok(expected), "{text}");
 }
 
 fn check_text_refused(ty: &str, text: &str, part: &str) {
@@ -30,10 +26,7 @@ fn check_text_refused(ty: &str, text: &str, part: &str) {
 fn read_json(ty: &str, json: &str) -> [Result<TypedValue, InvalidValueError>; 2] {
     let ty = ty.parse().unwrap();
     let parsed: Json = serde_json::from_str(json).unwrap();
-    [
-        value_json::parse(ty, json),
-        value_json::convert(ty, &parsed),
-    ]
+    [value_json::parse(ty, json), value_json::convert(ty, &parsed)]
 }
 
 /// Also checks that the value is rendered as JSON that gives it again.
@@ -69,11 +62,7 @@ fn integers_are_exact_or_refused() {
         ("int32", "-1", TypedValue::Int32(-1)),
         ("int64", "9223372036854775807", TypedValue::Int64(i64::MAX)),
         ("int64", "-9223372036854775808", TypedValue::Int64(i64::MIN)),
-        (
-            "int64",
-            "9007199254740993",
-            TypedValue::Int64((1 << 53) + 1),
-        ),
+        ("int64", "9007199254740993", TypedValue::Int64((1 << 53) + 1)),
         ("int64", "-5.0", TypedValue::Int64(-5)),
         ("int64", "-34.00", TypedValue::Int64(-34)),
     ] {
@@ -108,10 +97,7 @@ fn floats_are_rounded_to_their_own_width_or_refused() {
     check_json("float32", "0.1", TypedValue::Float32(0.1));
     check_json("float64", "0.1", TypedValue::Float64(0.1));
     check_json("float64", "-0.0", TypedValue::Float64(-0.0));
-    assert_eq!(
-        value_json::render(&TypedValue::Float32(0.1)).to_string(),
-        "0.1"
-    );
+    assert_eq!(value_json::render(&TypedValue::Float32(0.1)).to_string(), "0.1");
     // Just above the middle between two float32: reading it as float64 first would round down.
     let above_middle = "1.000000059604644775390626";
     check_text("float32", above_middle, TypedValue::Float32(1.000_000_1));
@@ -137,11 +123,7 @@ fn non_finite_floats_are_strings() {
     check_string("float32", "NaN", TypedValue::Float32(f32::NAN));
     check_string("float64", "NaN", TypedValue::Float64(f64::NAN));
     check_string("float32", "Infinity", TypedValue::Float32(f32::INFINITY));
-    check_string(
-        "float64",
-        "-Infinity",
-        TypedValue::Float64(f64::NEG_INFINITY),
-    );
+    check_string("float64", "-Infinity", TypedValue::Float64(f64::NEG_INFINITY));
 }
 
 #[test]
@@ -239,22 +221,10 @@ fn lists_and_vectors_are_json_arrays() {
     let texts = ["a", ""].map(|text| TypedValue::String(text.into()));
     let integers = [1, 2].map(TypedValue::Int64);
     for (ty, json, expected) in [
-        (
-            "list<string>",
-            r#"["a", ""]"#,
-            TypedValue::List(texts.into()),
-        ),
+        ("list<string>", r#"["a", ""]"#, TypedValue::List(texts.into())),
         ("list<int64>", "[1, 2]", TypedValue::List(integers.into())),
-        (
-            "vector<float32, 2>",
-            "[1, 2.5]",
-            TypedValue::Float32Vector(vec![1.0, 2.5]),
-        ),
-        (
-            "vector<int8, 3>",
-            r#"[-128, 127, "5"]"#,
-            TypedValue::Int8Vector(vec![-128, 127, 5]),
-        ),
+        ("vector<float32, 2>", "[1, 2.5]", TypedValue::Float32Vector(vec![1.0, 2.5])),
+        ("vector<int8, 3>", r#"[-128, 127, "5"]"#, TypedValue::Int8Vector(vec![-128, 127, 5])),
     ] {
         check_text(ty, json, expected.clone());
         check_json(ty, json, expected);

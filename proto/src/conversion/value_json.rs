@@ -99,9 +99,7 @@ impl JsonInput for Json {
 fn read<J: JsonInput + ?Sized>(ty: FeatureType, json: &J) -> Result<TypedValue, InvalidValueError> {
     let items = || {
         json.items().ok_or_else(|| {
-            json.new_error(format_args!(
-                "is not a JSON array such as [1, 2], and the type is {ty}"
-            ))
+            json.new_error(format_args!("is not a JSON array such as [1, 2], and the type is {ty}"))
         })
     };
     match (ty, json.kind()) {
@@ -217,9 +215,7 @@ fn read_float64(
 }
 
 fn to_float64(number: &Number) -> f64 {
-    number
-        .as_f64()
-        .expect("a parsed number is an integer or a float64")
+    number.as_f64().expect("a parsed number is an integer or a float64")
 }
 
 fn new_type_error(json: &(impl JsonInput + ?Sized), name: &str, form: &str) -> InvalidValueError {
@@ -269,10 +265,7 @@ pub fn render(value: &TypedValue) -> Json {
 /// more digits.
 fn render_f32(value: f32) -> Json {
     let shortest = if value.is_finite() {
-        value
-            .to_string()
-            .parse()
-            .unwrap_or_else(|_| f64::from(value))
+        value.to_string().parse().unwrap_or_else(|_| f64::from(value))
     } else {
         f64::from(value)
     };

@@ -31,10 +31,7 @@ pub fn parse_scalar(scalar: ScalarType, text: &str) -> Result<TypedValue, Invali
         ScalarType::Bool => match text {
             "true" | "True" | "TRUE" | "1" => Ok(TypedValue::Bool(true)),
             "false" | "False" | "FALSE" | "0" => Ok(TypedValue::Bool(false)),
-            _ => Err(InvalidValueError::new(
-                text,
-                "is not a bool; write true or false",
-            )),
+            _ => Err(InvalidValueError::new(text, "is not a bool; write true or false")),
         },
         ScalarType::Int32 => parse_integer(text, "int32").map(TypedValue::Int32),
         ScalarType::Int64 => parse_integer(text, "int64").map(TypedValue::Int64),
@@ -56,9 +53,7 @@ pub(super) fn parse_integer<T: TryFrom<i64>>(
         let problem = format!("is not {name}, a whole number from {} to {max}", -max - 1);
         InvalidValueError::new(text, problem)
     };
-    let number: i64 = strip_zero_fraction(text)
-        .parse()
-        .map_err(|_| range_error())?;
+    let number: i64 = strip_zero_fraction(text).parse().map_err(|_| range_error())?;
     let value = T::try_from(number).map_err(|_| range_error())?;
     if text.ends_with(".0") && number.unsigned_abs() >= 1 << 53 {
         let problem = "may have lost digits, because a float is exact only below 2^53; write the column as integers";
@@ -192,10 +187,8 @@ pub fn format_timestamp(micros: i64) -> Option<String> {
 /// Formats any time for people, as [`format_timestamp`] does where it can.
 #[must_use]
 pub fn format_micros(micros: i64) -> String {
-    to_date_time(micros).map_or_else(
-        || format!("{micros} microseconds after 1970"),
-        |time| format!("{time}Z"),
-    )
+    to_date_time(micros)
+        .map_or_else(|| format!("{micros} microseconds after 1970"), |time| format!("{time}Z"))
 }
 
 fn to_date_time(micros: i64) -> Option<DateTime> {

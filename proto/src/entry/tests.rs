@@ -30,11 +30,8 @@ fn header() -> EntryHeader {
 }
 
 fn record(key: &[u8]) -> Vec<u8> {
-    let schema = RowSchema::new(
-        ViewId(1),
-        SchemaVersion(1),
-        vec![Column::new("int32".parse().unwrap())],
-    );
+    let schema =
+        RowSchema::new(ViewId(1), SchemaVersion(1), vec![Column::new("int32".parse().unwrap())]);
     let version = CellVersion {
         event_time: EventTime::saturating(5),
         write_time: Hlc(6),
@@ -43,14 +40,9 @@ fn record(key: &[u8]) -> Vec<u8> {
     let mut row = Row::default();
     row.set(
         FeatureId(0),
-        Cell::Latest {
-            version,
-            content: CellValue::Value(vec![1, 0, 0, 0].into()),
-        },
+        Cell::Latest { version, content: CellValue::Value(vec![1, 0, 0, 0].into()) },
     );
-    let mut bytes = encode(&row, RecordKind::ImageAndDelta, key, &schema)
-        .unwrap()
-        .bytes;
+    let mut bytes = encode(&row, RecordKind::ImageAndDelta, key, &schema).unwrap().bytes;
     seal(&mut bytes, Position(1 << 40));
     bytes
 }
@@ -67,27 +59,17 @@ fn entry_round_trips() {
     let bytes = entry();
     let view = EntryView::parse(&bytes).unwrap();
     view.verify().unwrap();
-    assert_eq!(
-        (view.header(), view.extras()),
-        (&header(), &b"what became of it"[..])
-    );
+    assert_eq!((view.header(), view.extras()), (&header(), &b"what became of it"[..]));
     let keys: Vec<_> = view.records().map(|(_, record)| record.key()).collect();
     assert_eq!(keys, [&b"one"[..], b"another key"]);
 }
 
 #[test]
 fn entry_without_extras_and_records_round_trips() {
-    let bytes = EntryBuilder::new(EntryHeader {
-        kind: EntryKind::Epoch,
-        ..header()
-    })
-    .finish();
+    let bytes = EntryBuilder::new(EntryHeader { kind: EntryKind::Epoch, ..header() }).finish();
     let view = EntryView::parse(&bytes).unwrap();
     view.verify().unwrap();
-    assert_eq!(
-        (bytes.len(), view.extras(), view.record_count()),
-        (80, &b""[..], 0)
-    );
+    assert_eq!((bytes.len(), view.extras(), view.record_count()), (80, &b""[..], 0));
 }
 
 #[test]
@@ -104,10 +86,7 @@ fn records_of_another_entry_are_detected() {
     let other = record(b"two");
     bytes[offset..offset + other.len()].copy_from_slice(&other);
     let view = EntryView::parse(&bytes).unwrap();
-    assert!(
-        view.records().all(|(_, record)| record.verify().is_ok()),
-        "each record is intact"
-    );
+    assert!(view.records().all(|(_, record)| record.verify().is_ok()), "each record is intact");
     assert!(view.verify().is_err(), "but they are not this entry's");
 }
 

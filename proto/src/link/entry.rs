@@ -117,11 +117,8 @@ pub fn encode_entry(cluster: ClusterId, entry: &EntryView<'_>) -> Option<Bytes> 
     if !is_shipped(header.kind) {
         return None;
     }
-    let stream = StreamId {
-        origin: header.origin,
-        shard: header.shard,
-        residency: header.residency,
-    };
+    let stream =
+        StreamId { origin: header.origin, shard: header.shard, residency: header.residency };
     let ended_incarnations = match header.kind {
         EntryKind::Start => entry.extras(),
         _ => &[],
@@ -189,15 +186,9 @@ fn check_rows(bytes: &[u8], rows_offset: usize) -> Result<(), DecodeError> {
     for _ in 0..row_count(bytes) {
         let row = RecordView::parse(&bytes[offset..])?;
         if !row.kind().is_shipped() {
-            return Err(malformed(
-                "it has a merged row, which never leaves a region",
-            ));
+            return Err(malformed("it has a merged row, which never leaves a region"));
         }
         offset += row.bytes().len();
     }
-    if offset == bytes.len() {
-        Ok(())
-    } else {
-        Err(malformed("its rows do not match its length"))
-    }
+    if offset == bytes.len() { Ok(()) } else { Err(malformed("its rows do not match its length")) }
 }

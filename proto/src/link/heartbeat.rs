@@ -121,12 +121,7 @@ impl Heartbeat {
             out.extend(closed.residency.0.to_le_bytes());
             put_position(out, closed.position);
             out.extend(closed.hlc.0.to_le_bytes());
-            out.extend(
-                closed
-                    .elapsed_micros
-                    .unwrap_or(UNKNOWN_ELAPSED_MICROS)
-                    .to_le_bytes(),
-            );
+            out.extend(closed.elapsed_micros.unwrap_or(UNKNOWN_ELAPSED_MICROS).to_le_bytes());
         });
         put_list(&mut out, &self.reports, |out, report| {
             out.extend(report.stream.origin.0.to_le_bytes());

@@ -80,15 +80,8 @@ fn decode_as_entry(bytes: &Bytes) -> LinkEntry {
 }
 
 fn heartbeat() -> Heartbeat {
-    let position = StreamPosition {
-        incarnation: Incarnation(3),
-        sequence: Sequence(99),
-    };
-    let stream = StreamId {
-        origin: RegionId(1),
-        shard: ShardId(6),
-        residency: ResidencyId(7),
-    };
+    let position = StreamPosition { incarnation: Incarnation(3), sequence: Sequence(99) };
+    let stream = StreamId { origin: RegionId(1), shard: ShardId(6), residency: ResidencyId(7) };
     Heartbeat {
         cluster: CLUSTER,
         origin: RegionId(2),
@@ -107,11 +100,7 @@ fn heartbeat() -> Heartbeat {
             hlc: Hlc(13),
             elapsed_micros: Some(14),
         }],
-        reports: vec![DurabilityReport {
-            stream,
-            position,
-            closed_timestamp: Hlc(15),
-        }],
+        reports: vec![DurabilityReport { stream, position, closed_timestamp: Hlc(15) }],
     }
 }
 
@@ -120,32 +109,16 @@ fn entry_round_trips_without_region_internal_data() {
     let bytes = shipped(&rows());
     let entry = decode_as_entry(&bytes);
     assert_eq!(
-        (
-            entry.cluster(),
-            entry.kind(),
-            entry.hlc(),
-            entry.ended_incarnations()
-        ),
-        (
-            CLUSTER,
-            EntryKind::Rows,
-            Hlc(0x0123_4567_89ab_cdef),
-            &b""[..]
-        )
+        (entry.cluster(), entry.kind(), entry.hlc(), entry.ended_incarnations()),
+        (CLUSTER, EntryKind::Rows, Hlc(0x0123_4567_89ab_cdef), &b""[..])
     );
     assert_eq!(
         (entry.stream_position().sequence, entry.stream().shard),
         (Sequence(99), ShardId(513))
     );
-    let kinds_and_keys: Vec<_> = entry
-        .rows()
-        .map(|row| (row.kind(), row.key().to_vec()))
-        .collect();
+    let kinds_and_keys: Vec<_> = entry.rows().map(|row| (row.kind(), row.key().to_vec())).collect();
     let delta = (RecordKind::Delta, b"one".to_vec());
-    assert_eq!(
-        kinds_and_keys,
-        [delta, (RecordKind::ImageAndDelta, b"another key".to_vec())]
-    );
+    assert_eq!(kinds_and_keys, [delta, (RecordKind::ImageAndDelta, b"another key".to_vec())]);
     assert!(entry.rows().all(|row| row.verify().is_ok()));
     let has_outcome = bytes.windows(4).any(|piece| piece == b"what");
     assert!(!has_outcome, "the outcome of a request stays in its region");
@@ -172,11 +145,7 @@ fn remote_and_local_entries_are_not_shipped() {
     ];
     for kind in region_internal {
         let entry = EntryBuilder::new(header(kind)).finish();
-        assert_eq!(
-            encode_entry(CLUSTER, &EntryView::parse(&entry).unwrap()),
-            None,
-            "{kind:?}"
-        );
+        assert_eq!(encode_entry(CLUSTER, &EntryView::parse(&entry).unwrap()), None, "{kind:?}");
     }
 }
 
@@ -189,10 +158,7 @@ fn record_is_never_larger_than_its_entry() {
 
 #[test]
 fn heartbeat_round_trips() {
-    assert_eq!(
-        decode(&heartbeat().encode()),
-        Ok(LinkRecord::Heartbeat(heartbeat()))
-    );
+    assert_eq!(decode(&heartbeat().encode()), Ok(LinkRecord::Heartbeat(heartbeat())));
 }
 
 #[test]
@@ -200,10 +166,7 @@ fn concatenated_records_are_separated_by_their_lengths() {
     let (entry, heartbeat) = (shipped(&rows()), heartbeat().encode());
     let concatenated = [&entry[..], &heartbeat].concat();
     assert_eq!(length_of(&concatenated), Some(entry.len()));
-    assert_eq!(
-        length_of(&concatenated[entry.len()..]),
-        Some(heartbeat.len())
-    );
+    assert_eq!(length_of(&concatenated[entry.len()..]), Some(heartbeat.len()));
     assert_eq!(length_of(&concatenated[..entry.len() - 1]), None);
     assert_eq!(length_of(&[]), None);
 }
@@ -222,10 +185,7 @@ fn closed_timestamp_without_elapsed_time_round_trips() {
 fn list_above_its_limit_is_refused() {
     let mut bytes = heartbeat().encode().to_vec();
     bytes[56..60].copy_from_slice(&(TOO_MANY_ECHOES).to_le_bytes());
-    assert!(matches!(
-        decode(&reseal(bytes)),
-        Err(LinkRecordError::Malformed(_))
-    ));
+    assert!(matches!(decode(&reseal(bytes)), Err(LinkRecordError::Malformed(_))));
 }
 const TOO_MANY_ECHOES: u32 = crate::limits::LINK_ECHOES as u32 + 1;
 
@@ -240,12 +200,7 @@ fn unsupported_record_identifies_the_stream_to_block() {
         let mut bytes = shipped(&rows()).to_vec();
         bytes[at] = 77;
         let error = decode(&reseal(bytes)).unwrap_err();
-        let LinkRecordError::Unsupported {
-            head,
-            number: 77,
-            what: field_found,
-        } = error
-        else {
+        let LinkRecordError::Unsupported { head, number: 77, what: field_found } = error else {
             panic!("{error}");
         };
         assert_eq!((field_found, head.stream.shard), (field, ShardId(513)));
@@ -261,23 +216,14 @@ fn received_record_with_a_merged_row_is_refused() {
     let at = bytes.len() - record(RecordKind::ImageAndDelta, b"another key").len();
     let image = record(RecordKind::Image, b"another key");
     bytes[at..].copy_from_slice(&image);
-    assert!(matches!(
-        decode(&reseal(bytes)),
-        Err(LinkRecordError::Malformed(_))
-    ));
+    assert!(matches!(decode(&reseal(bytes)), Err(LinkRecordError::Malformed(_))));
 }
 
 #[test]
 fn record_formats_match_the_golden_files() {
     let golden_files = [
-        (
-            shipped(&rows()),
-            &include_bytes!("../../tests/golden/link-entry-v1.bin")[..],
-        ),
-        (
-            heartbeat().encode(),
-            &include_bytes!("../../tests/golden/link-heartbeat-v1.bin")[..],
-        ),
+        (shipped(&rows()), &include_bytes!("../../tests/golden/link-entry-v1.bin")[..]),
+        (heartbeat().encode(), &include_bytes!("../../tests/golden/link-heartbeat-v1.bin")[..]),
     ];
     for (written, golden) in golden_files {
         assert_eq!(written, golden);

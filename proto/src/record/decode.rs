@@ -25,10 +25,7 @@ pub enum CellState {
 }
 
 const fn malformed(fault: &'static str) -> DecodeError {
-    DecodeError {
-        format: "record",
-        fault,
-    }
+    DecodeError { format: "record", fault }
 }
 
 impl<'a> RecordCells<'a> {
@@ -61,9 +58,7 @@ impl<'a> RecordCells<'a> {
                 bytes[offset + 2 * column + 1],
             ])),
         };
-        self.record
-            .version_number(index)
-            .ok_or(malformed("a cell refers to a missing version"))
+        self.record.version_number(index).ok_or(malformed("a cell refers to a missing version"))
     }
 
     /// The stored bytes of a feature's cell. Without a value, they are zeros or empty.
@@ -77,29 +72,22 @@ impl<'a> RecordCells<'a> {
         let end = self.variable_end(feature);
         let start = self.variable_start(feature);
         let variable_area = &self.record.bytes()[self.variable_offset..];
-        variable_area
-            .get(start..end)
-            .ok_or(malformed("a variable-length cell ends outside it"))
+        variable_area.get(start..end).ok_or(malformed("a variable-length cell ends outside it"))
     }
 
     fn variable_end(&self, feature: FeatureId) -> usize {
         let offset = self.fixed_offset + self.schema.offset(feature);
-        let end = self.record.bytes()[offset..]
-            .first_chunk()
-            .expect("the fixed area was checked");
+        let end = self.record.bytes()[offset..].first_chunk().expect("the fixed area was checked");
         u32::from_le_bytes(*end) as usize
     }
 
     fn variable_start(&self, feature: FeatureId) -> usize {
         let earlier_columns = &self.schema.columns()[..usize::from(feature.0)];
-        earlier_columns
-            .iter()
-            .rposition(Column::is_variable)
-            .map_or(0, |index| {
-                self.variable_end(FeatureId(
-                    u16::try_from(index).expect("a column's index has 16 bits"),
-                ))
-            })
+        earlier_columns.iter().rposition(Column::is_variable).map_or(0, |index| {
+            self.variable_end(FeatureId(
+                u16::try_from(index).expect("a column's index has 16 bits"),
+            ))
+        })
     }
 
     /// The regional values of a feature that combines regions.
@@ -112,9 +100,8 @@ impl<'a> RecordCells<'a> {
             return Err(malformed("a regional value is truncated"));
         }
         let width = self.schema.columns()[usize::from(feature.0)].ty.width();
-        let width = width
-            .filter(|width| *width <= 8)
-            .ok_or(malformed("its type cannot combine"))?;
+        let width =
+            width.filter(|width| *width <= 8).ok_or(malformed("its type cannot combine"))?;
         bytes
             .chunks_exact(REGIONAL_VALUE_BYTES)
             .map(|value| decode_regional_value(value, width))
@@ -138,10 +125,7 @@ impl<'a> RecordCells<'a> {
             CellState::Null | CellState::NotSet => CellValue::Null,
             CellState::Value => CellValue::Value(record_bytes.slice_ref(self.bytes(feature)?)),
         };
-        Ok(Some(Cell::Latest {
-            version: self.version(feature)?,
-            content,
-        }))
+        Ok(Some(Cell::Latest { version: self.version(feature)?, content }))
     }
 }
 
@@ -157,25 +141,14 @@ fn decode_regional_value(bytes: &[u8], width: usize) -> Result<RegionalValue, De
         2 => CellValue::Null,
         _ => return Err(reader.malformed("its state is unknown")),
     };
-    Ok(RegionalValue {
-        region,
-        version: CellVersion {
-            event_time,
-            write_time,
-            origin,
-        },
-        content,
-    })
+    Ok(RegionalValue { region, version: CellVersion { event_time, write_time, origin }, content })
 }
 
 impl RecordView<'_> {
     /// Decodes the row. `schema` is the record's own schema.
     pub fn to_row(&self, schema: &RowSchema) -> Result<Row, DecodeError> {
         if self.kind().is_tombstone() {
-            return Ok(Row {
-                deletion_mark: self.deletion_mark(),
-                ..Row::deleted(self.version())
-            });
+            return Ok(Row { deletion_mark: self.deletion_mark(), ..Row::deleted(self.version()) });
         }
         let record_bytes = Bytes::copy_from_slice(self.bytes());
         let record = RecordView::parse(&record_bytes)?;

@@ -72,11 +72,8 @@ pub fn encode(
     layout.deletion = row.deletion;
     let mut states = CellStateSummary::default();
     let cells = encode_row_cells(row, schema, &versions, &mut states, &mut layout);
-    let has_regional_values = row
-        .cells
-        .iter()
-        .flatten()
-        .any(|cell| matches!(cell, Cell::Regional(_)));
+    let has_regional_values =
+        row.cells.iter().flatten().any(|cell| matches!(cell, Cell::Regional(_)));
     if states.all_values {
         layout.flags |= FLAG_ALL_VALUES;
     }
@@ -112,11 +109,7 @@ pub fn encode_cells(
     let states_start = HEADER_BYTES + key.len();
     let fixed_start = states_start + state_bytes;
     let variable_start = fixed_start + schema.fixed_bytes();
-    let max_variable_bytes = if schema.has_variable_columns() {
-        cells.value_bytes()
-    } else {
-        0
-    };
+    let max_variable_bytes = if schema.has_variable_columns() { cells.value_bytes() } else { 0 };
     let mut out = UnsealedRecord {
         bytes: Vec::with_capacity(align16(variable_start + max_variable_bytes)),
         unknown_time_offsets: SmallVec::new(),
@@ -233,10 +226,7 @@ struct CellStateSummary {
 
 impl Default for CellStateSummary {
     fn default() -> Self {
-        Self {
-            all_values: true,
-            all_set: true,
-        }
+        Self { all_values: true, all_set: true }
     }
 }
 
@@ -294,27 +284,15 @@ fn encode_row_cells(
             _ => indexes.extend((index as u16).to_le_bytes()),
         }
         let fixed = &mut fixed[fixed_offset..fixed_offset + column.fixed_width()];
-        encode_cell(
-            cell,
-            column,
-            fixed,
-            &mut variable,
-            &mut unknown_time_offsets,
-        );
+        encode_cell(cell, column, fixed, &mut variable, &mut unknown_time_offsets);
         fixed_offset += column.fixed_width();
     }
-    let mut cells = if states.all_values {
-        Vec::new()
-    } else {
-        state_bits
-    };
+    let mut cells = if states.all_values { Vec::new() } else { state_bits };
     cells.extend(indexes);
     cells.extend(fixed);
     let before_variable = cells.len() as u32;
-    layout.regional_offsets = unknown_time_offsets
-        .iter()
-        .map(|offset| offset + before_variable)
-        .collect();
+    layout.regional_offsets =
+        unknown_time_offsets.iter().map(|offset| offset + before_variable).collect();
     cells.extend(variable);
     cells
 }
@@ -323,17 +301,8 @@ fn encode_row_cells(
 fn cell_state(cell: Option<&Cell>) -> u8 {
     match cell {
         None => 0,
-        Some(Cell::Latest {
-            content: CellValue::Null,
-            ..
-        }) => 2,
-        Some(
-            Cell::Latest {
-                content: CellValue::Value(_),
-                ..
-            }
-            | Cell::Regional(_),
-        ) => 1,
+        Some(Cell::Latest { content: CellValue::Null, .. }) => 2,
+        Some(Cell::Latest { content: CellValue::Value(_), .. } | Cell::Regional(_)) => 1,
     }
 }
 
@@ -345,24 +314,16 @@ fn encode_cell(
     unknown_time_offsets: &mut SmallVec<[u32; 2]>,
 ) {
     match cell {
-        Some(Cell::Latest {
-            content: CellValue::Value(bytes),
-            ..
-        }) if !column.is_variable() => {
+        Some(Cell::Latest { content: CellValue::Value(bytes), .. }) if !column.is_variable() => {
             fixed.copy_from_slice(bytes);
         }
-        Some(Cell::Latest {
-            content: CellValue::Value(bytes),
-            ..
-        }) => variable.extend_from_slice(bytes),
+        Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
+            variable.extend_from_slice(bytes)
+        }
         Some(Cell::Regional(values)) => values
             .iter()
             .for_each(|value| encode_regional_value(value, variable, unknown_time_offsets)),
-        Some(Cell::Latest {
-            content: CellValue::Null,
-            ..
-        })
-        | None => {}
+        Some(Cell::Latest { content: CellValue::Null, .. }) | None => {}
     }
     if column.is_variable() {
         fixed.copy_from_slice(&(variable.len() as u32).to_le_bytes());
@@ -398,11 +359,7 @@ fn write_record(
     schema: &RowSchema,
     cells: &[u8],
 ) -> Result<UnsealedRecord, EncodeError> {
-    let deletion_bytes = if layout.deletion.is_some() {
-        VERSION_BYTES
-    } else {
-        0
-    };
+    let deletion_bytes = if layout.deletion.is_some() { VERSION_BYTES } else { 0 };
     let mut start =
         HEADER_BYTES + key.len() + layout.extra_versions.len() * VERSION_BYTES + deletion_bytes;
     if mark.is_some() {
@@ -413,10 +370,8 @@ fn write_record(
     if length > ROW_BYTES {
         return Err(EncodeError::TooLarge(length));
     }
-    let mut out = UnsealedRecord {
-        bytes: Vec::with_capacity(length),
-        unknown_time_offsets: SmallVec::new(),
-    };
+    let mut out =
+        UnsealedRecord { bytes: Vec::with_capacity(length), unknown_time_offsets: SmallVec::new() };
     write_header(&mut out, &layout, key.len(), start, length, schema);
     out.bytes.extend_from_slice(key);
     for version in layout.extra_versions.iter().chain(&layout.deletion) {
@@ -424,20 +379,11 @@ fn write_record(
     }
     if let Some(mark) = mark {
         let position = mark.position;
-        let words = [
-            position.changelog,
-            position.offset,
-            mark.newest_raised.micros(),
-        ];
-        out.bytes
-            .extend(words.into_iter().flat_map(u64::to_le_bytes));
+        let words = [position.changelog, position.offset, mark.newest_raised.micros()];
+        out.bytes.extend(words.into_iter().flat_map(u64::to_le_bytes));
     }
-    out.unknown_time_offsets.extend(
-        layout
-            .regional_offsets
-            .iter()
-            .map(|index| index + start as u32),
-    );
+    out.unknown_time_offsets
+        .extend(layout.regional_offsets.iter().map(|index| index + start as u32));
     out.bytes.extend_from_slice(cells);
     out.bytes.resize(length, 0);
     Ok(out)
@@ -451,20 +397,11 @@ fn write_header(
     record_length: usize,
     schema: &RowSchema,
 ) {
-    let CellVersion {
-        event_time,
-        write_time,
-        origin,
-    } = layout.version;
+    let CellVersion { event_time, write_time, origin } = layout.version;
     if write_time == UNKNOWN_WRITE_TIME {
         out.unknown_time_offsets.push(16);
     }
-    let flags = layout.flags
-        | if layout.deletion.is_some() {
-            FLAG_DELETION
-        } else {
-            0
-        };
+    let flags = layout.flags | if layout.deletion.is_some() { FLAG_DELETION } else { 0 };
     let mut header = [0; HEADER_BYTES];
     header[4..8].copy_from_slice(&(record_length as u32).to_le_bytes());
     header[8..12].copy_from_slice(&schema.view().0.to_le_bytes());
@@ -473,12 +410,7 @@ fn write_header(
     header[16..24].copy_from_slice(&event_time.micros().to_le_bytes());
     header[24..32].copy_from_slice(&write_time.0.to_le_bytes());
     header[38..40].copy_from_slice(&origin.0.to_le_bytes());
-    let counts = [
-        key_length,
-        cells_start,
-        layout.extra_versions.len(),
-        layout.column_count,
-    ];
+    let counts = [key_length, cells_start, layout.extra_versions.len(), layout.column_count];
     for (field, count) in header[40..].as_chunks_mut().0.iter_mut().zip(counts) {
         let count = u16::try_from(count).expect("keys, versions and columns are limited");
         *field = count.to_le_bytes();
@@ -488,11 +420,7 @@ fn write_header(
 
 fn write_version(
     out: &mut UnsealedRecord,
-    CellVersion {
-        event_time,
-        write_time,
-        origin,
-    }: CellVersion,
+    CellVersion { event_time, write_time, origin }: CellVersion,
 ) {
     if write_time == UNKNOWN_WRITE_TIME {
         out.unknown_time_offsets.push(out.bytes.len() as u32);

@@ -15,23 +15,12 @@ use crate::{
 use proptest::prelude::*;
 use smallvec::smallvec;
 
-const TYPES: [&str; 8] = [
-    "int64",
-    "bool",
-    "string",
-    "float32",
-    "vector<int8, 3>",
-    "list<string>",
-    "bytes",
-    "int64",
-];
+const TYPES: [&str; 8] =
+    ["int64", "bool", "string", "float32", "vector<int8, 3>", "list<string>", "bytes", "int64"];
 
 /// Column 7 combines regions.
 fn schema() -> RowSchema {
-    let mut columns: Vec<_> = TYPES
-        .iter()
-        .map(|ty| Column::new(ty.parse().unwrap()))
-        .collect();
+    let mut columns: Vec<_> = TYPES.iter().map(|ty| Column::new(ty.parse().unwrap())).collect();
     columns[7].combine = Combine::Sum;
     RowSchema::new(ViewId(9), SchemaVersion(2), columns)
 }
@@ -74,21 +63,15 @@ fn check_round_trip(row: &Row) {
 /// A row with every kind of cell, two versions and a deletion.
 fn row_with_all_cell_kinds() -> Row {
     let (new, old) = (version(200, 20, 1), version(150, 30, 2));
-    let mut row = Row {
-        deletion_mark: None,
-        deletion: Some(version(100, 10, 1)),
-        cells: Vec::new(),
-    };
+    let mut row =
+        Row { deletion_mark: None, deletion: Some(version(100, 10, 1)), cells: Vec::new() };
     row.set(FeatureId(0), latest(new, value(&7_i64.to_le_bytes())));
     row.set(FeatureId(1), latest(old, CellValue::Null));
     row.set(FeatureId(2), latest(new, value("grüße".as_bytes())));
     row.set(FeatureId(4), latest(old, value(&[1, 2, 255])));
     row.set(FeatureId(6), latest(new, value(b"")));
-    let regional_value = |region, version, content| RegionalValue {
-        region: RegionId(region),
-        version,
-        content,
-    };
+    let regional_value =
+        |region, version, content| RegionalValue { region: RegionId(region), version, content };
     let values = smallvec![
         regional_value(1, new, value(&5_i64.to_le_bytes())),
         regional_value(2, old, CellValue::Null)
@@ -105,46 +88,29 @@ fn row_with_all_cell_kinds_round_trips() {
 
 #[test]
 fn mark_of_a_deletion_round_trips_with_and_without_cells() {
-    let position = crate::version::ChangelogPosition {
-        changelog: u64::MAX,
-        offset: 7,
-    };
-    let mark = crate::version::DeletionMark {
-        position,
-        newest_raised: EventTime::saturating(90),
-    };
+    let position = crate::version::ChangelogPosition { changelog: u64::MAX, offset: 7 };
+    let mark = crate::version::DeletionMark { position, newest_raised: EventTime::saturating(90) };
     for row in [row_with_all_cell_kinds(), Row::deleted(version(100, 10, 1))] {
-        check_round_trip(&Row {
-            deletion_mark: Some(mark),
-            ..row
-        });
+        check_round_trip(&Row { deletion_mark: Some(mark), ..row });
     }
 }
 
 #[test]
 fn record_format_matches_the_golden_file() {
     let golden = include_bytes!("../../tests/golden/record-v1.bin");
-    assert_eq!(
-        sealed(&row_with_all_cell_kinds(), RecordKind::Image),
-        golden
-    );
+    assert_eq!(sealed(&row_with_all_cell_kinds(), RecordKind::Image), golden);
     let view = RecordView::parse(golden).unwrap();
     assert_eq!(view.to_row(&schema()).unwrap(), row_with_all_cell_kinds());
 }
 
 #[test]
 fn row_with_every_feature_and_one_version_is_full() {
-    let full_schema = RowSchema::new(
-        ViewId(1),
-        SchemaVersion(1),
-        vec![Column::new("bool".parse().unwrap()); 2],
-    );
+    let full_schema =
+        RowSchema::new(ViewId(1), SchemaVersion(1), vec![Column::new("bool".parse().unwrap()); 2]);
     let mut row = Row::default();
     row.set(FeatureId(0), latest(version(1, 1, 1), value(&[1])));
     let is_full = |row: &Row| {
-        let bytes = encode(row, RecordKind::ImageAndDelta, b"", &full_schema)
-            .unwrap()
-            .bytes;
+        let bytes = encode(row, RecordKind::ImageAndDelta, b"", &full_schema).unwrap().bytes;
         RecordView::parse(&bytes).unwrap().is_full()
     };
     assert!(!is_full(&row), "a feature is missing");
@@ -159,15 +125,9 @@ fn row_with_every_feature_and_one_version_is_full() {
 
 #[test]
 fn write_time_is_set_in_every_version_without_one() {
-    let without_write_time = CellVersion {
-        write_time: UNKNOWN_WRITE_TIME,
-        ..version(200, 0, 1)
-    };
+    let without_write_time = CellVersion { write_time: UNKNOWN_WRITE_TIME, ..version(200, 0, 1) };
     let mut row = row_with_all_cell_kinds();
-    row.set(
-        FeatureId(0),
-        latest(without_write_time, value(&1_i64.to_le_bytes())),
-    );
+    row.set(FeatureId(0), latest(without_write_time, value(&1_i64.to_le_bytes())));
     let values = smallvec![RegionalValue {
         region: RegionId(1),
         version: without_write_time,
@@ -176,10 +136,7 @@ fn write_time_is_set_in_every_version_without_one() {
     row.set(FeatureId(7), Cell::Regional(values));
     let mut encoded = encode(&row, RecordKind::Image, b"key", &schema()).unwrap();
     set_write_time(&mut encoded, Hlc(77), Some(EventTime::saturating(300)));
-    let decoded = RecordView::parse(&encoded.bytes)
-        .unwrap()
-        .to_row(&schema())
-        .unwrap();
+    let decoded = RecordView::parse(&encoded.bytes).unwrap().to_row(&schema()).unwrap();
     let expected = version(300, 77, 1);
     assert_eq!(decoded.cell(FeatureId(0)).unwrap().version(), expected);
     assert_eq!(decoded.cell(FeatureId(7)).unwrap().version(), expected);
@@ -196,10 +153,7 @@ fn record_can_have_more_than_255_versions() {
     let schema = RowSchema::new(ViewId(1), SchemaVersion(1), columns);
     let mut row = Row::default();
     for feature in 0..600 {
-        row.set(
-            FeatureId(feature),
-            latest(version(u64::from(feature), 1, 1), value(&[1])),
-        );
+        row.set(FeatureId(feature), latest(version(u64::from(feature), 1, 1), value(&[1])));
     }
     let encoded = encode(&row, RecordKind::Image, b"", &schema).unwrap();
     let view = RecordView::parse(&encoded.bytes).unwrap();
@@ -211,10 +165,7 @@ fn record_can_have_more_than_255_versions() {
 fn too_large_and_empty_rows_are_refused() {
     let mut row = Row::default();
     assert!(encode(&row, RecordKind::Image, b"", &schema()).is_err());
-    row.set(
-        FeatureId(6),
-        latest(version(1, 1, 1), value(&vec![0; 900 << 10])),
-    );
+    row.set(FeatureId(6), latest(version(1, 1, 1), value(&vec![0; 900 << 10])));
     assert!(
         encode(&row, RecordKind::Image, b"", &schema())
             .unwrap_err()
@@ -253,11 +204,7 @@ fn rows() -> impl Strategy<Value = Row> {
         .collect();
     let deletion = prop::option::of((0..9_u64).prop_map(|event| version(event, 1, 1)));
     (deletion, cells).prop_map(|(deletion, cells)| {
-        let mut row = Row {
-            deletion_mark: None,
-            deletion,
-            cells,
-        };
+        let mut row = Row { deletion_mark: None, deletion, cells };
         row.trim_empty_cells();
         row
     })

@@ -15,10 +15,7 @@ use crate::{
 };
 
 const fn malformed(fault: &'static str) -> DecodeError {
-    DecodeError {
-        format: "record",
-        fault,
-    }
+    DecodeError { format: "record", fault }
 }
 
 /// A record whose lengths were checked. [`RecordView::verify`] checks its checksum separately,
@@ -43,22 +40,14 @@ impl<'a> RecordView<'a> {
         let bytes = bytes.get(..length).ok_or(malformed("it is truncated"))?;
         let kind = RecordKind::from_number(bytes[14]).ok_or(malformed("its kind is unknown"))?;
         let view = Self { bytes, kind };
-        let deletion = if view.has_flag(FLAG_DELETION) {
-            VERSION_BYTES
-        } else {
-            0
-        };
+        let deletion = if view.has_flag(FLAG_DELETION) { VERSION_BYTES } else { 0 };
         let mark = usize::from(view.has_flag(FLAG_MARK)) * MARK_BYTES;
         let header_end = view.deletion_offset() + deletion + mark;
         let cells_start = view.start_of_cells();
         let fits = header_end == cells_start
             && cells_start <= length
             && EventTime::from_micros(view.event_micros()).is_some();
-        if fits {
-            Ok(view)
-        } else {
-            Err(malformed("its fields do not match its length"))
-        }
+        if fits { Ok(view) } else { Err(malformed("its fields do not match its length")) }
     }
 
     /// The record's bytes, including padding.
@@ -188,8 +177,7 @@ impl<'a> RecordView<'a> {
         if self.kind.is_tombstone() {
             return Some(self.version());
         }
-        self.has_flag(FLAG_DELETION)
-            .then(|| read_version(self.bytes, self.deletion_offset()))
+        self.has_flag(FLAG_DELETION).then(|| read_version(self.bytes, self.deletion_offset()))
     }
 
     /// Where the last deletion stands in a changelog, if it came from one.
@@ -200,10 +188,7 @@ impl<'a> RecordView<'a> {
             u64::from_le_bytes(array_at(self.bytes, offset))
         };
         (self.has_flag(FLAG_MARK) && self.deletion().is_some()).then(|| DeletionMark {
-            position: ChangelogPosition {
-                changelog: word(0),
-                offset: word(1),
-            },
+            position: ChangelogPosition { changelog: word(0), offset: word(1) },
             newest_raised: EventTime::saturating(word(2)),
         })
     }
@@ -222,11 +207,7 @@ impl<'a> RecordView<'a> {
     #[must_use]
     #[inline]
     pub fn fixed_area_offset(&self) -> usize {
-        let states = if self.is_all_values() {
-            0
-        } else {
-            self.columns().div_ceil(4)
-        };
+        let states = if self.is_all_values() { 0 } else { self.columns().div_ceil(4) };
         self.start_of_cells() + states + self.version_indexes_bytes()
     }
 
@@ -252,12 +233,7 @@ impl<'a> RecordView<'a> {
         if variable_offset > self.bytes.len() {
             return Err(malformed("its fixed area is truncated"));
         }
-        Ok(RecordCells {
-            record: *self,
-            schema,
-            fixed_offset,
-            variable_offset,
-        })
+        Ok(RecordCells { record: *self, schema, fixed_offset, variable_offset })
     }
 
     pub(super) fn states_offset(&self) -> usize {

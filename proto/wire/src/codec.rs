@@ -85,9 +85,7 @@ pub fn unpack<T: PackedMessage>(message: &T) -> T::Public {
 /// Decodes a message that a client sent, unless it would need too much memory.
 pub fn decode_request<T: PackedMessage>(bytes: Bytes) -> Result<T, Status> {
     if bytes.len() > UNCHECKED_BYTES {
-        let message = NESTED_MESSAGES
-            .iter()
-            .position(|(name, _)| *name == T::NAME);
+        let message = NESTED_MESSAGES.iter().position(|(name, _)| *name == T::NAME);
         let message = message.expect("every packed message is in the schema");
         if bytes.len() + estimate_decoded_bytes(&bytes, message) > MAX_DECODED_BYTES {
             return Err(Status::out_of_range(
@@ -138,9 +136,7 @@ pub fn concat_pieces(pieces: &[Bytes]) -> Bytes {
         [one] => one.clone(),
         _ => {
             let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
-            pieces
-                .iter()
-                .for_each(|piece| joined.extend_from_slice(piece));
+            pieces.iter().for_each(|piece| joined.extend_from_slice(piece));
             joined.freeze()
         }
     }
@@ -229,9 +225,7 @@ mod tests {
     use super::*;
 
     fn estimate<T: PackedMessage>(message: &T) -> usize {
-        let index = NESTED_MESSAGES
-            .iter()
-            .position(|(name, _)| *name == T::NAME);
+        let index = NESTED_MESSAGES.iter().position(|(name, _)| *name == T::NAME);
         estimate_decoded_bytes(&message.encode_to_vec(), index.unwrap())
     }
 

@@ -16,11 +16,7 @@ use wire::{
 fn check_wire_format<T: PackedMessage>(public: &T::Public) {
     let bytes = Bytes::from(public.encode_to_vec());
     let packed_message = T::decode(bytes.clone()).expect("the packed type decodes public bytes");
-    assert_eq!(
-        packed_message.encode_to_vec(),
-        bytes,
-        "the packed type encodes other bytes"
-    );
+    assert_eq!(packed_message.encode_to_vec(), bytes, "the packed type encodes other bytes");
     let public_message = T::Public::decode(Bytes::from(packed_message.encode_to_vec()))
         .expect("the public type decodes packed bytes");
     assert_eq!(public_message.encode_to_vec(), bytes);
@@ -31,13 +27,8 @@ fn blobs() -> impl Strategy<Value = Vec<Bytes>> {
 }
 
 fn key_columns() -> impl Strategy<Value = Vec<v1::KeyColumn>> {
-    let column = (
-        ".{0,5}",
-        vec(any::<i64>(), 0..4),
-        vec(".{0,4}", 0..4),
-        blobs(),
-        vec(any::<u32>(), 0..4),
-    );
+    let column =
+        (".{0,5}", vec(any::<i64>(), 0..4), vec(".{0,4}", 0..4), blobs(), vec(any::<u32>(), 0..4));
     vec(
         column.prop_map(|(name, ints, strings, blobs, ends)| v1::KeyColumn {
             name,
@@ -161,16 +152,8 @@ fn packed_field_in_pieces_is_one_field() {
     let public = v1::KeyColumn::decode(bytes.clone()).unwrap();
     let packed_column: packed::KeyColumn = codec::decode(bytes.freeze()).unwrap();
     assert_eq!(public.ints, [1, 2, 3, 4]);
-    assert_eq!(
-        packed_column.ints.len(),
-        2,
-        "the packed type retains the pieces"
-    );
-    let expected: Vec<u8> = public
-        .ints
-        .iter()
-        .flat_map(|number| number.to_le_bytes())
-        .collect();
+    assert_eq!(packed_column.ints.len(), 2, "the packed type retains the pieces");
+    let expected: Vec<u8> = public.ints.iter().flat_map(|number| number.to_le_bytes()).collect();
     assert_eq!(codec::concat_pieces(&packed_column.ints), expected);
 }
 
@@ -186,10 +169,7 @@ fn unpacked_field_is_decoded_through_the_public_type() {
         "the packed type alone cannot decode it"
     );
     let packed_column: packed::KeyColumn = codec::decode(bytes.freeze()).unwrap();
-    let expected: Vec<u8> = [1_i64, 2, 3]
-        .iter()
-        .flat_map(|number| number.to_le_bytes())
-        .collect();
+    let expected: Vec<u8> = [1_i64, 2, 3].iter().flat_map(|number| number.to_le_bytes()).collect();
     assert_eq!(packed_column.ints, [Bytes::from(expected)]);
 }
 
@@ -205,15 +185,8 @@ fn descriptors_differ_only_in_fields_with_a_packed_form() {
     let public = FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
     let packed_set = FileDescriptorSet::decode(wire::PACKED_DESCRIPTORS).unwrap();
     let packed_file = &packed_set.file[0];
-    let public = public
-        .file
-        .iter()
-        .find(|file| file.name() == packed_file.name())
-        .unwrap();
-    assert_eq!(
-        (public.package(), &public.service),
-        (packed_file.package(), &packed_file.service)
-    );
+    let public = public.file.iter().find(|file| file.name() == packed_file.name()).unwrap();
+    assert_eq!((public.package(), &public.service), (packed_file.package(), &packed_file.service));
     let mut changed_fields = Vec::new();
     for (packed_message, public_message) in
         packed_file.message_type.iter().zip(&public.message_type)

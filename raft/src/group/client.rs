@@ -30,11 +30,7 @@ impl RaftGroupClient {
     /// Creates a client of `group`. A command may have at most `limit_bytes`.
     #[must_use]
     pub fn new(network: Arc<dyn PeerNetwork>, group: RaftGroupId, limit_bytes: usize) -> Self {
-        Self {
-            network,
-            group,
-            limit_bytes,
-        }
+        Self { network, group, limit_bytes }
     }
 
     /// Proposes a command through one of `members`, within `timeout`. Calls `leader` first. If no
@@ -57,10 +53,9 @@ impl RaftGroupClient {
         let others = members.iter().map(|(node, peer)| (*node, peer.clone()));
         let members = leader.into_iter().chain(others).collect();
         match self.call_leader(members, &request, deadline).await? {
-            RaftResponse::Propose(Ok((index, outcome))) => Ok(AppliedCommand {
-                index,
-                outcome: serde_json::from_str(&outcome.0)?,
-            }),
+            RaftResponse::Propose(Ok((index, outcome))) => {
+                Ok(AppliedCommand { index, outcome: serde_json::from_str(&outcome.0)? })
+            }
             _ => Err(ProposeError::NoLeader),
         }
     }

@@ -164,9 +164,7 @@ mod tests {
 
     #[test]
     fn silent_leader_is_replaced_after_the_timeout_and_a_closed_connection_shortens_it() {
-        let RaftTiming {
-            election, lease, ..
-        } = RaftTiming::within_a_region();
+        let RaftTiming { election, lease, .. } = RaftTiming::within_a_region();
         let on_time = |_| Duration::ZERO;
         let silence = silence_before_attempt(true, on_time);
         assert!(silence > election && silence <= election + 2 * SPREAD);

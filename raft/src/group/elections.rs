@@ -102,8 +102,7 @@ impl Elections {
     /// Records a message of the leader, or a vote for a new one.
     pub(super) fn record_leader(&self) {
         self.timer.lock().record_leader(self.now());
-        self.hears_leader
-            .send_if_modified(|hears_leader| !std::mem::replace(hears_leader, true));
+        self.hears_leader.send_if_modified(|hears_leader| !std::mem::replace(hears_leader, true));
     }
 
     /// Records that Raft handles a message of another member until the returned value is dropped.
@@ -177,10 +176,7 @@ impl Elections {
             validation.record_newer_member();
         }
         if let RaftRequest::PreVote { last_log }
-        | RaftRequest::Vote(VoteRequest {
-            last_log_id: last_log,
-            ..
-        }) = request
+        | RaftRequest::Vote(VoteRequest { last_log_id: last_log, .. }) = request
         {
             validation.record_candidate(*last_log, self.now());
         }
@@ -190,9 +186,7 @@ impl Elections {
         };
         match request {
             RaftRequest::Propose(_) if validation.only_voter.is_some() => {
-                Some(RaftResponse::Propose(Err(LeaderRequestError::NotLeader {
-                    leader: None,
-                })))
+                Some(RaftResponse::Propose(Err(LeaderRequestError::NotLeader { leader: None })))
             }
             RaftRequest::Append(_) if !validation.may_follow() => {
                 Some(RaftResponse::Append(Err(RaftMemberError::Stopped)))
@@ -222,11 +216,8 @@ impl Elections {
 
     /// Whether a request shows a later leader or a longer log than this member has.
     fn is_from_newer_member(&self, request: &RaftRequest) -> bool {
-        let is_later = |vote: &Vote| {
-            self.log
-                .vote()
-                .is_none_or(|own| vote.leader_id > own.leader_id)
-        };
+        let is_later =
+            |vote: &Vote| self.log.vote().is_none_or(|own| vote.leader_id > own.leader_id);
         match request {
             RaftRequest::Append(request) => is_later(&request.vote),
             RaftRequest::Snapshot(request) => is_later(&request.vote),
@@ -237,9 +228,7 @@ impl Elections {
     }
 
     fn may_support(&self, last_log: Option<LogId>) -> bool {
-        self.validation
-            .lock()
-            .may_support(last_log, self.log.last(), self.now())
+        self.validation.lock().may_support(last_log, self.log.last(), self.now())
     }
 
     /// Moves this member to the highest term in which it may have voted, so that it becomes a
@@ -346,9 +335,7 @@ impl Elections {
         let majority = others.len().div_ceil(2) + 1;
         let mut calls = JoinSet::new();
         for (node, peer) in others {
-            let request = RaftRequest::PreVote {
-                last_log: self.log.last(),
-            };
+            let request = RaftRequest::PreVote { last_log: self.log.last() };
             let RaftPeerConnector { network, group } = &self.connector;
             calls.spawn(network.call(node, &peer, *group, request));
         }
@@ -435,8 +422,7 @@ impl Elections {
             let call = network.call(node, &peer, *group, RaftRequest::TakeLeadership);
             let _ = timeout(self.timing.election * 2, call).await;
             let other_leads = |now: &RaftMetrics<u64, PeerAddress>| {
-                now.current_leader
-                    .is_some_and(|leader| leader != self.node.0)
+                now.current_leader.is_some_and(|leader| leader != self.node.0)
             };
             let successor = metrics.wait_for(other_leads);
             has_successor = matches!(timeout(self.timing.heartbeat, successor).await, Ok(Ok(_)));

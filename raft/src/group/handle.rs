@@ -75,10 +75,7 @@ impl<S: StateMachine> Clone for RaftGroup<S> {
 }
 
 fn raft_error(operation: &'static str) -> impl Fn(&dyn std::fmt::Display) -> RaftGroupError {
-    move |reason| RaftGroupError::Raft {
-        operation,
-        error: reason.to_string(),
-    }
+    move |reason| RaftGroupError::Raft { operation, error: reason.to_string() }
 }
 
 impl<S: StateMachine> RaftGroup<S> {
@@ -90,12 +87,7 @@ impl<S: StateMachine> RaftGroup<S> {
         settings: RaftGroupConfig,
         network: Arc<dyn PeerNetwork>,
     ) -> Result<Self, RaftGroupError> {
-        let RaftGroupStorage {
-            disk,
-            directory,
-            applied,
-            blocking,
-        } = storage;
+        let RaftGroupStorage { disk, directory, applied, blocking } = storage;
         let (log, machine) = {
             let segment_bytes = settings.segment_bytes;
             let open = move || -> Result<_, RaftGroupError> {
@@ -127,11 +119,8 @@ impl<S: StateMachine> RaftGroup<S> {
             blocking.run(open).await?
         };
         let config = settings.to_openraft_config(id.to_string());
-        let config = Arc::new(
-            config
-                .validate()
-                .map_err(|error| raft_error("check the settings")(&error))?,
-        );
+        let config =
+            Arc::new(config.validate().map_err(|error| raft_error("check the settings")(&error))?);
         let connector = RaftPeerConnector { network, group: id };
         let (committed, closer) = (machine.watch(), machine.closer());
         let log_stop = log.stop_handle();
@@ -193,10 +182,8 @@ impl<S: StateMachine> RaftGroup<S> {
                 "segments of its raft log are missing; put the files back, or restore a backup";
             return Err(raft_error("initialize the group")(&reason));
         }
-        let voters: BTreeMap<u64, PeerAddress> = voters
-            .into_iter()
-            .map(|(node, peer)| (node.0, peer))
-            .collect();
+        let voters: BTreeMap<u64, PeerAddress> =
+            voters.into_iter().map(|(node, peer)| (node.0, peer)).collect();
         self.raft
             .initialize(voters)
             .await
@@ -246,10 +233,7 @@ impl<S: StateMachine> RaftGroup<S> {
         else {
             return Err(ProposeError::NoLeader);
         };
-        Ok(AppliedCommand {
-            index,
-            outcome: serde_json::from_str(&outcome.0)?,
-        })
+        Ok(AppliedCommand { index, outcome: serde_json::from_str(&outcome.0)? })
     }
 
     /// The state after everything that was committed before this call.
@@ -302,9 +286,7 @@ impl<S: StateMachine> RaftGroup<S> {
     ) -> Result<RaftResponse, ProposeError> {
         let response = self.handle_until(request.clone(), deadline).await;
         let leader = match &response {
-            RaftResponse::Propose(Err(LeaderRequestError::NotLeader {
-                leader: Some(leader),
-            }))
+            RaftResponse::Propose(Err(LeaderRequestError::NotLeader { leader: Some(leader) }))
             | RaftResponse::ReadIndex(Err(LeaderRequestError::NotLeader {
                 leader: Some(leader),
             })) if leader.0 != self.node => leader.clone(),
@@ -330,17 +312,12 @@ impl<S: StateMachine> RaftGroup<S> {
         if let Ok(Err(_)) = timeout_at(wait_end, changed).await {
             return Err(ProposeError::Stopped("it was shut down".into()));
         }
-        if Instant::now() >= deadline {
-            Err(ProposeError::NoLeader)
-        } else {
-            Ok(())
-        }
+        if Instant::now() >= deadline { Err(ProposeError::NoLeader) } else { Ok(()) }
     }
 
     /// Handles a request from another member.
     pub async fn handle_request(&self, request: RaftRequest) -> RaftResponse {
-        self.handle_until(request, Instant::now() + FORWARDED_REQUEST_TIMEOUT)
-            .await
+        self.handle_until(request, Instant::now() + FORWARDED_REQUEST_TIMEOUT).await
     }
 
     async fn handle_until(&self, request: RaftRequest, deadline: Instant) -> RaftResponse {
@@ -467,11 +444,7 @@ impl<S: StateMachine> RaftGroup<S> {
             applied_index: index(metrics.last_applied),
             snapshot_index: index(metrics.snapshot),
             purged_index: index(metrics.purged),
-            stop_reason: metrics
-                .running_state
-                .as_ref()
-                .err()
-                .map(ToString::to_string),
+            stop_reason: metrics.running_state.as_ref().err().map(ToString::to_string),
         }
     }
 
@@ -517,10 +490,7 @@ impl<S: StateMachine> RaftGroup<S> {
         let diverges = async {
             // This member owns the sender, so the wait cannot fail.
             let reason = divergence.wait_for(Option::is_some).await;
-            reason
-                .ok()
-                .and_then(|reason| reason.clone())
-                .unwrap_or_default()
+            reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
         };
         tokio::select! {
             biased;

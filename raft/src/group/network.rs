@@ -185,11 +185,7 @@ impl RaftNetworkFactory<Types> for RaftPeerConnector {
     type Network = RaftPeerConnection;
 
     async fn new_client(&mut self, target: u64, peer: &PeerAddress) -> RaftPeerConnection {
-        RaftPeerConnection {
-            connector: self.clone(),
-            target,
-            peer: peer.clone(),
-        }
+        RaftPeerConnection { connector: self.clone(), target, peer: peer.clone() }
     }
 }
 
@@ -201,9 +197,7 @@ impl RaftPeerConnection {
         request: RaftRequest,
     ) -> Result<RaftResponse, Rpc<E>> {
         let RaftPeerConnector { network, group } = &self.connector;
-        let response = network
-            .call(to_node_id(self.target), &self.peer, *group, request)
-            .await;
+        let response = network.call(to_node_id(self.target), &self.peer, *group, request).await;
         response.map_err(|error| match error {
             RaftCallError::Unreachable(..) => Unreachable::new(&error).into(),
             RaftCallError::Failed(..) => NetworkError::new(&error).into(),

@@ -96,10 +96,7 @@ pub fn decode_state_entries(mut body: &[u8]) -> Result<StateEntryMap, SnapshotFo
 
 fn encode(header: &SnapshotHeader, body: &[u8]) -> Vec<u8> {
     let json = serde_json::to_vec(header).expect("a header is plain data, which JSON can hold");
-    let mut rest = u32::try_from(json.len())
-        .expect("a header is small")
-        .to_le_bytes()
-        .to_vec();
+    let mut rest = u32::try_from(json.len()).expect("a header is small").to_le_bytes().to_vec();
     rest.extend(json);
     rest.extend(body);
     let mut bytes = MAGIC.to_vec();
@@ -118,9 +115,7 @@ pub fn is_snapshot(bytes: &[u8]) -> bool {
 /// Decodes a snapshot file into its header and its body.
 pub fn decode(bytes: &[u8]) -> Result<(SnapshotHeader, &[u8]), SnapshotFormatError> {
     let damaged = SnapshotFormatError::Damaged;
-    let (prefix, rest) = bytes
-        .split_at_checked(PREFIX_BYTES)
-        .ok_or(damaged("it is too short"))?;
+    let (prefix, rest) = bytes.split_at_checked(PREFIX_BYTES).ok_or(damaged("it is too short"))?;
     if !prefix.starts_with(MAGIC) {
         return Err(damaged("it does not begin with the magic bytes"));
     }
@@ -131,9 +126,7 @@ pub fn decode(bytes: &[u8]) -> Result<(SnapshotHeader, &[u8]), SnapshotFormatErr
     if version == 0 || crc32c::crc32c(rest).to_le_bytes() != prefix[10..14] {
         return Err(damaged("its checksum differs"));
     }
-    let (length, rest) = rest
-        .split_first_chunk::<4>()
-        .ok_or(damaged("it has no header"))?;
+    let (length, rest) = rest.split_first_chunk::<4>().ok_or(damaged("it has no header"))?;
     let (json, body) = rest
         .split_at_checked(u32::from_le_bytes(*length) as usize)
         .ok_or(damaged("its header is truncated"))?;
@@ -146,19 +139,12 @@ impl SnapshotFiles {
     /// Opens the snapshot files in a directory of a disk.
     pub fn open(disk: Arc<dyn Disk>, directory: String, group: RaftGroupId) -> io::Result<Self> {
         disk.create_dir(&directory)?;
-        Ok(Self {
-            disk,
-            directory,
-            group,
-        })
+        Ok(Self { disk, directory, group })
     }
 
     /// Writes a snapshot and deletes all others. The snapshot is durable on return.
     pub fn write(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-        let header = SnapshotHeader {
-            group: self.group,
-            meta: meta.clone(),
-        };
+        let header = SnapshotHeader { group: self.group, meta: meta.clone() };
         let bytes = encode(&header, body);
         let name = format!(
             "{:020}-{:08x}.snapshot",
@@ -166,19 +152,14 @@ impl SnapshotFiles {
             crc32c::crc32c(meta.snapshot_id.as_bytes())
         );
         let temporary = format!("{}/{name}.new", self.directory);
-        if self
-            .disk
-            .list(&self.directory)?
-            .iter()
-            .any(|found| temporary.ends_with(found.as_str()))
+        if self.disk.list(&self.directory)?.iter().any(|found| temporary.ends_with(found.as_str()))
         {
             self.disk.delete(&temporary)?;
         }
         let file = self.disk.create(&temporary, bytes.len() as u64)?;
         file.write_at(0, &bytes)?;
         file.sync()?;
-        self.disk
-            .rename(&temporary, &format!("{}/{name}", self.directory))?;
+        self.disk.rename(&temporary, &format!("{}/{name}", self.directory))?;
         self.disk.sync_dir(&self.directory)?;
         self.delete_all_except(&name)
     }
@@ -188,12 +169,8 @@ impl SnapshotFiles {
     pub fn newest(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, SnapshotReadError> {
         let mut newest: Option<(SnapshotMeta, Vec<u8>)> = None;
         let mut last_error = None;
-        for name in self
-            .disk
-            .list(&self.directory)?
-            .iter()
-            .rev()
-            .filter(|name| name.ends_with(".snapshot"))
+        for name in
+            self.disk.list(&self.directory)?.iter().rev().filter(|name| name.ends_with(".snapshot"))
         {
             match self.read(name) {
                 Ok(found)
@@ -227,10 +204,7 @@ impl SnapshotFiles {
         let file = self.disk.open(&path)?;
         let mut bytes = vec![0; usize::try_from(file.size_bytes()?).map_err(io::Error::other)?];
         file.read_at(0, &mut bytes)?;
-        let format = |error| SnapshotReadError::Format {
-            path: path.clone(),
-            error,
-        };
+        let format = |error| SnapshotReadError::Format { path: path.clone(), error };
         let (header, body) = decode(&bytes).map_err(format)?;
         if header.group != self.group {
             return Err(format(SnapshotFormatError::OtherGroup {
@@ -242,12 +216,7 @@ impl SnapshotFiles {
     }
 
     fn delete_all_except(&self, retained: &str) -> io::Result<()> {
-        for name in self
-            .disk
-            .list(&self.directory)?
-            .iter()
-            .filter(|name| *name != retained)
-        {
+        for name in self.disk.list(&self.directory)?.iter().filter(|name| *name != retained) {
             self.disk.delete(&format!("{}/{name}", self.directory))?;
         }
         self.disk.sync_dir(&self.directory)

@@ -41,12 +41,7 @@ const NEWER_STATE: &str = "~";
 /// needs it if another node has received a state that the survivor's log lacks.
 #[must_use]
 pub fn encode_newer_state<S: StateMachine>(state: &S) -> EncodedCommand {
-    let to_text = |(key, json)| {
-        (
-            key,
-            String::from_utf8(json).expect("state entries are JSON"),
-        )
-    };
+    let to_text = |(key, json)| (key, String::from_utf8(json).expect("state entries are JSON"));
     let entries: BTreeMap<String, String> = state.entries().into_iter().map(to_text).collect();
     let json = serde_json::to_string(&entries).expect("texts are plain data");
     EncodedCommand(format!("{NEWER_STATE}{json}"))
@@ -55,9 +50,7 @@ pub fn encode_newer_state<S: StateMachine>(state: &S) -> EncodedCommand {
 fn decode_newer_state<S: StateMachine>(json: &str) -> Result<S, AnyError> {
     let entries: BTreeMap<String, String> =
         serde_json::from_str(json).map_err(|error| AnyError::new(&error))?;
-    let entries = entries
-        .into_iter()
-        .map(|(key, json)| (key, json.into_bytes()));
+    let entries = entries.into_iter().map(|(key, json)| (key, json.into_bytes()));
     S::from_entries(&entries.collect()).map_err(|error| AnyError::new(&error))
 }
 
@@ -140,11 +133,9 @@ impl<S: StateMachine> StateMachineStore<S> {
         let (state, marker) = match (stored_state, snapshot) {
             (Some(state_and_marker), _) => state_and_marker,
             (None, Some((meta, body))) => {
-                let entries =
-                    decode_state_entries(&body).map_err(|error| SnapshotReadError::Format {
-                        path: meta.snapshot_id.clone(),
-                        error,
-                    })?;
+                let entries = decode_state_entries(&body).map_err(|error| {
+                    SnapshotReadError::Format { path: meta.snapshot_id.clone(), error }
+                })?;
                 let marker = AppliedMarker {
                     last_applied: meta.last_log_id,
                     membership: meta.last_membership,
@@ -159,10 +150,8 @@ impl<S: StateMachine> StateMachineStore<S> {
             }
         };
         let state = Arc::new(state);
-        let committed = CommittedState {
-            state: Arc::clone(&state),
-            last_applied: marker.last_applied,
-        };
+        let committed =
+            CommittedState { state: Arc::clone(&state), last_applied: marker.last_applied };
         let storage = Arc::new(StateFiles {
             files,
             applied: Mutex::new(applied),
@@ -170,12 +159,7 @@ impl<S: StateMachine> StateMachineStore<S> {
             blocking,
             is_stopping: AtomicBool::new(false),
         });
-        Ok(Self {
-            state,
-            marker,
-            watch: watch::Sender::new(committed),
-            storage,
-        })
+        Ok(Self { state, marker, watch: watch::Sender::new(committed), storage })
     }
 
     /// Subscribes to the committed state.
@@ -276,10 +260,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for StateMachineStore<S> {
         self.state = Arc::new(state);
         self.marker = marker.clone();
         let storage = Arc::clone(&self.storage);
-        self.storage
-            .blocking
-            .run(move || storage.applied.lock().write(&changes, &marker))
-            .await;
+        self.storage.blocking.run(move || storage.applied.lock().write(&changes, &marker)).await;
         self.publish();
         Ok(outcomes)
     }
@@ -307,36 +288,23 @@ impl<S: StateMachine> RaftStateMachine<Types> for StateMachineStore<S> {
         };
         let entries = decode_state_entries(&body).map_err(|error| unreadable(&error))?;
         let state = S::from_entries(&entries).map_err(|error| unreadable(&error))?;
-        self.storage
-            .save_snapshot(meta.clone(), body, Some(entries))
-            .await?;
+        self.storage.save_snapshot(meta.clone(), body, Some(entries)).await?;
         self.install_state(state, meta);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
         let storage = Arc::clone(&self.storage);
-        let newest = self
-            .storage
-            .blocking
-            .run(move || storage.files.newest())
-            .await;
+        let newest = self.storage.blocking.run(move || storage.files.newest()).await;
         let newest = newest.map_err(|error| StorageIoError::read_snapshot(None, &error))?;
-        Ok(newest.map(|(meta, body)| Snapshot {
-            meta,
-            snapshot: Box::new(Cursor::new(body)),
-        }))
+        Ok(newest.map(|(meta, body)| Snapshot { meta, snapshot: Box::new(Cursor::new(body)) }))
     }
 }
 
 impl<S: StateMachine> RaftSnapshotBuilder<Types> for StateSnapshotBuilder<S> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         let state = Arc::clone(&self.state);
-        let body = self
-            .storage
-            .blocking
-            .run(move || encode_state_entries(&state.entries()))
-            .await;
+        let body = self.storage.blocking.run(move || encode_state_entries(&state.entries())).await;
         let last = self.marker.last_applied;
         let meta = openraft::SnapshotMeta::<<Types as RaftTypeConfig>::NodeId, PeerAddress> {
             last_log_id: last,
@@ -346,13 +314,8 @@ impl<S: StateMachine> RaftSnapshotBuilder<Types> for StateSnapshotBuilder<S> {
                 |last| format!("{}-{}", last.leader_id.term, last.index),
             ),
         };
-        self.storage
-            .save_snapshot(meta.clone(), body.clone(), None)
-            .await?;
-        Ok(Snapshot {
-            meta,
-            snapshot: Box::new(Cursor::new(body)),
-        })
+        self.storage.save_snapshot(meta.clone(), body.clone(), None).await?;
+        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(body)) })
     }
 }
 
@@ -369,10 +332,7 @@ impl StateCloser {
 
     pub(super) async fn close(&self) {
         let storage = Arc::clone(&self.0);
-        self.0
-            .blocking
-            .run(move || *storage.applied.lock() = Box::new(MemoryState))
-            .await;
+        self.0.blocking.run(move || *storage.applied.lock() = Box::new(MemoryState)).await;
     }
 }
 

@@ -46,12 +46,8 @@ fn open(
         BlockingExecutor::Inline,
     )
     .unwrap();
-    let files = SnapshotFiles::open(
-        Arc::clone(disk),
-        "raft/snapshot".into(),
-        RaftGroupId::Global,
-    )
-    .unwrap();
+    let files =
+        SnapshotFiles::open(Arc::clone(disk), "raft/snapshot".into(), RaftGroupId::Global).unwrap();
     let machine = StateMachineStore::open(
         files,
         applied,

@@ -90,9 +90,7 @@ impl VoterValidation {
     /// The voters that have not responded.
     pub(super) fn silent_voters(&self) -> Vec<NodeId> {
         let voters = self.voters().map(|(node, _)| *node);
-        voters
-            .filter(|node| !self.descriptions.contains_key(node))
-            .collect()
+        voters.filter(|node| !self.descriptions.contains_key(node)).collect()
     }
 
     /// Ends the validation if enough voters have responded. Returns whether it has ended.

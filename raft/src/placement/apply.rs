@@ -44,15 +44,10 @@ impl Placement {
             .and_then(|shard| self.shards.get(&shard))
             .map(|config| ShardConfig::clone(config));
         match result {
-            Ok(()) => PlacementOutcome::Done {
-                revision: self.revision,
-                config,
-            },
-            Err(error) => PlacementOutcome::Refused {
-                revision: self.revision,
-                refusal: error,
-                config,
-            },
+            Ok(()) => PlacementOutcome::Done { revision: self.revision, config },
+            Err(error) => {
+                PlacementOutcome::Refused { revision: self.revision, refusal: error, config }
+            }
         }
     }
 
@@ -68,8 +63,7 @@ impl Placement {
             && *revision != previous_revision
         {
             let config = config.clone();
-            self.operator_changes
-                .insert(*revision, Arc::new(OperatorChange { key, config }));
+            self.operator_changes.insert(*revision, Arc::new(OperatorChange { key, config }));
             if self.operator_changes.len() > OPERATOR_CHANGES {
                 self.operator_changes.pop_first();
             }
@@ -85,10 +79,7 @@ impl Placement {
         let (revision, first) =
             changes.find(|(_, change)| change.key.request_id == key.request_id)?;
         Some(if first.key == key {
-            PlacementOutcome::Done {
-                revision: *revision,
-                config: first.config.clone(),
-            }
+            PlacementOutcome::Done { revision: *revision, config: first.config.clone() }
         } else {
             PlacementOutcome::Refused {
                 revision: self.revision,
@@ -117,11 +108,7 @@ impl Placement {
                 self.abandon_nodes(&nodes);
                 Ok(())
             }
-            PlacementCommand::Drain {
-                node,
-                draining,
-                fewer_copies,
-            } => {
+            PlacementCommand::Drain { node, draining, fewer_copies } => {
                 let member = Arc::make_mut(self.find_node_mut(node)?);
                 (member.draining, member.fewer_copies) = (draining, draining && fewer_copies);
                 Ok(())
@@ -132,19 +119,11 @@ impl Placement {
                 Ok(())
             }
             PlacementCommand::Unregister { node } => self.remove_node(node),
-            PlacementCommand::Change {
-                shard,
-                expected,
-                change,
-            } => self.change_shard(shard, expected, change, Position(0)),
+            PlacementCommand::Change { shard, expected, change } => {
+                self.change_shard(shard, expected, change, Position(0))
+            }
             PlacementCommand::ChangeMany { changes } => {
-                for ShardUpdate {
-                    shard,
-                    expected,
-                    change,
-                    committed,
-                } in changes
-                {
+                for ShardUpdate { shard, expected, change, committed } in changes {
                     let mut next = self.clone();
                     match next.change_shard(shard, expected, change, committed) {
                         Ok(()) => *self = next,
@@ -169,17 +148,13 @@ impl Placement {
     fn set_policy(&mut self, policy: PlacementPolicy) -> ApplyResult {
         let is_possible = (1..=policy.copies).contains(&policy.min_in_sync);
         let is_same_group = self.policy.is_none_or(|old| {
-            (
-                old.region,
-                old.group_number,
-                old.shards,
-                old.identified_by_process_run,
-            ) == (
-                policy.region,
-                policy.group_number,
-                policy.shards,
-                policy.identified_by_process_run,
-            )
+            (old.region, old.group_number, old.shards, old.identified_by_process_run)
+                == (
+                    policy.region,
+                    policy.group_number,
+                    policy.shards,
+                    policy.identified_by_process_run,
+                )
         });
         if !is_possible || !is_same_group {
             return Err(PlacementError::PolicyMismatch);
@@ -189,27 +164,21 @@ impl Placement {
     }
 
     fn register_node(&mut self, mut member: RegisteredNode) -> ApplyResult {
-        if let Some(store) = member
-            .store
-            .filter(|store| self.retired_stores.contains(store))
-        {
+        if let Some(store) = member.store.filter(|store| self.retired_stores.contains(store)) {
             return Err(PlacementError::StoreRetired(store));
         }
         if let Some(present) = self.nodes.get(&member.node) {
             (member.draining, member.fewer_copies) = (present.draining, present.fewer_copies);
             // The node had another store before, whose acknowledged writes are lost. If that store
             // appears again, it must not count as a replica.
-            self.retired_stores
-                .extend(present.store.filter(|store| member.store != Some(*store)));
+            self.retired_stores.extend(present.store.filter(|store| member.store != Some(*store)));
         }
         self.nodes.insert(member.node, Arc::new(member));
         Ok(())
     }
 
     fn find_node_mut(&mut self, node: NodeId) -> Result<&mut Arc<RegisteredNode>, PlacementError> {
-        self.nodes
-            .get_mut(&node)
-            .ok_or(PlacementError::NotAMember(node))
+        self.nodes.get_mut(&node).ok_or(PlacementError::NotAMember(node))
     }
 
     fn remove_node(&mut self, node: NodeId) -> ApplyResult {
@@ -234,22 +203,13 @@ impl Placement {
             return Err(PlacementError::NoSuchShard(shard));
         }
         let current = self.shards.get(&shard).cloned();
-        if current
-            .as_ref()
-            .map(|config| (config.incarnation, config.epoch))
-            != expected
-        {
+        if current.as_ref().map(|config| (config.incarnation, config.epoch)) != expected {
             return Err(PlacementError::ConfigurationChanged);
         }
         let config = match (current, change) {
-            (
-                None,
-                ShardChange::Create {
-                    primary,
-                    process_run,
-                    members,
-                },
-            ) => self.create_shard(primary, process_run, members, policy)?,
+            (None, ShardChange::Create { primary, process_run, members }) => {
+                self.create_shard(primary, process_run, members, policy)?
+            }
             (None, _) | (Some(_), ShardChange::Create { .. }) => {
                 return Err(PlacementError::ConfigurationChanged);
             }
@@ -272,9 +232,7 @@ impl Placement {
         members: BTreeSet<ReplicaId>,
         policy: PlacementPolicy,
     ) -> Result<ShardConfig, PlacementError> {
-        members
-            .iter()
-            .try_for_each(|replica| self.check_is_current(*replica))?;
+        members.iter().try_for_each(|replica| self.check_is_current(*replica))?;
         self.check_process_run(primary, process_run)?;
         if !members.contains(&primary) {
             return Err(PlacementError::NotInSync(primary));
@@ -300,11 +258,7 @@ impl Placement {
     ) -> Result<ShardConfig, PlacementError> {
         match change {
             ShardChange::Create { .. } => return Err(PlacementError::ConfigurationChanged),
-            ShardChange::Promote {
-                new_primary,
-                process_run,
-                removed,
-            } => {
+            ShardChange::Promote { new_primary, process_run, removed } => {
                 self.promote(&mut config, new_primary, process_run, &removed, policy)?;
             }
             ShardChange::Restart { process_run } => self.restart(&mut config, process_run)?,
@@ -339,14 +293,8 @@ impl Placement {
             ShardChange::RemoveJoiner { joiner } => {
                 config.joining.remove(&joiner);
             }
-            ShardChange::AcceptLoss {
-                survivor,
-                process_run,
-                kept_stores,
-            } => {
-                config
-                    .in_sync
-                    .retain(|member| !kept_stores.contains(&member.store));
+            ShardChange::AcceptLoss { survivor, process_run, kept_stores } => {
+                config.in_sync.retain(|member| !kept_stores.contains(&member.store));
                 self.accept_loss(&mut config, survivor, process_run, policy)?;
             }
         }
@@ -456,20 +404,14 @@ impl Placement {
         if self.retired_stores.contains(&replica.store) {
             return Err(PlacementError::StoreRetired(replica.store));
         }
-        if self.is_current(replica) {
-            Ok(())
-        } else {
-            Err(PlacementError::NotCurrent(replica))
-        }
+        if self.is_current(replica) { Ok(()) } else { Err(PlacementError::NotCurrent(replica)) }
     }
 
     /// Checks that the process run is the one that the node registered last. Only that run may get
     /// an epoch, so that two processes of a node never both act as primary.
     fn check_process_run(&self, replica: ReplicaId, process_run: ProcessRunId) -> ApplyResult {
-        let member = self
-            .nodes
-            .get(&replica.node)
-            .ok_or(PlacementError::NotAMember(replica.node))?;
+        let member =
+            self.nodes.get(&replica.node).ok_or(PlacementError::NotAMember(replica.node))?;
         if member.process_run == process_run {
             Ok(())
         } else {
@@ -492,10 +434,7 @@ fn begin_incarnation(config: &mut ShardConfig) {
 fn check_minimum(in_sync: &BTreeSet<ReplicaId>, policy: PlacementPolicy) -> ApplyResult {
     let (remaining, min_in_sync) = (in_sync.len(), policy.min_in_sync);
     if remaining < usize::from(min_in_sync) {
-        return Err(PlacementError::TooFewInSync {
-            remaining,
-            min_in_sync,
-        });
+        return Err(PlacementError::TooFewInSync { remaining, min_in_sync });
     }
     Ok(())
 }
@@ -517,12 +456,8 @@ impl Placement {
     /// the placement itself.
     fn save_checkpoints(&mut self, updates: Vec<CheckpointUpdate>) {
         for update in updates {
-            let CheckpointUpdate {
-                source,
-                partition,
-                fence: (incarnation, epoch),
-                checkpoint,
-            } = update;
+            let CheckpointUpdate { source, partition, fence: (incarnation, epoch), checkpoint } =
+                update;
             if self.is_current_reader(source, partition, incarnation, epoch) {
                 let state = Arc::make_mut(self.sources.entry(source).or_default());
                 state.checkpoints.insert(partition, checkpoint);
@@ -537,11 +472,7 @@ impl Placement {
             .map_or_else(SourceState::default, |state| SourceState::clone(state));
         match command {
             SourceCommand::Pause => state.pause = Some(SourcePause::Requested),
-            SourceCommand::Stop {
-                partition,
-                fence: (incarnation, epoch),
-                reason,
-            } => {
+            SourceCommand::Stop { partition, fence: (incarnation, epoch), reason } => {
                 if !self.is_current_reader(source, partition, incarnation, epoch) {
                     return;
                 }
@@ -553,10 +484,7 @@ impl Placement {
             }
             SourceCommand::Replay { from_millis } => {
                 let last = state.replay.map_or(0, |replay| replay.number);
-                state.replay = Some(SourceReplay {
-                    number: last.wrapping_add(1),
-                    from_millis,
-                });
+                state.replay = Some(SourceReplay { number: last.wrapping_add(1), from_millis });
             }
             SourceCommand::Forget => {
                 self.sources.remove(&source);

@@ -26,10 +26,7 @@ pub enum PlacementCommand {
     Register(RegisteredNode),
     /// Registers a new process run of a node, if `previous` is the registered one. A command of a
     /// process that has ended may arrive late, and must not replace its successor. Since version 4.
-    RegisterAfter {
-        previous: Option<ProcessRunId>,
-        node: RegisteredNode,
-    },
+    RegisterAfter { previous: Option<ProcessRunId>, node: RegisteredNode },
     /// Continues without nodes that are lost together with the group's majority. The group may have
     /// lost its last changes too, so each shard with an in-sync replica on such a node begins a new
     /// incarnation. Since version 4.
@@ -59,10 +56,7 @@ pub enum PlacementCommand {
     },
     /// Carries out an operator's command once, also if the operator's client repeats it. Since
     /// version 2.
-    Once {
-        key: IdempotencyKey,
-        command: Box<PlacementCommand>,
-    },
+    Once { key: IdempotencyKey, command: Box<PlacementCommand> },
     /// Changes several shards, each as with [`PlacementCommand::Change`]. Refused changes do not
     /// prevent the others. A node that fails takes part in many shards, and single entries would
     /// keep the group busy for seconds.
@@ -70,10 +64,7 @@ pub enum PlacementCommand {
     /// Records up to where a node has written the partitions that it reads. Since version 3.
     SaveCheckpoints { checkpoints: Vec<CheckpointUpdate> },
     /// Pauses, resumes or replays a source. Since version 3.
-    ChangeSource {
-        source: SourceId,
-        command: SourceCommand,
-    },
+    ChangeSource { source: SourceId, command: SourceCommand },
 }
 
 impl PlacementCommand {
@@ -81,10 +72,7 @@ impl PlacementCommand {
     #[must_use]
     pub fn with_key(self, key: Option<IdempotencyKey>) -> Self {
         match key {
-            Some(key) => Self::Once {
-                key,
-                command: Box::new(self),
-            },
+            Some(key) => Self::Once { key, command: Box::new(self) },
             None => self,
         }
     }
@@ -107,11 +95,7 @@ pub struct ShardUpdate {
 impl From<ShardUpdate> for PlacementCommand {
     /// The command for a single change, which records no committed position.
     fn from(update: ShardUpdate) -> Self {
-        Self::Change {
-            shard: update.shard,
-            expected: update.expected,
-            change: update.change,
-        }
+        Self::Change { shard: update.shard, expected: update.expected, change: update.change }
     }
 }
 

@@ -290,9 +290,8 @@ impl PlacementController {
                 last_node_report.writable_at_millis
             }
         };
-        let first_report_millis = previous.map_or(now_millis, |last_node_report| {
-            last_node_report.first_report_millis
-        });
+        let first_report_millis =
+            previous.map_or(now_millis, |last_node_report| last_node_report.first_report_millis);
         let last_node_report = LastNodeReport {
             reported_at_millis: now_millis,
             first_report_millis,
@@ -300,21 +299,17 @@ impl PlacementController {
             connection_is_lost: false,
             report,
         };
-        self.reports
-            .insert(last_node_report.report.node, last_node_report);
+        self.reports.insert(last_node_report.report.node, last_node_report);
     }
 
     /// The earliest time from which the controller counts how long a node is silent or unable to
     /// write. A leader that is new, or was paused, first has to receive reports.
     fn unavailability_start_millis(&self, leading_since_millis: u64) -> u64 {
         let settings = &self.settings;
-        let counted_before_leading = settings
-            .lost_after_millis
-            .saturating_sub(settings.first_report_millis);
+        let counted_before_leading =
+            settings.lost_after_millis.saturating_sub(settings.first_report_millis);
         let receiving_since_millis = self.receiving_since_millis.unwrap_or(leading_since_millis);
-        leading_since_millis
-            .saturating_sub(counted_before_leading)
-            .max(receiving_since_millis)
+        leading_since_millis.saturating_sub(counted_before_leading).max(receiving_since_millis)
     }
 
     /// How long a process run of a node was silent or unable to write. Only the time after the
@@ -356,10 +351,7 @@ impl PlacementController {
             .get(&node)
             .is_some_and(|member| member.process_run == report.report.process_run);
         registered
-            && matches!(
-                report.report.health,
-                NodeHealth::Writable | NodeHealth::WrongClock
-            )
+            && matches!(report.report.health, NodeHealth::Writable | NodeHealth::WrongClock)
             && now_millis.saturating_sub(report.reported_at_millis) < self.lost_after_millis(node)
     }
 
@@ -395,9 +387,6 @@ impl PlacementController {
 
     fn log_end(&self, replica: ReplicaId, shard: ShardId) -> ReplicaLogEnd {
         let report = self.reports.get(&replica.node);
-        report
-            .and_then(|report| report.report.logs.get(&shard))
-            .copied()
-            .unwrap_or_default()
+        report.and_then(|report| report.report.logs.get(&shard)).copied().unwrap_or_default()
     }
 }

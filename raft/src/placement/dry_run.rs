@@ -100,9 +100,7 @@ impl DryRunController<'_> {
         for report in self.reports() {
             self.step(ControllerEvent::Report(report));
         }
-        self.step(ControllerEvent::Committed(Arc::new(
-            self.result.final_placement.clone(),
-        )));
+        self.step(ControllerEvent::Committed(Arc::new(self.result.final_placement.clone())));
         let effects = self.step(ControllerEvent::Tick);
         let mut is_busy = !effects.is_empty();
         for effect in effects {
@@ -181,11 +179,7 @@ impl DryRunController<'_> {
         }
         for (shard, expected, joiner) in &ready {
             let change = ShardChange::Grow { joiner: *joiner };
-            self.execute(PlacementCommand::Change {
-                shard: *shard,
-                expected: *expected,
-                change,
-            });
+            self.execute(PlacementCommand::Change { shard: *shard, expected: *expected, change });
         }
         !ready.is_empty()
     }

@@ -145,9 +145,7 @@ impl Placement {
     #[must_use]
     pub fn replica_of(&self, node: NodeId) -> Option<ReplicaId> {
         let member = self.nodes.get(&node)?;
-        let has_process_run = self
-            .policy
-            .is_some_and(|policy| policy.identified_by_process_run);
+        let has_process_run = self.policy.is_some_and(|policy| policy.identified_by_process_run);
         Some(ReplicaId {
             node,
             store: member.store?,
@@ -165,16 +163,9 @@ impl Placement {
     /// The shards with a replica on a node.
     pub fn shards_of(&self, node: NodeId) -> impl Iterator<Item = ShardId> + '_ {
         let has_replica = move |config: &ShardConfig| {
-            config
-                .in_sync
-                .iter()
-                .chain(&config.joining)
-                .any(|replica| replica.node == node)
+            config.in_sync.iter().chain(&config.joining).any(|replica| replica.node == node)
         };
-        self.shards
-            .iter()
-            .filter(move |(_, config)| has_replica(config))
-            .map(|(shard, _)| *shard)
+        self.shards.iter().filter(move |(_, config)| has_replica(config)).map(|(shard, _)| *shard)
     }
 
     /// Whether a node may become or stay a voter. One with a retired store stops when it learns that.
@@ -200,10 +191,7 @@ impl Placement {
             let can_promote_another = config.primary.node == node && config.in_sync.len() > 1;
             is_member && (can_promote_another || config.in_sync.len() > usize::from(minimum))
         };
-        let transferable = self
-            .shards
-            .iter()
-            .filter(move |(_, config)| can_hand_over(config));
+        let transferable = self.shards.iter().filter(move |(_, config)| can_hand_over(config));
         transferable.map(|(shard, _)| *shard)
     }
 
@@ -213,9 +201,7 @@ impl Placement {
         let shards = u32::from(self.policy?.shards.max(1));
         let number = source.0.wrapping_mul(SHARDS_BETWEEN_SOURCES);
         let shard = number.wrapping_add(partition.0) % shards;
-        Some(ShardId(
-            u16::try_from(shard).expect("a remainder is below the number of shards"),
-        ))
+        Some(ShardId(u16::try_from(shard).expect("a remainder is below the number of shards")))
     }
 
     /// The configuration of the shard whose primary reads a partition.

@@ -49,13 +49,7 @@ impl StateMachine for Placement {
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
         }
-        collect_changes(
-            "node",
-            |id: &NodeId| id.0,
-            &self.nodes,
-            &next.nodes,
-            &mut changes,
-        );
+        collect_changes("node", |id: &NodeId| id.0, &self.nodes, &next.nodes, &mut changes);
         collect_changes(
             "shard",
             |id: &ShardId| id.0.into(),

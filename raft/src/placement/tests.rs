@@ -39,11 +39,7 @@ fn registered_node(node: u64, store: u64, process_run: u64, zone: &str) -> Regis
 }
 
 fn replica(node: u64, store: u64) -> ReplicaId {
-    ReplicaId {
-        node: NodeId(node),
-        store: StoreId(store),
-        process_run: None,
-    }
+    ReplicaId { node: NodeId(node), store: StoreId(store), process_run: None }
 }
 
 /// A region with nodes 1.., stores 101.. and process runs 201.., each node in its own zone.
@@ -66,8 +62,5 @@ fn region(nodes: u64, policy: PlacementPolicy) -> Placement {
 
 fn apply_successfully(placement: &mut Placement, command: PlacementCommand) {
     let outcome = placement.apply(command);
-    assert!(
-        matches!(outcome, PlacementOutcome::Done { .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, PlacementOutcome::Done { .. }), "{outcome:?}");
 }

@@ -94,19 +94,10 @@ pub fn select_voters(
     }
     let mut chosen = BTreeSet::new();
     let mut voters_by_domain: BTreeMap<&str, usize> = BTreeMap::new();
-    while chosen.len()
-        < target
-            .max(present.len().min(usable.len()) | 1)
-            .min(usable.len())
-    {
-        let remaining = usable
-            .iter()
-            .filter(|candidate| !chosen.contains(&candidate.node));
+    while chosen.len() < target.max(present.len().min(usable.len()) | 1).min(usable.len()) {
+        let remaining = usable.iter().filter(|candidate| !chosen.contains(&candidate.node));
         let key = |candidate: &&&VoterCandidate| {
-            let voters = voters_by_domain
-                .get(candidate.domain.as_str())
-                .copied()
-                .unwrap_or(0);
+            let voters = voters_by_domain.get(candidate.domain.as_str()).copied().unwrap_or(0);
             (voters, !present.contains(&candidate.node), candidate.node)
         };
         let Some(next) = remaining.min_by_key(key) else {
@@ -168,40 +159,21 @@ mod tests {
             })
             .collect();
         let set = |ids: &[u64]| ids.iter().map(|id| NodeId(*id)).collect::<BTreeSet<_>>();
-        assert_eq!(
-            select_voters(&candidates, &set(present), &set(silent), spread),
-            set(expected)
-        );
+        assert_eq!(select_voters(&candidates, &set(present), &set(silent), spread), set(expected));
     }
 
     #[test]
     fn group_grows_from_one_to_three_to_five_voters() {
         check(&[(1, "a", true)], &[1], &[], &[1]);
         check(&[(1, "a", true), (2, "b", true)], &[1], &[], &[1]);
+        check(&[(1, "a", true), (2, "b", true), (3, "a", true)], &[1], &[], &[1, 2, 3]);
         check(
-            &[(1, "a", true), (2, "b", true), (3, "a", true)],
-            &[1],
-            &[],
-            &[1, 2, 3],
-        );
-        check(
-            &[
-                (1, "a", true),
-                (2, "a", true),
-                (3, "b", true),
-                (4, "c", true),
-            ],
+            &[(1, "a", true), (2, "a", true), (3, "b", true), (4, "c", true)],
             &[2],
             &[],
             &[2, 3, 4],
         );
-        let five = [
-            (1, "a", true),
-            (2, "b", true),
-            (3, "c", true),
-            (4, "d", true),
-            (5, "e", true),
-        ];
+        let five = [(1, "a", true), (2, "b", true), (3, "c", true), (4, "d", true), (5, "e", true)];
         check(&five, &[1, 2, 3], &[], &[1, 2, 3, 4, 5]);
     }
 
@@ -220,9 +192,7 @@ mod tests {
             |first: u64, name, is_up| (first..first + 3).map(move |node| (node, name, is_up));
         let nodes_if_up = |up: [bool; 3]| -> Vec<(u64, &str, bool)> {
             let [a, b, c] = up;
-            let all = region(1, "a", a)
-                .chain(region(4, "b", b))
-                .chain(region(7, "c", c));
+            let all = region(1, "a", a).chain(region(4, "b", b)).chain(region(7, "c", c));
             all.collect()
         };
         let regions = VoterSpread::Regions;
@@ -237,13 +207,7 @@ mod tests {
         // An unreachable region keeps its votes for a while. Then the reachable regions get them.
         let without_a = nodes_if_up([false, true, true]);
         check_over(regions, &without_a, &[1, 2, 4, 5, 7], &[], &[1, 2, 4, 5, 7]);
-        check_over(
-            regions,
-            &without_a,
-            &[1, 2, 4, 5, 7],
-            &[1, 2],
-            &[4, 5, 6, 7, 8],
-        );
+        check_over(regions, &without_a, &[1, 2, 4, 5, 7], &[1, 2], &[4, 5, 6, 7, 8]);
         // After the region is reachable again, the votes are spread again.
         check_over(regions, &all, &[4, 5, 6, 7, 8], &[], &[1, 4, 5, 7, 8]);
     }
@@ -253,12 +217,7 @@ mod tests {
         let three = [(1, "a", true), (2, "b", true), (3, "c", false)];
         check(&three, &[1, 2, 3], &[], &[1, 2, 3]);
         check(&three, &[1, 2, 3], &[3], &[1, 2, 3]);
-        let four = [
-            (1, "a", true),
-            (2, "b", true),
-            (3, "c", false),
-            (4, "c", true),
-        ];
+        let four = [(1, "a", true), (2, "b", true), (3, "c", false), (4, "c", true)];
         check(&four, &[1, 2, 3], &[], &[1, 2, 3]);
         check(&four, &[1, 2, 3], &[3], &[1, 2, 4]);
     }
@@ -272,12 +231,7 @@ mod tests {
             is_reachable: true,
         });
         let present = [1, 2, 3].map(NodeId).into();
-        let selected = select_voters(
-            &candidates,
-            &present,
-            &BTreeSet::new(),
-            VoterSpread::Regions,
-        );
+        let selected = select_voters(&candidates, &present, &BTreeSet::new(), VoterSpread::Regions);
         assert_eq!(selected, [1, 2, 4].map(NodeId).into());
         let retain = |leader| retain_leader(selected.clone(), &candidates, NodeId(leader));
         assert_eq!(retain(3), [1, 3, 4].map(NodeId).into());

@@ -62,17 +62,9 @@ impl fmt::Display for OperationBlocker {
                 describe_count(*shards)
             ),
             Self::Writes(region, shards) => {
-                write!(
-                    f,
-                    "region {region} still accepts writes, in {}",
-                    describe_count(*shards)
-                )
+                write!(f, "region {region} still accepts writes, in {}", describe_count(*shards))
             }
-            Self::MissingWrites {
-                region,
-                origin,
-                shards,
-            } => write!(
+            Self::MissingWrites { region, origin, shards } => write!(
                 f,
                 "region {region} is missing writes from {origin}, in {}",
                 describe_count(*shards)
@@ -120,11 +112,7 @@ pub fn evaluate_progress(
     region: &Region,
     reports: &BTreeMap<RegionId, RegionStreamReport>,
 ) -> OperationProgress {
-    let evaluator = ProgressEvaluator {
-        registry,
-        region,
-        reports,
-    };
+    let evaluator = ProgressEvaluator { registry, region, reports };
     let mut progress = OperationProgress::default();
     match region.state {
         RegionState::Draining => evaluator.evaluate_drain(&mut progress),
@@ -189,24 +177,17 @@ impl<'a> ProgressEvaluator<'a> {
     /// answers.
     fn require_responses(&self, region: RegionId, progress: &mut OperationProgress) {
         let name = self.region_name(region);
-        if self
-            .reports
-            .get(&region)
-            .is_none_or(|report| report.revision.is_none())
-        {
+        if self.reports.get(&region).is_none_or(|report| report.revision.is_none()) {
             progress.blockers.insert(OperationBlocker::NoResponse(name));
             return;
         }
-        let without_primary = self
-            .shards()
-            .filter(|shard| self.shard_report(region, *shard).is_none());
+        let without_primary =
+            self.shards().filter(|shard| self.shard_report(region, *shard).is_none());
         match without_primary.count() {
             0 => {}
-            missing_primaries => drop(
-                progress
-                    .blockers
-                    .insert(OperationBlocker::NoPrimary(name, missing_primaries)),
-            ),
+            missing_primaries => {
+                drop(progress.blockers.insert(OperationBlocker::NoPrimary(name, missing_primaries)))
+            }
         }
     }
 
@@ -214,14 +195,11 @@ impl<'a> ProgressEvaluator<'a> {
     /// state.
     fn require_current_registry(&self, progress: &mut OperationProgress) {
         for region in self.other_required_regions() {
-            let revision = self
-                .reports
-                .get(&region.id)
-                .and_then(|report| report.revision);
+            let revision = self.reports.get(&region.id).and_then(|report| report.revision);
             if revision.is_some_and(|revision| revision < self.region.state_revision) {
-                progress.blockers.insert(OperationBlocker::OutdatedRegistry(
-                    self.region_name(region.id),
-                ));
+                progress
+                    .blockers
+                    .insert(OperationBlocker::OutdatedRegistry(self.region_name(region.id)));
             }
         }
     }
@@ -229,16 +207,13 @@ impl<'a> ProgressEvaluator<'a> {
     fn evaluate_drain(&self, progress: &mut OperationProgress) {
         let own_region_id = self.region.id;
         self.require_responses(own_region_id, progress);
-        let own_reports = || {
-            self.shards()
-                .filter_map(|shard| self.shard_report(own_region_id, shard))
-        };
+        let own_reports =
+            || self.shards().filter_map(|shard| self.shard_report(own_region_id, shard));
         let writes = own_reports().filter(|(_, shard)| !shard.has_ended).count();
         if writes > 0 {
-            progress.blockers.insert(OperationBlocker::Writes(
-                self.region_name(own_region_id),
-                writes,
-            ));
+            progress
+                .blockers
+                .insert(OperationBlocker::Writes(self.region_name(own_region_id), writes));
         }
         for other in self.other_required_regions() {
             self.require_responses(other.id, progress);
@@ -287,17 +262,12 @@ impl<'a> ProgressEvaluator<'a> {
         self.require_current_registry(progress);
         for other in self.other_required_regions() {
             self.require_responses(other.id, progress);
-            let incomplete = self
-                .shards()
-                .filter(|shard| !self.is_following(*shard, other.id));
+            let incomplete = self.shards().filter(|shard| !self.is_following(*shard, other.id));
             self.add_missing_writes(own_region_id, other.id, incomplete.count(), progress);
         }
         // A region that rejoins may have entries that a lost region shipped only to it.
-        let all: Vec<RegionId> = self
-            .other_required_regions()
-            .map(|other| other.id)
-            .chain([own_region_id])
-            .collect();
+        let all: Vec<RegionId> =
+            self.other_required_regions().map(|other| other.id).chain([own_region_id]).collect();
         for region in self.registry.regions.values() {
             if region.id != own_region_id && !region.state.can_have_unreplicated_writes() {
                 self.require_equal_streams(region.id, &all, progress);
@@ -311,20 +281,14 @@ impl<'a> ProgressEvaluator<'a> {
         let Some((_, report)) = self.shard_report(self.region.id, shard) else {
             return false;
         };
-        let mut streams = report
-            .streams
-            .iter()
-            .filter(|stream| stream.origin == other);
+        let mut streams = report.streams.iter().filter(|stream| stream.origin == other);
         let is_followed = streams.clone().next().is_some();
         is_followed && streams.all(|stream| stream.is_up_to_date)
     }
 
     fn evaluate_loss(&self, progress: &mut OperationProgress) {
         self.require_current_registry(progress);
-        let others: Vec<RegionId> = self
-            .other_required_regions()
-            .map(|other| other.id)
-            .collect();
+        let others: Vec<RegionId> = self.other_required_regions().map(|other| other.id).collect();
         for other in &others {
             self.require_responses(*other, progress);
         }
@@ -343,9 +307,7 @@ impl<'a> ProgressEvaluator<'a> {
         let mut incomplete: BTreeMap<RegionId, usize> = BTreeMap::new();
         for shard in self.shards() {
             for (residency, stream) in self.longest_streams(shard, origin, all) {
-                for region in all
-                    .iter()
-                    .filter(|region| self.is_in_residency(**region, residency))
+                for region in all.iter().filter(|region| self.is_in_residency(**region, residency))
                 {
                     let Some((to, report)) = self.shard_report(*region, shard) else {
                         continue;

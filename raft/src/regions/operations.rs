@@ -69,11 +69,7 @@ impl RegionOperation {
                 let message = format!(
                     "only region {name} holds {views}; remove these views, or move their data to views that other regions hold"
                 );
-                return Err(RequestError::for_field(
-                    ErrorReason::StillNeeded,
-                    "region",
-                    message,
-                ));
+                return Err(RequestError::for_field(ErrorReason::StillNeeded, "region", message));
             }
             notes.push(format!(
                 "no other region holds {views}: clients cannot read or write these views without region {name}"
@@ -102,11 +98,7 @@ impl RegionOperation {
         let name = &region.settings.name;
         let refuse = |advice: &str| {
             let message = format!("region {name} is {}: {advice}", region.state.name());
-            Err(RequestError::for_field(
-                ErrorReason::IncompatibleChange,
-                "region",
-                message,
-            ))
+            Err(RequestError::for_field(ErrorReason::IncompatibleChange, "region", message))
         };
         match (self, region.state) {
             (Self::Drain, Active | Draining) => Ok((Draining, Draining)),

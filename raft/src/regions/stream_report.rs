@@ -54,10 +54,7 @@ impl StreamReport {
     }
 
     pub(super) const fn position(&self) -> StreamPosition {
-        StreamPosition {
-            incarnation: self.incarnation,
-            sequence: self.sequence,
-        }
+        StreamPosition { incarnation: self.incarnation, sequence: self.sequence }
     }
 }
 

@@ -32,12 +32,8 @@ fn settings(name: &str) -> RegionConfig {
 }
 
 fn apply(registry: &mut Registry, request: RegistryRequest) -> Result<(), ErrorReason> {
-    let command = RegistryCommand {
-        idempotency_key: None,
-        author: "a person".into(),
-        at_millis: 7,
-        request,
-    };
+    let command =
+        RegistryCommand { idempotency_key: None, author: "a person".into(), at_millis: 7, request };
     match registry.apply(command) {
         RegistryOutcome::Done { .. } => Ok(()),
         RegistryOutcome::Refused { refusals, .. } => Err(refusals[0].reason),
@@ -50,21 +46,14 @@ fn cluster() -> Registry {
     let cluster = ClusterSettings {
         id: ClusterId(1),
         name: "lab".into(),
-        sharding: Sharding {
-            shards: 1,
-            seed: 1,
-            algorithm: ShardHashAlgorithm::Xxh3Multiply,
-        },
+        sharding: Sharding { shards: 1, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply },
         transport: LinkTransport::Direct,
         max_offset_millis: 500,
         max_future_millis: 300_000,
     };
     let regions = ["eu", "us", "ap"].map(settings).to_vec();
-    let create_cluster = RegistryRequest::CreateCluster {
-        settings: cluster,
-        regions,
-        security: None,
-    };
+    let create_cluster =
+        RegistryRequest::CreateCluster { settings: cluster, regions, security: None };
     apply(&mut registry, create_cluster).unwrap();
     for region in [EU, US, AP] {
         let activate = RegistryRequest::SetRegionState {
@@ -85,10 +74,7 @@ fn start_operation(
     let known_region = registry.regions[&region].clone();
     let planned = operation.plan(registry, &known_region, "tests");
     let change = planned.map_err(|error| error.reason)?.change;
-    apply(
-        registry,
-        RegistryRequest::StartRegionOperation { region, change },
-    )
+    apply(registry, RegistryRequest::StartRegionOperation { region, change })
 }
 
 fn complete_operation(
@@ -97,11 +83,8 @@ fn complete_operation(
     target_state: RegionState,
 ) -> Result<(), ErrorReason> {
     let state_revision = registry.regions[&region].state_revision;
-    let completion = RegistryRequest::CompleteRegionOperation {
-        region,
-        state_revision,
-        target_state,
-    };
+    let completion =
+        RegistryRequest::CompleteRegionOperation { region, state_revision, target_state };
     apply(registry, completion)
 }
 
@@ -126,9 +109,7 @@ impl ReportedPositions {
 
     fn regions(&self) -> BTreeMap<RegionId, RegionStreamReport> {
         let regions = self.positions.keys();
-        regions
-            .map(|region| (*region, self.region(*region)))
-            .collect()
+        regions.map(|region| (*region, self.region(*region))).collect()
     }
 
     fn region(&self, region: RegionId) -> RegionStreamReport {
@@ -142,11 +123,7 @@ impl ReportedPositions {
                 is_up_to_date: !self.streams_behind.contains(&(region, origin)),
             }
         };
-        let streams: Vec<_> = self.positions[&region]
-            .iter()
-            .enumerate()
-            .map(stream)
-            .collect();
+        let streams: Vec<_> = self.positions[&region].iter().enumerate().map(stream).collect();
         // The reference shards report the same.
         let shards = (0..1 + proto::limits::REFERENCE_SHARDS).map(|shard| ShardStreamReport {
             shard: ShardId(shard),
@@ -155,10 +132,8 @@ impl ReportedPositions {
             streams: streams.clone(),
         });
         let mut region_stream_report = RegionStreamReport::default();
-        let report = NodeStreamReport {
-            revision: Revision(self.revision),
-            shards: shards.collect(),
-        };
+        let report =
+            NodeStreamReport { revision: Revision(self.revision), shards: shards.collect() };
         region_stream_report.add(NodeId(region.0.into()), report);
         region_stream_report
     }
@@ -193,17 +168,12 @@ fn region_is_evacuated_once_all_others_have_its_writes() {
         "no evacuation was requested"
     );
     start_operation(&mut registry, RegionOperation::Evacuate, EU).unwrap();
-    let mut positions = ReportedPositions::new(
-        &registry,
-        [(EU, [9, 5, 5]), (US, [9, 5, 5]), (AP, [8, 5, 5])],
-    );
+    let mut positions =
+        ReportedPositions::new(&registry, [(EU, [9, 5, 5]), (US, [9, 5, 5]), (AP, [8, 5, 5])]);
     positions.check_blockers(
         &registry,
         EU,
-        &[
-            "eu still accepts writes, in 5 shards",
-            "ap is missing writes from eu",
-        ],
+        &["eu still accepts writes, in 5 shards", "ap is missing writes from eu"],
     );
     positions.ended_streams.push(EU);
     positions.check_blockers(&registry, EU, &["region ap is missing writes"]);
@@ -212,11 +182,7 @@ fn region_is_evacuated_once_all_others_have_its_writes() {
     let mut without_us = positions.regions();
     without_us.remove(&US);
     let blockers = evaluate_progress(&registry, &registry.regions[&EU], &without_us).blockers;
-    assert!(
-        blockers
-            .iter()
-            .any(|blocker| blocker.to_string() == "region us does not answer")
-    );
+    assert!(blockers.iter().any(|blocker| blocker.to_string() == "region us does not answer"));
     complete_operation(&mut registry, EU, RegionState::Evacuated).unwrap();
     assert_eq!(
         start_operation(&mut registry, RegionOperation::Drain, EU),
@@ -237,17 +203,12 @@ fn one_region_must_accept_writes_and_outdated_operations_are_refused() {
         start_operation(&mut registry, RegionOperation::DeclareLost, AP),
         Err(ErrorReason::StillNeeded)
     );
-    let change = RegionOperation::Rejoin
-        .plan(&registry, &registry.regions[&EU], "")
-        .unwrap()
-        .change;
+    let change =
+        RegionOperation::Rejoin.plan(&registry, &registry.regions[&EU], "").unwrap().change;
     let request = RegistryRequest::StartRegionOperation { region: EU, change };
     apply(&mut registry, request.clone()).unwrap();
     assert_eq!(registry.regions[&EU].operation, None);
-    assert_eq!(
-        apply(&mut registry, request),
-        Err(ErrorReason::RevisionChanged)
-    );
+    assert_eq!(apply(&mut registry, request), Err(ErrorReason::RevisionChanged));
     assert_eq!(
         start_operation(&mut registry, RegionOperation::Remove, EU),
         Err(ErrorReason::IncompatibleChange)
@@ -266,10 +227,7 @@ fn completion_of_an_earlier_operation_is_refused() {
         state_revision,
         target_state: RegionState::Evacuated,
     };
-    assert_eq!(
-        apply(&mut registry, outdated),
-        Err(ErrorReason::RevisionChanged)
-    );
+    assert_eq!(apply(&mut registry, outdated), Err(ErrorReason::RevisionChanged));
 }
 
 #[test]
@@ -281,26 +239,18 @@ fn region_joins_once_it_follows_all_others_and_has_the_streams_of_lost_regions()
     complete_operation(&mut registry, EU, RegionState::Removed).unwrap();
     start_operation(&mut registry, RegionOperation::Rejoin, AP).unwrap();
     assert_eq!(registry.regions[&AP].state, RegionState::Joining);
-    let mut positions = ReportedPositions::new(
-        &registry,
-        [(EU, [99, 99, 99]), (US, [9, 5, 5]), (AP, [7, 4, 5])],
-    );
+    let mut positions =
+        ReportedPositions::new(&registry, [(EU, [99, 99, 99]), (US, [9, 5, 5]), (AP, [7, 4, 5])]);
     positions.streams_behind.push((AP, US));
     positions.check_blockers(
         &registry,
         AP,
-        &[
-            "ap is missing writes from us",
-            "ap is missing writes from eu",
-        ],
+        &["ap is missing writes from us", "ap is missing writes from eu"],
     );
     let copies = positions.evaluate(&registry, AP).copies;
     assert_eq!(copies.len(), 5, "one for each shard");
     let copy = copies.first().unwrap();
-    assert_eq!(
-        (copy.origin, copy.source_region, copy.target_node),
-        (EU, US, NodeId(3))
-    );
+    assert_eq!((copy.origin, copy.source_region, copy.target_node), (EU, US, NodeId(3)));
     positions.streams_behind.clear();
     positions.positions.insert(AP, [9, 4, 5]);
     positions.check_blockers(&registry, AP, &[]);
@@ -311,25 +261,15 @@ fn region_joins_once_it_follows_all_others_and_has_the_streams_of_lost_regions()
     positions.revision += 1;
     positions.positions.insert(AP, [10, 4, 5]);
     positions.check_blockers(&registry, AP, &["us is missing writes from eu"]);
-    assert_eq!(
-        positions
-            .evaluate(&registry, AP)
-            .copies
-            .first()
-            .unwrap()
-            .source_region,
-        AP
-    );
+    assert_eq!(positions.evaluate(&registry, AP).copies.first().unwrap().source_region, AP);
 }
 
 #[test]
 fn all_regions_receive_the_available_writes_of_a_lost_region() {
     let mut registry = cluster();
     start_operation(&mut registry, RegionOperation::DeclareLost, EU).unwrap();
-    let mut positions = ReportedPositions::new(
-        &registry,
-        [(EU, [99, 0, 0]), (US, [7, 5, 5]), (AP, [9, 5, 5])],
-    );
+    let mut positions =
+        ReportedPositions::new(&registry, [(EU, [99, 0, 0]), (US, [7, 5, 5]), (AP, [9, 5, 5])]);
     positions.revision -= 1;
     positions.check_blockers(
         &registry,
@@ -366,13 +306,7 @@ fn all_regions_receive_the_available_writes_of_a_lost_region() {
 #[test]
 fn added_region_waits_for_all_others_before_it_becomes_active() {
     let mut registry = cluster();
-    apply(
-        &mut registry,
-        RegistryRequest::AddRegion {
-            settings: settings("sa"),
-        },
-    )
-    .unwrap();
+    apply(&mut registry, RegistryRequest::AddRegion { settings: settings("sa") }).unwrap();
     let added = registry.regions[&RegionId(4)].clone();
     let blockers = evaluate_progress(&registry, &added, &BTreeMap::new()).blockers;
     assert_eq!(blockers.len(), 7, "{blockers:?}");

@@ -163,9 +163,7 @@ impl fmt::Display for TokenPurpose {
                 f.write_str(&words.join(", "))
             }
             Self::Join { used_by: None } => f.write_str("join, once"),
-            Self::Join {
-                used_by: Some(joined),
-            } => write!(f, "join, used by node {}", joined.node),
+            Self::Join { used_by: Some(joined) } => write!(f, "join, used by node {}", joined.node),
         }
     }
 }
@@ -216,8 +214,7 @@ impl AccessToken {
     /// Whether the token has expired.
     #[must_use]
     pub fn is_expired(&self, at_millis: u64) -> bool {
-        self.expires_at_millis
-            .is_some_and(|expires_at_millis| expires_at_millis <= at_millis)
+        self.expires_at_millis.is_some_and(|expires_at_millis| expires_at_millis <= at_millis)
     }
 
     fn check(&self) -> Result<(), RequestError> {
@@ -242,14 +239,8 @@ impl AccessToken {
 
 impl AccessControl {
     pub(super) fn enable(&mut self, security: ClusterSecurity) -> Vec<String> {
-        let ClusterSecurity {
-            authority,
-            administrator,
-        } = security;
-        let summary = format!(
-            "first token {}: {}",
-            administrator.id, administrator.purpose
-        );
+        let ClusterSecurity { authority, administrator } = security;
+        let summary = format!("first token {}: {}", administrator.id, administrator.purpose);
         self.authority = Some(authority);
         let id = administrator.id;
         self.tokens.insert(id, Arc::new(administrator));
@@ -269,20 +260,13 @@ impl AccessControl {
         self.remove_expired_tokens(at_millis);
         if self.tokens.contains_key(&token.id) {
             let message = format!("token {} already exists", token.id);
-            return Err(RequestError::for_field(
-                ErrorReason::InvalidRequest,
-                "id",
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::InvalidRequest, "id", message));
         }
         if self.tokens.len() >= TOKENS {
             let message = format!("a cluster has at most {TOKENS} tokens; revoke some");
             return Err(RequestError::new(ErrorReason::Quota, message));
         }
-        let summary = format!(
-            "create token {} ({}): {}",
-            token.id, token.name, token.purpose
-        );
+        let summary = format!("create token {} ({}): {}", token.id, token.name, token.purpose);
         self.tokens.insert(token.id, Arc::new(token));
         Ok(vec![summary])
     }
@@ -297,11 +281,7 @@ impl AccessControl {
         };
         if token.is_administrator() && is_last_administrator(&self.tokens) {
             let message = "this is the last token that administers the cluster; create another one before it is revoked";
-            return Err(RequestError::for_field(
-                ErrorReason::IncompatibleChange,
-                "id",
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::IncompatibleChange, "id", message));
         }
         let summary = format!("revoke token {id} ({}): {}", token.name, token.purpose);
         self.tokens.remove(&id);
@@ -328,10 +308,7 @@ impl AccessControl {
             |joined: &JoinedNode| joined.node == node.node && joined.public_key != node.public_key;
         let mut joined = self.tokens.values().filter_map(|token| token.joined_node());
         let is_known_with_other_key = joined.any(has_other_key);
-        let token = self
-            .tokens
-            .get_mut(&id)
-            .ok_or_else(|| unknown_token_error(id))?;
+        let token = self.tokens.get_mut(&id).ok_or_else(|| unknown_token_error(id))?;
         let TokenPurpose::Join { used_by } = &token.purpose else {
             return Err(refuse(format!("token {id} is not a join token")));
         };
@@ -353,14 +330,10 @@ impl AccessControl {
             )));
         }
         if token.is_expired(at_millis) {
-            return Err(refuse(format!(
-                "join token {id} has expired; create another one"
-            )));
+            return Err(refuse(format!("join token {id} has expired; create another one")));
         }
         let summary = format!("node {} joined with token {id} ({})", node.node, token.name);
-        Arc::make_mut(token).purpose = TokenPurpose::Join {
-            used_by: Some(node),
-        };
+        Arc::make_mut(token).purpose = TokenPurpose::Join { used_by: Some(node) };
         Ok(vec![summary])
     }
 
@@ -371,8 +344,7 @@ impl AccessControl {
 
     fn remove_expired_tokens(&mut self, at_millis: u64) {
         let oldest_listed_millis = at_millis.saturating_sub(EXPIRED_TOKEN_RETENTION_MILLIS);
-        self.tokens
-            .retain(|_, token| !token.is_expired(oldest_listed_millis));
+        self.tokens.retain(|_, token| !token.is_expired(oldest_listed_millis));
     }
 }
 

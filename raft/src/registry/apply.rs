@@ -26,35 +26,23 @@ impl Registry {
     /// outcome of the first attempt. Only changes count as attempts: a request without effect may
     /// be executed again.
     pub fn apply(&mut self, command: RegistryCommand) -> RegistryOutcome {
-        let first_outcome = command
-            .idempotency_key
-            .and_then(|key| self.find_outcome(key));
+        let first_outcome = command.idempotency_key.and_then(|key| self.find_outcome(key));
         if let Some(outcome) = first_outcome {
             return outcome;
         }
         let mut next = self.clone();
         // The system itself sends these commands regularly. In the history, they would replace the
         // changes of people.
-        let is_regular = matches!(
-            command.request,
-            RegistryRequest::RecordRestoreProgress { .. }
-        );
-        let raises_watermarks = matches!(
-            command.request,
-            RegistryRequest::RaiseExpiryWatermarks { .. }
-        );
+        let is_regular = matches!(command.request, RegistryRequest::RecordRestoreProgress { .. });
+        let raises_watermarks =
+            matches!(command.request, RegistryRequest::RaiseExpiryWatermarks { .. });
         let changes_definitions = command.request.changes_definitions();
         let result = next.execute(command.request, command.at_millis);
         match result {
-            Err(refusals) => RegistryOutcome::Refused {
-                revision: self.revision,
-                refusals,
-            },
-            Ok((changes, plan)) if changes.is_empty() => RegistryOutcome::Done {
-                revision: self.revision,
-                changed: false,
-                plan,
-            },
+            Err(refusals) => RegistryOutcome::Refused { revision: self.revision, refusals },
+            Ok((changes, plan)) if changes.is_empty() => {
+                RegistryOutcome::Done { revision: self.revision, changed: false, plan }
+            }
             Ok((changes, plan)) => {
                 next.revision = Revision(next.revision.0 + 1);
                 if changes_definitions {
@@ -73,12 +61,7 @@ impl Registry {
                         true => Vec::new(),
                         false => self.previous_objects(&next),
                     };
-                    let RegistryCommand {
-                        author,
-                        at_millis,
-                        idempotency_key,
-                        ..
-                    } = command;
+                    let RegistryCommand { author, at_millis, idempotency_key, .. } = command;
                     next.record_history(HistoryEntry {
                         revision,
                         author,
@@ -92,11 +75,7 @@ impl Registry {
                     });
                 }
                 *self = next;
-                RegistryOutcome::Done {
-                    revision: self.revision,
-                    changed: true,
-                    plan,
-                }
+                RegistryOutcome::Done { revision: self.revision, changed: true, plan }
             }
         }
     }
@@ -115,70 +94,45 @@ impl Registry {
             )]);
         }
         let descriptions = match request {
-            RegistryRequest::Apply {
-                definitions,
-                prune,
-                expect_revision,
-                breaking_changes,
-            } => {
+            RegistryRequest::Apply { definitions, prune, expect_revision, breaking_changes } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
                 self.check_revision(expect_revision)?;
-                let omitted_objects = if prune {
-                    OmittedObjects::Remove
-                } else {
-                    OmittedObjects::Keep
-                };
+                let omitted_objects =
+                    if prune { OmittedObjects::Remove } else { OmittedObjects::Keep };
                 let (plan, next) = self.draft(&definitions, omitted_objects);
                 return self.apply_plan(plan, next, breaking_changes);
             }
-            RegistryRequest::Rollback {
-                target_revision,
-                expect_revision,
-                breaking_changes,
-            } => {
+            RegistryRequest::Rollback { target_revision, expect_revision, breaking_changes } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
                 self.check_revision(expect_revision)?;
-                let (plan, next) = self
-                    .draft_rollback(target_revision)
-                    .map_err(|error| vec![error])?;
+                let (plan, next) =
+                    self.draft_rollback(target_revision).map_err(|error| vec![error])?;
                 return self.apply_plan(plan, next, breaking_changes);
             }
-            RegistryRequest::CreateCluster {
-                settings: cluster,
-                regions,
-                security,
-            } => self
-                .create_cluster(cluster, regions)
-                .map(|mut descriptions| {
+            RegistryRequest::CreateCluster { settings: cluster, regions, security } => {
+                self.create_cluster(cluster, regions).map(|mut descriptions| {
                     descriptions.extend(
-                        security
-                            .map(|security| self.access.enable(security))
-                            .unwrap_or_default(),
+                        security.map(|security| self.access.enable(security)).unwrap_or_default(),
                     );
                     descriptions
-                }),
+                })
+            }
             RegistryRequest::AddRegion { settings } => self.add_joining_region(settings, at_millis),
             RegistryRequest::ChangeRegion { region, settings } => {
                 self.change_region(region, settings)
             }
-            RegistryRequest::SetRegionState {
-                region,
-                expected_state,
-                new_state,
-            } => self.set_region_state(region, expected_state, new_state),
+            RegistryRequest::SetRegionState { region, expected_state, new_state } => {
+                self.set_region_state(region, expected_state, new_state)
+            }
             RegistryRequest::StartRegionOperation { region, change } => {
                 self.start_region_operation(region, change, at_millis)
             }
-            RegistryRequest::CompleteRegionOperation {
-                region,
-                state_revision,
-                target_state,
-            } => self.complete_region_operation(region, state_revision, target_state),
-            RegistryRequest::CreateRegionalGroup {
-                region,
-                expected_number,
-                created_by,
-            } => self.create_regional_group(region, expected_number, created_by),
+            RegistryRequest::CompleteRegionOperation { region, state_revision, target_state } => {
+                self.complete_region_operation(region, state_revision, target_state)
+            }
+            RegistryRequest::CreateRegionalGroup { region, expected_number, created_by } => {
+                self.create_regional_group(region, expected_number, created_by)
+            }
             RegistryRequest::RaiseExpiryWatermarks { watermarks } => {
                 Ok(self.raise_expiry_watermarks(&watermarks, at_millis))
             }
@@ -187,18 +141,15 @@ impl Registry {
             RegistryRequest::SetQuota { project, quota } => self.set_quota(&project, quota),
             RegistryRequest::AnnounceRestore { source } => self.announce_restore(source),
             RegistryRequest::Restore { source, registry } => self.begin_restore(source, *registry),
-            RegistryRequest::RecordRestoreProgress {
-                backup_id,
-                loaded_parts,
-            } => self.record_restore_progress(&backup_id, loaded_parts),
+            RegistryRequest::RecordRestoreProgress { backup_id, loaded_parts } => {
+                self.record_restore_progress(&backup_id, loaded_parts)
+            }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)
             }
         };
-        descriptions
-            .map(|words| (words, None))
-            .map_err(|error| vec![error])
+        descriptions.map(|words| (words, None)).map_err(|error| vec![error])
     }
 
     fn create_cluster(
@@ -256,11 +207,7 @@ impl Registry {
         }
         if self.regions.len() >= REGIONS {
             let message = format!("a cluster has at most {REGIONS} regions");
-            return Err(RequestError::for_field(
-                ErrorReason::InvalidDefinition,
-                "region",
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::InvalidDefinition, "region", message));
         }
         let id = self.next_ids.region;
         self.next_ids.region = RegionId(id.0 + 1);
@@ -286,10 +233,7 @@ impl Registry {
                 format!("there is no region {id}"),
             )
         };
-        self.regions
-            .get_mut(&id)
-            .map(Arc::make_mut)
-            .ok_or_else(unknown)
+        self.regions.get_mut(&id).map(Arc::make_mut).ok_or_else(unknown)
     }
 
     fn change_region(
@@ -324,9 +268,7 @@ impl Registry {
         let present_number = region.group.map(|group| group.number);
         let number = expected_number.map_or(1, |number| number.saturating_add(1));
         if present_number == Some(number)
-            && region
-                .group
-                .is_some_and(|group| group.created_by == created_by)
+            && region.group.is_some_and(|group| group.created_by == created_by)
         {
             // The node repeats its request because the response was lost.
             return Ok(Vec::new());
@@ -336,11 +278,7 @@ impl Registry {
                 "another node has created the group of region {}; join that group",
                 region.settings.name
             );
-            return Err(RequestError::for_field(
-                ErrorReason::RevisionChanged,
-                "region",
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::RevisionChanged, "region", message));
         }
         region.group = Some(RegionalGroup { number, created_by });
         Ok(vec![format!(
@@ -355,11 +293,7 @@ impl Registry {
         let Some((id, _)) = known else {
             let message =
                 format!("there is no project {project}; `atoll registry list` shows all projects");
-            return Err(RequestError::for_field(
-                ErrorReason::UnknownProject,
-                "project",
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::UnknownProject, "project", message));
         };
         let (id, before) = (*id, self.quota(*id));
         if before == quota {
@@ -370,9 +304,7 @@ impl Registry {
         } else {
             self.quotas.insert(id, Arc::new(quota));
         }
-        Ok(vec![format!(
-            "quota of project {project}: {quota}, before {before}"
-        )])
+        Ok(vec![format!("quota of project {project}: {quota}, before {before}")])
     }
 
     /// Raises expiry watermarks, but only over data that the present TTL and `purge_after` no

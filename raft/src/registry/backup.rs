@@ -52,10 +52,7 @@ impl Registry {
                 .ok_or_else(|| InvalidStateEntryError::new(line, "it has no value"))?;
             Ok((key.to_owned(), json.as_bytes().to_vec()))
         };
-        let entries = text
-            .lines()
-            .map(parse_entry)
-            .collect::<Result<StateEntryMap, _>>()?;
+        let entries = text.lines().map(parse_entry).collect::<Result<StateEntryMap, _>>()?;
         Self::from_entries(&entries)
     }
 
@@ -102,11 +99,7 @@ impl Registry {
         );
         self.replace_definitions(backup_registry, &region_ids)?;
         let part_count = source.part_count;
-        let progress = RestoreProgress {
-            source,
-            loaded_parts: 0,
-            region_ids,
-        };
+        let progress = RestoreProgress { source, loaded_parts: 0, region_ids };
         self.restore_progress = (part_count > 0).then(|| Arc::new(progress));
         Ok(vec![summary])
     }
@@ -119,10 +112,7 @@ impl Registry {
                 "another backup is being restored here; restore this one into a new cluster";
             return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
         }
-        let initial = NextIds {
-            region: self.next_ids.region,
-            ..NextIds::default()
-        };
+        let initial = NextIds { region: self.next_ids.region, ..NextIds::default() };
         if self.next_ids != initial {
             let message =
                 "this cluster has, or had, definitions of its own; restore into a new cluster";
@@ -202,11 +192,7 @@ impl Registry {
             let region_ids = region_ids.iter().filter_map(|region| regions.get(region));
             (id, region_ids.copied().collect())
         };
-        self.residencies = backup_registry
-            .residencies
-            .into_iter()
-            .map(translate_regions)
-            .collect();
+        self.residencies = backup_registry.residencies.into_iter().map(translate_regions).collect();
         for view in backup_registry.views.values() {
             if self.residency_regions(view.residency).is_empty() {
                 let region_ids = self.residencies.get(&view.residency);
@@ -224,10 +210,7 @@ impl Registry {
                 return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
             }
         }
-        self.next_ids = NextIds {
-            region: self.next_ids.region,
-            ..backup_registry.next_ids
-        };
+        self.next_ids = NextIds { region: self.next_ids.region, ..backup_registry.next_ids };
         self.projects = backup_registry.projects;
         self.entities = backup_registry.entities;
         self.sources = backup_registry.sources;
@@ -263,10 +246,7 @@ impl Registry {
         if loaded_parts <= progress.loaded_parts {
             return Ok(Vec::new());
         }
-        let summary = format!(
-            "restored {loaded_parts} of {} parts",
-            progress.source.part_count
-        );
+        let summary = format!("restored {loaded_parts} of {} parts", progress.source.part_count);
         if loaded_parts == progress.source.part_count {
             self.restore_progress = None;
         } else {
@@ -278,10 +258,7 @@ impl Registry {
     /// Fails during a restore, since the rows that it loads rely on the present definitions.
     pub(super) fn check_not_restoring(&self) -> Result<(), RequestError> {
         match &self.restore_progress {
-            Some(progress) => Err(RequestError::new(
-                ErrorReason::NotReady,
-                progress.describe(),
-            )),
+            Some(progress) => Err(RequestError::new(ErrorReason::NotReady, progress.describe())),
             None => Ok(()),
         }
     }

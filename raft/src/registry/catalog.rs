@@ -98,11 +98,7 @@ impl Catalog {
             .projects
             .iter()
             .map(|(id, name)| (name.clone(), Arc::new(catalog_project(registry, *id, name))));
-        Self {
-            projects: projects.collect(),
-            views,
-            registry: registry.clone(),
-        }
+        Self { projects: projects.collect(), views, registry: registry.clone() }
     }
 
     #[must_use]
@@ -132,19 +128,17 @@ impl Catalog {
     /// How far the clocks of two nodes may differ.
     #[must_use]
     pub fn max_offset(&self) -> Duration {
-        self.cluster_settings()
-            .map_or(proto::limits::MAX_CLOCK_OFFSET, |settings| {
-                Duration::from_millis(settings.max_offset_millis)
-            })
+        self.cluster_settings().map_or(proto::limits::MAX_CLOCK_OFFSET, |settings| {
+            Duration::from_millis(settings.max_offset_millis)
+        })
     }
 
     /// How far an event time may lie ahead of the write time.
     #[must_use]
     pub fn max_future(&self) -> Duration {
-        self.cluster_settings()
-            .map_or(proto::limits::MAX_FUTURE, |settings| {
-                Duration::from_millis(settings.max_future_millis)
-            })
+        self.cluster_settings().map_or(proto::limits::MAX_FUTURE, |settings| {
+            Duration::from_millis(settings.max_future_millis)
+        })
     }
 
     pub fn projects(&self) -> impl Iterator<Item = &Arc<CatalogProject>> {
@@ -154,10 +148,7 @@ impl Catalog {
     /// Finds a project by name.
     pub fn project(&self, name: &str) -> Result<&Arc<CatalogProject>, RequestError> {
         self.projects.get(name).ok_or_else(|| {
-            let message = format!(
-                "there is no project {name:?} at revision {}",
-                self.revision()
-            );
+            let message = format!("there is no project {name:?} at revision {}", self.revision());
             RequestError::for_field(ErrorReason::UnknownProject, "project", message)
         })
     }
@@ -210,17 +201,12 @@ impl CatalogView {
     #[must_use]
     #[inline]
     pub fn newest_schema(&self) -> &RowSchema {
-        self.schemas
-            .last()
-            .expect("a view is created with its first schema")
+        self.schemas.last().expect("a view is created with its first schema")
     }
 
     /// Finds a feature by name.
     pub fn feature(&self, name: &str) -> Result<(FeatureId, &Feature), RequestError> {
-        let found = self
-            .features
-            .get(name)
-            .map(|id| (*id, &self.view.features[usize::from(id.0)]));
+        let found = self.features.get(name).map(|id| (*id, &self.view.features[usize::from(id.0)]));
         found.ok_or_else(|| {
             let message = format!("view {} has no feature {name:?}", self.view.label());
             RequestError::for_field(ErrorReason::UnknownFeature, "feature", message)
@@ -245,9 +231,7 @@ fn catalog_view(registry: &Registry, view: &Arc<View>, regions: BTreeSet<RegionI
         regions,
         schemas: view.row_schemas().collect(),
         defaults: view.features.iter().map(default).collect(),
-        features: names
-            .map(|(index, feature)| (feature.name.clone(), feature_id(index)))
-            .collect(),
+        features: names.map(|(index, feature)| (feature.name.clone(), feature_id(index))).collect(),
         view: view.clone(),
     }
 }
@@ -261,29 +245,14 @@ fn catalog_project(registry: &Registry, id: ProjectId, name: &Name) -> CatalogPr
         views: BTreeMap::new(),
         services: BTreeMap::new(),
     };
-    for entity in registry
-        .entities
-        .values()
-        .filter(|entity| entity.project == id)
-    {
+    for entity in registry.entities.values().filter(|entity| entity.project == id) {
         project.entities.insert(entity.name.clone(), entity.id);
     }
     for view in registry.views.values().filter(|view| view.project == id) {
-        project
-            .views
-            .entry(view.name.clone())
-            .or_default()
-            .insert(view.version, view.id);
+        project.views.entry(view.name.clone()).or_default().insert(view.version, view.id);
     }
-    for service in registry
-        .services
-        .values()
-        .filter(|service| service.project == id)
-    {
-        project.services.insert(
-            service.name.clone(),
-            Arc::new(catalog_service(registry, service)),
-        );
+    for service in registry.services.values().filter(|service| service.project == id) {
+        project.services.insert(service.name.clone(), Arc::new(catalog_service(registry, service)));
     }
     project
 }
@@ -293,15 +262,7 @@ fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
     let columns = columns.map(|(index, source)| CatalogColumn {
         source: *source,
         name: registry.column_name(*source).into(),
-        ty: service
-            .types
-            .get(index)
-            .copied()
-            .unwrap_or_else(|| registry.type_of_column(*source)),
+        ty: service.types.get(index).copied().unwrap_or_else(|| registry.type_of_column(*source)),
     });
-    CatalogService {
-        id: service.id,
-        name: service.name.clone(),
-        columns: columns.collect(),
-    }
+    CatalogService { id: service.id, name: service.name.clone(), columns: columns.collect() }
 }

@@ -26,11 +26,7 @@ impl Registry {
         let column = |id, feature: &Feature, name: &Name| ServiceColumn {
             view: view.id,
             feature: id,
-            name: feature
-                .names
-                .iter()
-                .position(|other| other == name)
-                .unwrap_or(0),
+            name: feature.names.iter().position(|other| other == name).unwrap_or(0),
         };
         let Some(name) = &reference.feature else {
             let current = view.features.iter().enumerate();
@@ -100,10 +96,7 @@ impl Registry {
         let reference = |column: &ServiceColumn| {
             let view = &self.views[&column.view];
             FeatureReference {
-                view: ViewReference {
-                    name: view.name.clone(),
-                    version: Some(view.version),
-                },
+                view: ViewReference { name: view.name.clone(), version: Some(view.version) },
                 feature: Some(self.feature_name(*column).clone()),
             }
         };
@@ -149,19 +142,13 @@ impl Registry {
     pub(super) fn narrower_column_types(&self, service: &Service) -> BTreeMap<String, FeatureType> {
         let columns = service.columns.iter().zip(&service.types);
         let narrower = columns.filter(|(column, ty)| self.type_of_column(**column) != **ty);
-        narrower
-            .map(|(column, ty)| (self.column_name(*column), *ty))
-            .collect()
+        narrower.map(|(column, ty)| (self.column_name(*column), *ty)).collect()
     }
 
     /// The name of a service's column in responses: `view:feature`.
     #[must_use]
     pub fn column_name(&self, column: ServiceColumn) -> String {
-        format!(
-            "{}:{}",
-            self.views[&column.view].name,
-            self.feature_name(column)
-        )
+        format!("{}:{}", self.views[&column.view].name, self.feature_name(column))
     }
 
     fn feature_name(&self, column: ServiceColumn) -> &Name {

@@ -121,10 +121,7 @@ pub enum RegistryRequest {
     /// Records that a region has removed a node, so that all regions refuse it. Since version 6.
     RecordNodeRemoval { node: NodeId },
     /// Starts an operation on a region for an operator. Since version 4.
-    StartRegionOperation {
-        region: RegionId,
-        change: RegionTransition,
-    },
+    StartRegionOperation { region: RegionId, change: RegionTransition },
     /// Completes an operation on a region after its conditions are met. Since version 4.
     CompleteRegionOperation {
         region: RegionId,

@@ -37,10 +37,7 @@ impl Registry {
             self.definitions_revision,
             self.describe_changes_since(expected)
         );
-        Err(vec![RequestError::new(
-            ErrorReason::RevisionChanged,
-            message,
-        )])
+        Err(vec![RequestError::new(ErrorReason::RevisionChanged, message)])
     }
 
     /// Describes the changes of definitions after a revision, the newest first.
@@ -66,16 +63,9 @@ impl Registry {
             })
             .collect();
         if later.len() > QUOTED_REVISIONS {
-            texts.push(format!(
-                "and {} earlier revisions",
-                later.len() - QUOTED_REVISIONS
-            ));
+            texts.push(format!("and {} earlier revisions", later.len() - QUOTED_REVISIONS));
         }
-        if texts.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", texts.join("; "))
-        }
+        if texts.is_empty() { String::new() } else { format!(" ({})", texts.join("; ")) }
     }
 
     /// Plans the return to an earlier revision.
@@ -88,9 +78,7 @@ impl Registry {
         &self,
         to: Revision,
     ) -> Result<(RegistryPlan, Self), RequestError> {
-        let definitions = self
-            .export_at(to)
-            .ok_or_else(|| self.revision_not_retained(to))?;
+        let definitions = self.export_at(to).ok_or_else(|| self.revision_not_retained(to))?;
         Ok(self.draft(&definitions, OmittedObjects::Deprecate))
     }
 

@@ -248,10 +248,7 @@ pub enum ViewResidency {
 
 /// [`ViewResidency`] in a file: the word `all`, or a list of region names.
 #[derive(Serialize, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "regions are the word all or a list of region names"
-)]
+#[serde(untagged, expecting = "regions are the word all or a list of region names")]
 enum ViewResidencyText {
     Word(String),
     List(Vec<String>),
@@ -263,13 +260,12 @@ impl TryFrom<ViewResidencyText> for ViewResidency {
     fn try_from(text: ViewResidencyText) -> Result<Self, Self::Error> {
         match text {
             ViewResidencyText::Word(word) if word == "all" => Ok(Self::All),
-            ViewResidencyText::Word(word) => Err(format!(
-                "regions are the word all or a list of names, not {word:?}"
-            )),
+            ViewResidencyText::Word(word) => {
+                Err(format!("regions are the word all or a list of names, not {word:?}"))
+            }
             ViewResidencyText::List(names) => {
-                let names = names
-                    .iter()
-                    .map(|name| Name::new(name).map_err(|error| error.to_string()));
+                let names =
+                    names.iter().map(|name| Name::new(name).map_err(|error| error.to_string()));
                 names.collect::<Result<_, _>>().map(Self::Only)
             }
         }

@@ -7,13 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr, time::Duration};
 
-const UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("m", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
+const UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 /// One hundred years: longer ago than any event time, and far from overflow.
 const LONGEST_MILLIS: u64 = 36_500 * 86_400_000;
 
@@ -104,10 +99,7 @@ fn shortened(text: &str) -> String {
 impl FromStr for HumanDuration {
     type Err = InvalidDurationError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::parse(text).ok_or_else(|| InvalidDurationError {
-            text: shortened(text),
-            or_none: "",
-        })
+        Self::parse(text).ok_or_else(|| InvalidDurationError { text: shortened(text), or_none: "" })
     }
 }
 
@@ -117,13 +109,8 @@ impl FromStr for DurationLimit {
         if text.trim() == "none" {
             return Ok(Self::Unlimited);
         }
-        let invalid = || InvalidDurationError {
-            text: shortened(text),
-            or_none: ", or none",
-        };
-        HumanDuration::parse(text)
-            .map(Self::Within)
-            .ok_or_else(invalid)
+        let invalid = || InvalidDurationError { text: shortened(text), or_none: ", or none" };
+        HumanDuration::parse(text).map(Self::Within).ok_or_else(invalid)
     }
 }
 
@@ -155,10 +142,7 @@ macro_rules! as_text {
 }
 
 as_text!(HumanDuration, "^([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+$");
-as_text!(
-    DurationLimit,
-    "^(none|([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+)$"
-);
+as_text!(DurationLimit, "^(none|([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+)$");
 
 #[cfg(test)]
 mod tests {
@@ -205,14 +189,8 @@ mod tests {
             "99999999999999999999s",
             "40000d",
         ] {
-            assert!(
-                text.parse::<HumanDuration>().is_err(),
-                "{text:?} was accepted"
-            );
+            assert!(text.parse::<HumanDuration>().is_err(), "{text:?} was accepted");
         }
-        assert!(
-            "none".parse::<HumanDuration>().is_err(),
-            "only a DurationLimit can be none"
-        );
+        assert!("none".parse::<HumanDuration>().is_err(), "only a DurationLimit can be none");
     }
 }

@@ -24,29 +24,16 @@ impl Registry {
     #[must_use]
     pub fn export(&self, project: ProjectId) -> Option<DefinitionFile> {
         let name = self.projects.get(&project)?.clone();
-        let entities = self
-            .entities
-            .values()
-            .filter(|entity| entity.project == project);
-        let sources = self
-            .sources
-            .values()
-            .filter(|source| source.project == project);
+        let entities = self.entities.values().filter(|entity| entity.project == project);
+        let sources = self.sources.values().filter(|source| source.project == project);
         let views = self.views.values().filter(|view| view.project == project);
-        let services = self
-            .services
-            .values()
-            .filter(|service| service.project == project);
+        let services = self.services.values().filter(|service| service.project == project);
         Some(DefinitionFile {
             project: name,
             entities: entities.map(|entity| entity_definition(entity)).collect(),
-            sources: sources
-                .map(|source| self.source_definition(source))
-                .collect(),
+            sources: sources.map(|source| self.source_definition(source)).collect(),
             views: views.map(|view| self.view_definition(view)).collect(),
-            services: services
-                .map(|service| self.service_definition(service))
-                .collect(),
+            services: services.map(|service| self.service_definition(service)).collect(),
         })
     }
 
@@ -112,10 +99,7 @@ impl Registry {
             description: unless_default(&options.description, &defaults.description),
             tags: unless_default(&options.tags, &defaults.tags),
             freshness: unless_default(&options.freshness, &defaults.freshness),
-            source: options
-                .source
-                .as_ref()
-                .map(|source| source.definition.clone()),
+            source: options.source.as_ref().map(|source| source.definition.clone()),
             features: view.features.iter().map(feature_definition).collect(),
         }
     }
@@ -137,10 +121,8 @@ impl Registry {
 
     fn view_regions(&self, view: &View) -> ViewResidency {
         let set = &self.residencies[&view.residency];
-        let names: Vec<Name> = set
-            .iter()
-            .map(|id| self.regions[id].settings.name.clone())
-            .collect();
+        let names: Vec<Name> =
+            set.iter().map(|id| self.regions[id].settings.name.clone()).collect();
         ViewResidency::Only(names)
     }
 }
@@ -160,11 +142,8 @@ fn object_info_definition(
 }
 
 fn entity_definition(entity: &Entity) -> EntityDefinition {
-    let is_key_order = entity
-        .shard_by
-        .iter()
-        .map(|index| usize::from(*index))
-        .eq(0..entity.keys.len());
+    let is_key_order =
+        entity.shard_by.iter().map(|index| usize::from(*index)).eq(0..entity.keys.len());
     let (owner, description, tags) = object_info_definition(&entity.info);
     let key_name = |index: &u8| entity.keys[usize::from(*index)].name.clone();
     EntityDefinition {
@@ -172,10 +151,7 @@ fn entity_definition(entity: &Entity) -> EntityDefinition {
         keys: entity
             .keys
             .iter()
-            .map(|key| KeyDefinition {
-                name: key.name.clone(),
-                ty: key.ty,
-            })
+            .map(|key| KeyDefinition { name: key.name.clone(), ty: key.ty })
             .collect(),
         shard_by: (!is_key_order).then(|| entity.shard_by.iter().map(key_name).collect()),
         copies: entity.distribution,

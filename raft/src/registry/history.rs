@@ -27,11 +27,7 @@ pub const HISTORY_BYTES: u64 = 16 << 20;
 impl HistoryEntry {
     /// Adds the changes of an earlier entry to other objects than those of this one.
     fn add_earlier_changes(&mut self, earlier: &Self) {
-        let subject = |change: &str| {
-            change
-                .rsplit_once(' ')
-                .map(|(subject, _)| subject.to_owned())
-        };
+        let subject = |change: &str| change.rsplit_once(' ').map(|(subject, _)| subject.to_owned());
         let changed: BTreeSet<_> = self.changes.iter().map(|change| subject(change)).collect();
         let others = earlier.changes.iter();
         let others = others.filter(|change| !changed.contains(&subject(change)));
@@ -132,10 +128,7 @@ impl Registry {
         let mut past_registry = self.clone();
         let later = self.history.iter().rev();
         for entry in later.take_while(|entry| entry.revision > revision) {
-            entry
-                .previous_objects
-                .iter()
-                .for_each(|before| past_registry.restore_object(before));
+            entry.previous_objects.iter().for_each(|before| past_registry.restore_object(before));
         }
         past_registry.revision = revision;
         past_registry.definitions_revision = revision;

@@ -41,8 +41,7 @@ impl Literal {
 
     /// Converts the literal to a value of a type, or returns an error message.
     pub fn value(&self, ty: FeatureType) -> Result<TypedValue, String> {
-        self.convert(ty)
-            .ok_or_else(|| format!("{self} is not a value of type {ty}"))
+        self.convert(ty).ok_or_else(|| format!("{self} is not a value of type {ty}"))
     }
 
     /// Follows the rules for JSON, but is stricter about numbers, and takes an integer for a time as
@@ -166,11 +165,7 @@ mod tests {
 
     fn check(json: &str, ty: &str, expected: Option<TypedValue>) {
         let literal: Literal = serde_json::from_str(json).unwrap();
-        assert_eq!(
-            literal.value(ty.parse().unwrap()).ok(),
-            expected,
-            "{json} as {ty}"
-        );
+        assert_eq!(literal.value(ty.parse().unwrap()).ok(), expected, "{json} as {ty}");
         let again: Literal =
             serde_json::from_str(&serde_json::to_string(&literal).unwrap()).unwrap();
         assert_eq!(again, literal);
@@ -180,23 +175,11 @@ mod tests {
     fn literals_convert_to_typed_values() {
         check("0", "int64", Some(TypedValue::Int64(0)));
         check("0", "float32", Some(TypedValue::Float32(0.0)));
-        check(
-            "\"9223372036854775807\"",
-            "int64",
-            Some(TypedValue::Int64(i64::MAX)),
-        );
+        check("\"9223372036854775807\"", "int64", Some(TypedValue::Int64(i64::MAX)));
         check("\"NaN\"", "float64", Some(TypedValue::Float64(f64::NAN)));
         check("\"AP8=\"", "bytes", Some(TypedValue::Bytes(vec![0, 255])));
-        check(
-            "\"1970-01-01T00:00:01.5Z\"",
-            "timestamp",
-            Some(TypedValue::Timestamp(1_500_000)),
-        );
-        check(
-            "[1, 2]",
-            "vector<int8, 2>",
-            Some(TypedValue::Int8Vector(vec![1, 2])),
-        );
+        check("\"1970-01-01T00:00:01.5Z\"", "timestamp", Some(TypedValue::Timestamp(1_500_000)));
+        check("[1, 2]", "vector<int8, 2>", Some(TypedValue::Int8Vector(vec![1, 2])));
         check(
             "[0.5]",
             "vector<float16, 1>",

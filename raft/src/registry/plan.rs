@@ -102,10 +102,7 @@ impl fmt::Display for RegistryChange {
             true => shorten_list(text),
             false => text.clone(),
         };
-        match (
-            self.from.as_ref().map(shorten),
-            self.to.as_ref().map(shorten),
-        ) {
+        match (self.from.as_ref().map(shorten), self.to.as_ref().map(shorten)) {
             (Some(from), Some(to)) => write!(f, " {from} → {to}")?,
             (None, Some(to)) => write!(f, " ({to})")?,
             (Some(from), None) => write!(f, " (was {from})")?,
@@ -113,11 +110,7 @@ impl fmt::Display for RegistryChange {
         }
         match (self.read_by.is_empty(), self.breaks_readers) {
             (true, true) => write!(f, "; breaks readers"),
-            (false, true) => write!(
-                f,
-                "; breaks readers, of services {}",
-                self.read_by.join(", ")
-            ),
+            (false, true) => write!(f, "; breaks readers, of services {}", self.read_by.join(", ")),
             (false, false) => write!(f, "; read by {}", self.read_by.join(", ")),
             (true, false) => Ok(()),
         }

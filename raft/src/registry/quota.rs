@@ -54,11 +54,7 @@ impl Quota {
             None => Ok(()),
             Some((field, _)) => {
                 let message = "a quota of 0 would refuse everything; omit the field for no limit, or revoke tokens to block their callers";
-                Err(RequestError::for_field(
-                    ErrorReason::InvalidRequest,
-                    field,
-                    message,
-                ))
+                Err(RequestError::for_field(ErrorReason::InvalidRequest, field, message))
             }
         }
     }

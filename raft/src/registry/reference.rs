@@ -63,17 +63,13 @@ impl FromStr for FeatureReference {
             text: text.chars().take(140).collect(),
             error: reason,
         };
-        let (view, feature) = text
-            .split_once(':')
-            .ok_or_else(|| invalid("it has no colon".into()))?;
+        let (view, feature) =
+            text.split_once(':').ok_or_else(|| invalid("it has no colon".into()))?;
         let feature = match feature {
             "*" => None,
             name => Some(Name::new(name).map_err(|error| invalid(error.to_string()))?),
         };
-        Ok(Self {
-            view: view.parse()?,
-            feature,
-        })
+        Ok(Self { view: view.parse()?, feature })
     }
 }
 
@@ -88,12 +84,7 @@ impl fmt::Display for ViewReference {
 
 impl fmt::Display for FeatureReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}:{}",
-            self.view,
-            self.feature.as_ref().map_or("*", Name::as_str)
-        )
+        write!(f, "{}:{}", self.view, self.feature.as_ref().map_or("*", Name::as_str))
     }
 }
 
@@ -123,22 +114,9 @@ mod tests {
 
     #[test]
     fn invalid_references_are_refused() {
-        for text in [
-            "",
-            "a",
-            "a:",
-            ":b",
-            "a@:b",
-            "a@0:b",
-            "a@x:b",
-            "a:b:c",
-            "A:b",
-            "a:event_time",
-        ] {
-            assert!(
-                text.parse::<FeatureReference>().is_err(),
-                "{text:?} was accepted"
-            );
+        for text in ["", "a", "a:", ":b", "a@:b", "a@0:b", "a@x:b", "a:b:c", "A:b", "a:event_time"]
+        {
+            assert!(text.parse::<FeatureReference>().is_err(), "{text:?} was accepted");
         }
     }
 }

@@ -245,10 +245,7 @@ impl RegionConfig {
             ))
         };
         if !(1..=5).contains(&self.copies) {
-            return refuse(
-                "copies",
-                format!("copies is {}; choose 1 to 5", self.copies),
-            );
+            return refuse("copies", format!("copies is {}; choose 1 to 5", self.copies));
         }
         if self.min_in_sync == 0 || self.min_in_sync > self.copies {
             let message = format!(
@@ -275,10 +272,7 @@ impl ClusterSettings {
         }
         let is_valid_name = !self.name.is_empty() && self.name.len() <= limits::NAME_BYTES;
         if !is_valid_name {
-            let message = format!(
-                "a cluster's name must have 1 to {} bytes",
-                limits::NAME_BYTES
-            );
+            let message = format!("a cluster's name must have 1 to {} bytes", limits::NAME_BYTES);
             return Err(RequestError::for_field(
                 ErrorReason::InvalidDefinition,
                 "cluster.name",

@@ -52,15 +52,10 @@ impl Registry {
                 "region {name} is {:?} and cannot change from {expected_state:?} to {new_state:?}",
                 region.state
             );
-            return Err(region_error(
-                ErrorReason::IncompatibleChange,
-                message.to_lowercase(),
-            ));
+            return Err(region_error(ErrorReason::IncompatibleChange, message.to_lowercase()));
         }
         region.enter_state(new_state, revision);
-        Ok(vec![
-            format!("region {name}: {expected_state:?} → {new_state:?}").to_lowercase(),
-        ])
+        Ok(vec![format!("region {name}: {expected_state:?} → {new_state:?}").to_lowercase()])
     }
 
     /// Starts an operation on a region. The region enters the operation's first state at once.
@@ -71,12 +66,7 @@ impl Registry {
         at_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         let revision = Revision(self.revision.0 + 1);
-        let RegionTransition {
-            expected_state,
-            new_state,
-            target_state,
-            reason,
-        } = change;
+        let RegionTransition { expected_state, new_state, target_state, reason } = change;
         let is_only_writable = !self.has_other_writable_region(id);
         let region = self.region_mut(id)?;
         let name = region.settings.name.clone();
@@ -119,10 +109,7 @@ impl Registry {
         let (from, to) = (expected_state.name(), new_state.name());
         let transition = match target_state == new_state {
             true => format!("region {name}: {from} → {to}"),
-            false => format!(
-                "region {name}: {from} → {to}, to be {}",
-                target_state.name()
-            ),
+            false => format!("region {name}: {from} → {to}, to be {}", target_state.name()),
         };
         let separator = if reason.is_empty() { "" } else { ": " };
         let summary = format!("{transition}{separator}{reason}");
@@ -158,11 +145,7 @@ impl Registry {
         let previous_state = region.state;
         region.enter_state(target_state, revision);
         let name = &region.settings.name;
-        Ok(vec![format!(
-            "region {name}: {} → {}",
-            previous_state.name(),
-            target_state.name()
-        )])
+        Ok(vec![format!("region {name}: {} → {}", previous_state.name(), target_state.name())])
     }
 
     fn has_other_writable_region(&self, id: RegionId) -> bool {

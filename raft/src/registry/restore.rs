@@ -48,9 +48,6 @@ impl RestoreProgress {
     /// The id that a region of the backup has in this cluster.
     #[must_use]
     pub fn map_region(&self, backup_region_id: RegionId) -> RegionId {
-        self.region_ids
-            .get(&backup_region_id)
-            .copied()
-            .unwrap_or(backup_region_id)
+        self.region_ids.get(&backup_region_id).copied().unwrap_or(backup_region_id)
     }
 }

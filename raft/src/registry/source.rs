@@ -73,10 +73,7 @@ impl SourceDefinition {
 
     /// Like [`Self::schemas_mut`], to read them.
     pub fn schemas(&self) -> impl Iterator<Item = &str> {
-        self.schema
-            .iter()
-            .chain(&self.key_schema)
-            .map(String::as_str)
+        self.schema.iter().chain(&self.key_schema).map(String::as_str)
     }
 }
 
@@ -155,10 +152,7 @@ impl FromStr for SourceStart {
         match text {
             "earliest" => Ok(Self::Earliest),
             "latest" => Ok(Self::Latest),
-            _ => text
-                .parse()
-                .map(Self::At)
-                .map_err(|_| InvalidSourceStartError(text.to_owned())),
+            _ => text.parse().map(Self::At).map_err(|_| InvalidSourceStartError(text.to_owned())),
         }
     }
 }
@@ -268,11 +262,7 @@ pub fn is_schema_file(name: &str) -> bool {
 #[must_use]
 pub fn schema_file_name(definition_file: &str, path: &str) -> String {
     let folder = Path::new(definition_file).parent();
-    folder
-        .unwrap_or(Path::new(""))
-        .join(path)
-        .display()
-        .to_string()
+    folder.unwrap_or(Path::new("")).join(path).display().to_string()
 }
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

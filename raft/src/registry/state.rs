@@ -340,20 +340,13 @@ impl Feature {
     /// The newest type.
     #[must_use]
     pub fn ty(&self) -> FeatureType {
-        self.types
-            .last()
-            .expect("a feature is created with a type, and types are only added")
-            .1
+        self.types.last().expect("a feature is created with a type, and types are only added").1
     }
 
     /// The type under a schema version; `None` if the feature did not exist yet.
     #[must_use]
     pub fn type_at(&self, version: SchemaVersion) -> Option<FeatureType> {
-        self.types
-            .iter()
-            .rev()
-            .find(|(since, _)| *since <= version)
-            .map(|(_, ty)| *ty)
+        self.types.iter().rev().find(|(since, _)| *since <= version).map(|(_, ty)| *ty)
     }
 }
 
@@ -375,10 +368,7 @@ impl View {
     /// Finds a feature by its present name or a former one.
     #[must_use]
     pub fn feature(&self, name: &Name) -> Option<(FeatureId, &Feature)> {
-        let index = self
-            .features
-            .iter()
-            .position(|feature| feature.has_name(name))?;
+        let index = self.features.iter().position(|feature| feature.has_name(name))?;
         Some((feature_id(index), &self.features[index]))
     }
 
@@ -387,10 +377,7 @@ impl View {
     #[must_use]
     pub fn row_schema(&self, version: SchemaVersion) -> RowSchema {
         let columns = self.features.iter().map_while(|feature| {
-            feature.type_at(version).map(|ty| Column {
-                ty,
-                combine: feature.combine,
-            })
+            feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
         });
         RowSchema::new(self.id, version, columns.collect())
     }
@@ -429,10 +416,7 @@ impl Registry {
     /// Finds a project by name.
     #[must_use]
     pub fn project(&self, name: &str) -> Option<ProjectId> {
-        self.projects
-            .iter()
-            .find(|(_, project)| project.as_str() == name)
-            .map(|(id, _)| *id)
+        self.projects.iter().find(|(_, project)| project.as_str() == name).map(|(id, _)| *id)
     }
 
     /// Finds an entity by name.
@@ -484,17 +468,13 @@ impl Registry {
     /// The request limits of a project.
     #[must_use]
     pub fn quota(&self, project: ProjectId) -> Quota {
-        self.quotas
-            .get(&project)
-            .map_or_else(Quota::default, |quota| **quota)
+        self.quotas.get(&project).map_or_else(Quota::default, |quota| **quota)
     }
 
     /// Finds a region by name.
     #[must_use]
     pub fn region(&self, name: &str) -> Option<&Arc<Region>> {
-        self.regions
-            .values()
-            .find(|region| region.settings.name.as_str() == name)
+        self.regions.values().find(|region| region.settings.name.as_str() == name)
     }
 
     /// The regions that hold the views of a residency. Removed regions hold nothing.
@@ -533,9 +513,7 @@ impl Registry {
     pub fn due_expiry_watermarks(&self, at_millis: u64) -> Vec<(ViewId, EventTime)> {
         let now = EventTime::saturating(at_millis.saturating_mul(1_000));
         let views = self.views.values();
-        views
-            .filter_map(|view| Some((view.id, due_watermark(view, now)?)))
-            .collect()
+        views.filter_map(|view| Some((view.id, due_watermark(view, now)?))).collect()
     }
 }
 

@@ -100,13 +100,7 @@ impl StateMachine for Registry {
             &next.sources,
             &mut changes,
         );
-        collect_changes(
-            "view",
-            |id: &ViewId| id.0.into(),
-            &self.views,
-            &next.views,
-            &mut changes,
-        );
+        collect_changes("view", |id: &ViewId| id.0.into(), &self.views, &next.views, &mut changes);
         collect_changes(
             "service",
             |id: &ServiceId| id.0.into(),
@@ -160,47 +154,25 @@ impl Registry {
             &next.access.tokens,
             changes,
         );
-        collect_changes(
-            "quota",
-            |id: &ProjectId| id.0.into(),
-            &self.quotas,
-            &next.quotas,
-            changes,
-        );
+        collect_changes("quota", |id: &ProjectId| id.0.into(), &self.quotas, &next.quotas, changes);
     }
 
     fn collect_history_changes(&self, next: &Self, changes: &mut StateEntryChanges) {
-        let oldest = next
-            .history
-            .front()
-            .map_or(u64::MAX, |entry| entry.revision.0);
+        let oldest = next.history.front().map_or(u64::MAX, |entry| entry.revision.0);
         let newest = self.history.back().map_or(0, |entry| entry.revision.0);
-        for entry in self
-            .history
-            .iter()
-            .take_while(|entry| entry.revision.0 < oldest)
-        {
+        for entry in self.history.iter().take_while(|entry| entry.revision.0 < oldest) {
             changes.push((entry_key("history", entry.revision.0), None));
         }
         // The next entry may have replaced the last one.
         let is_retained = |revision| {
-            let found = next
-                .history
-                .binary_search_by_key(&revision, |entry| entry.revision);
+            let found = next.history.binary_search_by_key(&revision, |entry| entry.revision);
             found.is_ok()
         };
         if newest >= oldest && !is_retained(Revision(newest)) {
             changes.push((entry_key("history", newest), None));
         }
-        for entry in next
-            .history
-            .iter()
-            .filter(|entry| entry.revision.0 > newest)
-        {
-            changes.push((
-                entry_key("history", entry.revision.0),
-                Some(encode_entry(entry)),
-            ));
+        for entry in next.history.iter().filter(|entry| entry.revision.0 > newest) {
+            changes.push((entry_key("history", entry.revision.0), Some(encode_entry(entry))));
         }
     }
 }

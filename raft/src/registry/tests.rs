@@ -76,11 +76,7 @@ fn command(request: RegistryRequest) -> RegistryCommand {
 }
 
 fn cluster_creation() -> RegistryCommand {
-    let sharding = Sharding {
-        shards: 64,
-        seed: 7,
-        algorithm: ShardHashAlgorithm::Xxh3Multiply,
-    };
+    let sharding = Sharding { shards: 64, seed: 7, algorithm: ShardHashAlgorithm::Xxh3Multiply };
     let cluster = ClusterSettings {
         id: ClusterId(1),
         name: "shop-prod".into(),
@@ -99,10 +95,7 @@ fn cluster_creation() -> RegistryCommand {
 fn empty_registry() -> Registry {
     let mut registry = Registry::default();
     let outcome = registry.apply(cluster_creation());
-    assert!(
-        matches!(outcome, RegistryOutcome::Done { changed: true, .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
     registry
 }
 
@@ -112,14 +105,8 @@ fn apply_with(
     prune: bool,
 ) -> Result<Vec<String>, Vec<RequestError>> {
     let definitions = parse_yaml("shop.yaml", yaml).unwrap();
-    let planned = registry.plan(
-        &definitions,
-        if prune {
-            OmittedObjects::Remove
-        } else {
-            OmittedObjects::Keep
-        },
-    );
+    let planned = registry
+        .plan(&definitions, if prune { OmittedObjects::Remove } else { OmittedObjects::Keep });
     let expect_revision = Some(registry.revision);
     match registry.apply(command(RegistryRequest::Apply {
         definitions,
@@ -155,11 +142,7 @@ fn check_refused(registry: &mut Registry, yaml: &str, reason: ErrorReason, words
     let refusals = apply(registry, yaml).unwrap_err();
     assert_eq!(refusals[0].reason, reason, "{refusals:?}");
     for word in words {
-        assert!(
-            refusals[0].message.contains(word),
-            "{word:?} is not in {:?}",
-            refusals[0].message
-        );
+        assert!(refusals[0].message.contains(word), "{word:?} is not in {:?}", refusals[0].message);
     }
     assert_eq!(*registry, before, "a refused change changes nothing");
 }

@@ -80,10 +80,7 @@ impl fmt::Display for FieldPath<'_> {
 /// Returns all errors of a file, in the order of the file.
 #[must_use]
 pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
-    let mut validator = DefinitionValidator {
-        path: Vec::new(),
-        errors: Vec::new(),
-    };
+    let mut validator = DefinitionValidator { path: Vec::new(), errors: Vec::new() };
     validator.validate_list(
         "entities",
         &file.entities,
@@ -121,9 +118,7 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
     validator.check_unique(
         "views",
         "view",
-        file.views
-            .iter()
-            .map(|view| format!("{}@{}", view.name, view.version)),
+        file.views.iter().map(|view| format!("{}@{}", view.name, view.version)),
     );
     validator.check_unique(
         "services",
@@ -140,10 +135,7 @@ struct DefinitionValidator {
 
 impl DefinitionValidator {
     fn add_error(&mut self, message: impl Into<String>) {
-        self.errors.push(ValidationError {
-            path: self.path.clone(),
-            message: message.into(),
-        });
+        self.errors.push(ValidationError { path: self.path.clone(), message: message.into() });
     }
 
     fn add_error_at(&mut self, field: &'static str, message: impl Into<String>) {
@@ -167,8 +159,7 @@ impl DefinitionValidator {
             return;
         }
         for (index, item) in items.iter().enumerate() {
-            self.path
-                .extend([PathSegment::Field(field), PathSegment::Index(index)]);
+            self.path.extend([PathSegment::Field(field), PathSegment::Index(index)]);
             validate_item(self, item);
             self.path.truncate(self.path.len() - 2);
         }
@@ -183,11 +174,8 @@ impl DefinitionValidator {
         let mut seen = BTreeSet::new();
         for (index, name) in names.enumerate() {
             if !seen.insert(name.clone()) {
-                self.path
-                    .extend([PathSegment::Field(field), PathSegment::Index(index)]);
-                self.add_error(format!(
-                    "{kind} {name} is defined twice; remove or rename one"
-                ));
+                self.path.extend([PathSegment::Field(field), PathSegment::Index(index)]);
+                self.add_error(format!("{kind} {name} is defined twice; remove or rename one"));
                 self.path.truncate(self.path.len() - 2);
             }
         }
@@ -200,11 +188,7 @@ impl DefinitionValidator {
                 format!("an entity has 1 to {KEYS_PER_ENTITY} join keys; {GLOBAL_FEATURES_ADVICE}"),
             );
         }
-        self.check_unique(
-            "keys",
-            "join key",
-            entity.keys.iter().map(|key| key.name.to_string()),
-        );
+        self.check_unique("keys", "join key", entity.keys.iter().map(|key| key.name.to_string()));
         self.validate_list("keys", &entity.keys, KEYS_PER_ENTITY, |validator, key| {
             if matches!(key.ty, ScalarType::Float32 | ScalarType::Float64) {
                 validator.add_error("a join key cannot be a float, since equal floats have several forms; use int64 or string");
@@ -220,11 +204,7 @@ impl DefinitionValidator {
                 "shard_by names at least one join key; leave it out to shard by all",
             );
         }
-        self.check_unique(
-            "shard_by",
-            "shard_by key",
-            shard_by.iter().map(Name::to_string),
-        );
+        self.check_unique("shard_by", "shard_by key", shard_by.iter().map(Name::to_string));
         for name in shard_by {
             if !entity.keys.iter().any(|key| key.name == *name) {
                 self.add_error_at(
@@ -253,14 +233,8 @@ impl DefinitionValidator {
         {
             self.add_error_at("time_zone", format!("there is no time zone {zone:?}; write its IANA name, such as UTC or America/New_York"));
         }
-        for (field, schema) in [
-            ("schema", &source.schema),
-            ("key_schema", &source.key_schema),
-        ] {
-            if schema
-                .as_ref()
-                .is_some_and(|schema| schema.len() > SCHEMA_BYTES)
-            {
+        for (field, schema) in [("schema", &source.schema), ("key_schema", &source.key_schema)] {
+            if schema.as_ref().is_some_and(|schema| schema.len() > SCHEMA_BYTES) {
                 self.add_error_at(
                     field,
                     format!(
@@ -288,12 +262,7 @@ impl DefinitionValidator {
             }
             self.check_unique("regions", "region", names.iter().map(Name::to_string));
         }
-        self.validate_list(
-            "features",
-            &view.features,
-            FEATURES_PER_VIEW,
-            Self::validate_feature,
-        );
+        self.validate_list("features", &view.features, FEATURES_PER_VIEW, Self::validate_feature);
         self.check_unique(
             "features",
             "feature",
@@ -301,18 +270,11 @@ impl DefinitionValidator {
         );
         let mut names: BTreeSet<&Name> =
             view.features.iter().map(|feature| &feature.name).collect();
-        let mut former_names = view
-            .features
-            .iter()
-            .flat_map(|feature| &feature.renamed_from);
+        let mut former_names = view.features.iter().flat_map(|feature| &feature.renamed_from);
         if let Some(name) = former_names.find(|name| !names.insert(name)) {
             self.add_error_at("features", format!("{name} is in renamed_from, and stays a name of that feature; do not use it a second time"));
         }
-        let fixed = fixed_bytes(
-            view.features
-                .iter()
-                .map(|feature| (feature.ty, feature.combine)),
-        );
+        let fixed = fixed_bytes(view.features.iter().map(|feature| (feature.ty, feature.combine)));
         if !fits_in_row(fixed) {
             self.add_error_at("features", row_too_large_message(fixed));
         }
@@ -325,14 +287,8 @@ impl DefinitionValidator {
         tags: &Option<Vec<String>>,
     ) {
         self.validate_description(description);
-        if owner
-            .as_ref()
-            .is_some_and(|text| text.len() > MAX_LABEL_BYTES)
-        {
-            self.add_error_at(
-                "owner",
-                format!("an owner has at most {MAX_LABEL_BYTES} bytes"),
-            );
+        if owner.as_ref().is_some_and(|text| text.len() > MAX_LABEL_BYTES) {
+            self.add_error_at("owner", format!("an owner has at most {MAX_LABEL_BYTES} bytes"));
         }
         let tags = tags.as_deref().unwrap_or_default();
         let is_tag = |tag: &String| (1..=MAX_LABEL_BYTES).contains(&tag.len());
@@ -346,10 +302,7 @@ impl DefinitionValidator {
     }
 
     fn validate_description(&mut self, description: &Option<String>) {
-        if description
-            .as_ref()
-            .is_some_and(|text| text.len() > DESCRIPTION_BYTES)
-        {
+        if description.as_ref().is_some_and(|text| text.len() > DESCRIPTION_BYTES) {
             self.add_error_at(
                 "description",
                 format!("a description has at most {DESCRIPTION_BYTES} bytes"),
@@ -362,11 +315,8 @@ impl DefinitionValidator {
         if !can_combine(combine, feature.ty) {
             self.add_error_at(
                 "combine",
-                format!(
-                    "values of type {} cannot be combined by {combine:?}",
-                    feature.ty
-                )
-                .to_lowercase(),
+                format!("values of type {} cannot be combined by {combine:?}", feature.ty)
+                    .to_lowercase(),
             );
         }
         self.validate_description(&feature.description);
@@ -379,18 +329,12 @@ impl DefinitionValidator {
         if feature.default_for_null == Some(true)
             && matches!(feature.default, None | Some(Literal::Null))
         {
-            self.add_error_at(
-                "default_for_null",
-                "the feature has no default; set one".to_owned(),
-            );
+            self.add_error_at("default_for_null", "the feature has no default; set one".to_owned());
         }
         let Some(default) = &feature.default else {
             return;
         };
-        match default
-            .value(feature.ty)
-            .map(|value| value.encode(feature.ty))
-        {
+        match default.value(feature.ty).map(|value| value.encode(feature.ty)) {
             Err(message) => self.add_error_at("default", message),
             Ok(Ok(bytes)) if bytes.len() > DEFAULT_BYTES => {
                 self.add_error_at(
@@ -413,25 +357,16 @@ impl DefinitionValidator {
                 format!("a lookup returns at most {FEATURES_PER_LOOKUP} features"),
             );
         }
-        self.check_unique(
-            "features",
-            "feature",
-            service.features.iter().map(ToString::to_string),
-        );
+        self.check_unique("features", "feature", service.features.iter().map(ToString::to_string));
         self.validate_object_info(&service.owner, &service.description, &service.tags);
         let columns = service.columns.as_deref().unwrap_or_default();
-        self.validate_list(
-            "columns",
-            columns,
-            FEATURES_PER_LOOKUP,
-            |validator, column| {
-                if column.view.version.is_none() || column.feature.is_none() {
-                    validator.add_error(format!(
-                        "{column} is not a column; write view@version:feature, or omit columns"
-                    ));
-                }
-            },
-        );
+        self.validate_list("columns", columns, FEATURES_PER_LOOKUP, |validator, column| {
+            if column.view.version.is_none() || column.feature.is_none() {
+                validator.add_error(format!(
+                    "{column} is not a column; write view@version:feature, or omit columns"
+                ));
+            }
+        });
         if columns.iter().any(|column| !can_select(service, column)) {
             let message = "a column matches no reference in features; remove it, or omit columns";
             self.add_error_at("columns", message);
@@ -468,13 +403,7 @@ fn can_combine(combine: Combine, ty: FeatureType) -> bool {
 /// The size of the fixed parts of a row with these columns, in bytes.
 pub fn fixed_bytes(columns: impl Iterator<Item = (FeatureType, Option<Combine>)>) -> usize {
     columns
-        .map(|(ty, combine)| {
-            Column {
-                ty,
-                combine: combine.unwrap_or_default(),
-            }
-            .fixed_width()
-        })
+        .map(|(ty, combine)| Column { ty, combine: combine.unwrap_or_default() }.fixed_width())
         .sum()
 }
 

@@ -45,20 +45,12 @@ pub struct DefinitionError {
 }
 
 fn field_prefix(field: &str) -> String {
-    if field.is_empty() {
-        String::new()
-    } else {
-        format!("{field}: ")
-    }
+    if field.is_empty() { String::new() } else { format!("{field}: ") }
 }
 
 impl From<DefinitionError> for RequestError {
     fn from(error: DefinitionError) -> Self {
-        Self::for_field(
-            ErrorReason::InvalidDefinition,
-            error.field.clone(),
-            error.to_string(),
-        )
+        Self::for_field(ErrorReason::InvalidDefinition, error.field.clone(), error.to_string())
     }
 }
 
@@ -119,18 +111,14 @@ fn parse_documents(
         message,
     };
     if text.len() > FILE_BYTES {
-        let message = format!(
-            "the file has {} bytes and {FILE_BYTES} are allowed; split it",
-            text.len()
-        );
+        let message =
+            format!("the file has {} bytes and {FILE_BYTES} are allowed; split it", text.len());
         return Err(error(START, String::new(), message));
     }
     let files: Result<Vec<PortableFile>, _> =
         serde_saphyr::from_multiple_with_options(text, options());
     let files = files.map_err(|yaml_error| {
-        let position = yaml_error
-            .location()
-            .map_or(START, |location| position_of(&location));
+        let position = yaml_error.location().map_or(START, |location| position_of(&location));
         match describe_foreign_file(text) {
             Some(message) => error(START, String::new(), message),
             None => {
@@ -146,11 +134,7 @@ fn parse_documents(
         file.with_default_project(project).ok_or_else(|| {
             let message =
                 "field project is missing here; begin with project: NAME, or pass --project";
-            error(
-                locate(text, document, &[]),
-                String::new(),
-                message.to_owned(),
-            )
+            error(locate(text, document, &[]), String::new(), message.to_owned())
         })
     });
     let files = files.collect::<Result<Vec<_>, _>>()?;
@@ -205,15 +189,11 @@ fn options() -> Options {
 fn describe_error(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
-        Error::SerdeUnknownField {
-            field, expected, ..
-        } => {
+        Error::SerdeUnknownField { field, expected, .. } => {
             let hint = suggestion::suggest_names(field, expected.iter().copied(), "fields here");
             return format!("there is no field {field} here; {hint}");
         }
-        Error::SerdeUnknownVariant {
-            variant, expected, ..
-        } => {
+        Error::SerdeUnknownVariant { variant, expected, .. } => {
             let hint = suggestion::suggest_names(variant, expected.iter().copied(), "values here");
             return format!("{variant:?} is not allowed here; {hint}");
         }
@@ -249,16 +229,10 @@ fn describe_foreign_file(text: &str) -> Option<String> {
         }
         YamlNode::Map(fields) => {
             let names = fields.keys().map(String::as_str);
-            let has_list = |name| {
-                matches!(
-                    fields.get(name).map(|it| &it.value),
-                    Some(YamlNode::List(_))
-                )
-            };
+            let has_list =
+                |name| matches!(fields.get(name).map(|it| &it.value), Some(YamlNode::List(_)));
             suggestion::find_similar_name("project", names).is_none()
-                && !["entities", "sources", "views", "services"]
-                    .into_iter()
-                    .any(has_list)
+                && !["entities", "sources", "views", "services"].into_iter().any(has_list)
         }
         YamlNode::List(_) | YamlNode::Leaf => true,
     };
@@ -270,15 +244,11 @@ fn describe_foreign_file(text: &str) -> Option<String> {
 
 /// The error message for a name in a list of objects, as in `keys: [user_id]`.
 fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) -> Option<String> {
-    const LISTS: [&str; 6] = [
-        "entities", "keys", "sources", "views", "features", "services",
-    ];
+    const LISTS: [&str; 6] = ["entities", "keys", "sources", "views", "features", "services"];
     if !message.contains("mapping start") && !message.contains("sequence start") {
         return None;
     }
-    let lines_before = text
-        .split_inclusive('\n')
-        .take(usize::try_from(line).ok()? - 1);
+    let lines_before = text.split_inclusive('\n').take(usize::try_from(line).ok()? - 1);
     let line_start: usize = lines_before.map(str::len).sum();
     let mut characters = text[line_start..].char_indices();
     let (column_start, _) = characters.nth(usize::try_from(column).ok()? - 1)?;
@@ -286,20 +256,14 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
     let name = after.split([',', ']', '}', '#', '\n']).next()?.trim();
     let position = |list: &&str| before.rfind(&format!("{list}:"));
     let list = LISTS.into_iter().max_by_key(position)?;
-    let more = if ["keys", "features"].contains(&list) {
-        "type: int64"
-    } else {
-        "…"
-    };
+    let more = if ["keys", "features"].contains(&list) { "type: int64" } else { "…" };
     if message.contains("sequence start") {
         // Other fields are lists too.
         let is_value_of_list = before.trim_end().ends_with(&format!("{list}:"));
         return is_value_of_list
             .then(|| format!("{list} is a list; write {list}: [{{ name: NAME, {more} }}]"));
     }
-    Some(format!(
-        "{name} is only a name; write {list}: [{{ name: {name}, {more} }}]"
-    ))
+    Some(format!("{name} is only a name; write {list}: [{{ name: {name}, {more} }}]"))
 }
 
 /// Returns the line and column of an object that a plan names, such as `view activity@1` or
@@ -334,9 +298,8 @@ pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
 /// Whether an object is this version of a view, or one of its features.
 fn belongs_to_view(object: &str, view: &ViewDefinition) -> bool {
     let label = format!("{}@{}", view.name, view.version);
-    let label_and_feature = object
-        .strip_prefix("view ")
-        .or_else(|| object.strip_prefix("feature "));
+    let label_and_feature =
+        object.strip_prefix("view ").or_else(|| object.strip_prefix("feature "));
     label_and_feature.is_some_and(|named| named.split(':').next() == Some(&label))
 }
 

@@ -24,10 +24,7 @@ pub fn apply_commands<S: StateMachine>(lines: &str) -> Option<S> {
         let command = command
             .inspect_err(|error| assert!(error.to_string().contains("the node stops"), "{error}"));
         let outcome = serde_json::to_string(&state.apply(command.ok()?)).unwrap();
-        assert!(
-            serde_json::from_str::<S::Outcome>(&outcome).is_ok(),
-            "{outcome}"
-        );
+        assert!(serde_json::from_str::<S::Outcome>(&outcome).is_ok(), "{outcome}");
         assert_eq!(S::from_entries(&state.entries()).as_ref(), Ok(&state));
     }
     Some(state)
@@ -45,10 +42,7 @@ pub fn replay_log(lines: &[u8]) -> bool {
     let opened =
         SegmentLogWriter::open(Arc::clone(&disk), settings.clone(), &|_| true, &mut |_| {});
     let mut writer = opened.unwrap().writer;
-    for line in lines
-        .split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty())
-    {
+    for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         if let Ok(record) = LogRecord::decode(line) {
             assert_eq!(LogRecord::decode(&record.encode()).unwrap(), record);
         }
@@ -67,15 +61,9 @@ pub fn read_snapshot(file: &[u8]) -> Option<Placement> {
     let (_, body) = snapshot::decode(&file).ok()?;
     let state = Placement::from_entries(&snapshot::decode_state_entries(body).ok()?);
     let state = state.inspect_err(|error| {
-        assert!(
-            error.to_string().starts_with("the state entry \""),
-            "{error}"
-        );
+        assert!(error.to_string().starts_with("the state entry \""), "{error}");
     });
     let state = state.ok()?;
-    assert_eq!(
-        Placement::from_entries(&state.entries()).as_ref(),
-        Ok(&state)
-    );
+    assert_eq!(Placement::from_entries(&state.entries()).as_ref(), Ok(&state));
     Some(state)
 }

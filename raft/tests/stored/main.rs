@@ -14,10 +14,8 @@ use raft::{
 
 fn check_commands<S: StateMachine>(lines: &str) {
     assert!(apply_commands::<S>(lines).unwrap().revision() > Revision(1));
-    let digits: Vec<usize> = lines
-        .match_indices(|letter: char| letter.is_ascii_digit())
-        .map(|(at, _)| at)
-        .collect();
+    let digits: Vec<usize> =
+        lines.match_indices(|letter: char| letter.is_ascii_digit()).map(|(at, _)| at).collect();
     proptest!(|(at in any::<Index>(), digits_there in "[0-9]{1,20}")| {
         let mut damaged = lines.to_owned();
         let at = *at.get(&digits);

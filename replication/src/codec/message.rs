@@ -42,18 +42,9 @@ pub fn encode_message(message: &ReplicaMessage) -> Vec<u8> {
     put_fence(&mut out, message.fence);
     match &message.body {
         ReplicaMessageBody::Append(append) => put_append(&mut out, append),
-        ReplicaMessageBody::RequestClosePromise {
-            member,
-            session,
-            round,
-            echo,
-        } => {
+        ReplicaMessageBody::RequestClosePromise { member, session, round, echo } => {
             let has_no_origins = round.origin_staleness.is_empty();
-            out.push(if has_no_origins {
-                REQUEST_PROMISE
-            } else {
-                REQUEST_PROMISE_WITH_ORIGINS
-            });
+            out.push(if has_no_origins { REQUEST_PROMISE } else { REQUEST_PROMISE_WITH_ORIGINS });
             put_member(&mut out, *member);
             out.extend(session.to_le_bytes());
             put_round(&mut out, round);
@@ -67,12 +58,7 @@ pub fn encode_message(message: &ReplicaMessage) -> Vec<u8> {
             put_member(&mut out, ack.member);
             out.extend(ack.process_run.0.to_le_bytes());
             out.extend(ack.session.to_le_bytes());
-            for number in [
-                ack.durable.0,
-                ack.promised_round,
-                ack.promised.0,
-                ack.clock.0,
-            ] {
+            for number in [ack.durable.0, ack.promised_round, ack.promised.0, ack.clock.0] {
                 out.extend(number.to_le_bytes());
             }
         }
@@ -181,18 +167,12 @@ pub fn decode_message(bytes: &Bytes) -> Result<ReplicaMessage, DecodeError> {
             session: reader.u32()?,
             resume_from: Position(reader.u64()?),
         }),
-        CONFLICT => ReplicaMessageBody::Conflict {
-            member: read_member(reader)?,
-        },
-        REQUEST_LOG_END => ReplicaMessageBody::RequestLogEnd {
-            member: read_member(reader)?,
-        },
+        CONFLICT => ReplicaMessageBody::Conflict { member: read_member(reader)? },
+        REQUEST_LOG_END => ReplicaMessageBody::RequestLogEnd { member: read_member(reader)? },
         LOG_END => ReplicaMessageBody::LogEnd(LogEndReport {
             member: read_member(reader)?,
             process_run: ProcessRunId(reader.u64()?),
-            end: read_flag(reader)?
-                .then(|| read_log_position(reader))
-                .transpose()?,
+            end: read_flag(reader)?.then(|| read_log_position(reader)).transpose()?,
             is_validated: read_flag(reader)?,
             hlc: Hlc(reader.u64()?),
         }),
@@ -213,12 +193,7 @@ fn read_promise_request(
     if kind == REQUEST_PROMISE_WITH_ORIGINS {
         round.origin_staleness = read_origin_staleness(reader)?;
     }
-    Ok(ReplicaMessageBody::RequestClosePromise {
-        member,
-        session,
-        round,
-        echo,
-    })
+    Ok(ReplicaMessageBody::RequestClosePromise { member, session, round, echo })
 }
 
 fn read_origin_staleness(
@@ -239,10 +214,7 @@ fn read_append_request(
     let (member, session) = (read_member(reader)?, reader.u32()?);
     let previous = read_log_position(reader)?;
     let committed = Position(reader.u64()?);
-    let last_complete_round = CompleteRound {
-        number: reader.u64()?,
-        closed: Hlc(reader.u64()?),
-    };
+    let last_complete_round = CompleteRound { number: reader.u64()?, closed: Hlc(reader.u64()?) };
     let count = reader.u32()?;
     let mut entries = Vec::new();
     for _ in 0..count {
@@ -250,14 +222,7 @@ fn read_append_request(
         let entry = bytes.slice_ref(reader.take(length)?);
         entries.push(LogEntry::decode(entry)?);
     }
-    Ok(AppendRequest {
-        member,
-        session,
-        previous,
-        entries,
-        committed,
-        last_complete_round,
-    })
+    Ok(AppendRequest { member, session, previous, entries, committed, last_complete_round })
 }
 
 fn read_round(reader: &mut ByteReader<'_>) -> Result<CloseRound, DecodeError> {

@@ -47,10 +47,7 @@ pub enum LookupTarget {
 
 impl Default for LookupFailover {
     fn default() -> Self {
-        Self {
-            saved_lookups: MAX_SAVED_WASTED_CALLS * LOOKUPS_PER_WASTED_CALL,
-            active: None,
-        }
+        Self { saved_lookups: MAX_SAVED_WASTED_CALLS * LOOKUPS_PER_WASTED_CALL, active: None }
     }
 }
 
@@ -118,30 +115,15 @@ mod tests {
     #[test]
     fn lookups_follow_the_first_failover_and_one_of_them_probes_the_local_region() {
         let mut failover = LookupFailover::default();
-        assert_eq!(
-            failover.select_target(Some(SECOND), 0),
-            LookupTarget::LocalRegion
-        );
+        assert_eq!(failover.select_target(Some(SECOND), 0), LookupTarget::LocalRegion);
         failover.start_failover(SECOND, 0);
         for now in [1, 100, 499] {
-            assert_eq!(
-                failover.select_target(Some(SECOND), now * MS),
-                LookupTarget::OtherRegion
-            );
+            assert_eq!(failover.select_target(Some(SECOND), now * MS), LookupTarget::OtherRegion);
         }
-        assert_eq!(
-            failover.select_target(Some(SECOND), 500 * MS),
-            LookupTarget::LocalRegion
-        );
-        assert_eq!(
-            failover.select_target(Some(SECOND), 501 * MS),
-            LookupTarget::OtherRegion
-        );
+        assert_eq!(failover.select_target(Some(SECOND), 500 * MS), LookupTarget::LocalRegion);
+        assert_eq!(failover.select_target(Some(SECOND), 501 * MS), LookupTarget::OtherRegion);
         failover.end_failover(SECOND);
-        assert_eq!(
-            failover.select_target(Some(SECOND), 502 * MS),
-            LookupTarget::LocalRegion
-        );
+        assert_eq!(failover.select_target(Some(SECOND), 502 * MS), LookupTarget::LocalRegion);
     }
 
     #[test]
@@ -163,21 +145,12 @@ mod tests {
     fn lookups_with_a_higher_staleness_limit_use_the_local_region() {
         let mut failover = LookupFailover::default();
         failover.start_failover(SECOND, 0);
-        assert_eq!(
-            failover.select_target(Some(2 * SECOND), MS),
-            LookupTarget::LocalRegion
-        );
+        assert_eq!(failover.select_target(Some(2 * SECOND), MS), LookupTarget::LocalRegion);
         assert_eq!(failover.select_target(None, MS), LookupTarget::LocalRegion);
         // The result says nothing about lookups with a lower limit.
         failover.end_failover(2 * SECOND);
-        assert_eq!(
-            failover.select_target(Some(SECOND), MS),
-            LookupTarget::OtherRegion
-        );
-        assert_eq!(
-            failover.select_target(Some(SECOND / 2), MS),
-            LookupTarget::OtherRegion
-        );
+        assert_eq!(failover.select_target(Some(SECOND), MS), LookupTarget::OtherRegion);
+        assert_eq!(failover.select_target(Some(SECOND / 2), MS), LookupTarget::OtherRegion);
     }
 
     #[test]

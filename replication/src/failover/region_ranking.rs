@@ -35,10 +35,7 @@ impl RegionLatency {
     }
 
     fn is_clearly_faster_than(&self, other: &Self) -> bool {
-        match (
-            self.fastest_round_trip_micros(),
-            other.fastest_round_trip_micros(),
-        ) {
+        match (self.fastest_round_trip_micros(), other.fastest_round_trip_micros()) {
             (Some(own), Some(other)) => own + (other / 5).max(MIN_DIFFERENCE_MICROS) <= other,
             (Some(_), None) => true,
             (None, Some(_) | None) => false,
@@ -74,9 +71,7 @@ impl RegionRanking {
     #[must_use]
     pub fn round_trip(&self, region: RegionId) -> Option<Duration> {
         let latency = self.regions.iter().find(|latency| latency.id == region)?;
-        let micros = latency
-            .fastest_round_trip_micros()
-            .filter(|_| !latency.is_silent)?;
+        let micros = latency.fastest_round_trip_micros().filter(|_| !latency.is_silent)?;
         Some(Duration::from_micros(micros))
     }
 
@@ -85,13 +80,10 @@ impl RegionRanking {
     #[must_use]
     pub fn rank(&self, regions: &BTreeSet<RegionId>) -> Vec<RegionId> {
         let known = self.regions.iter();
-        let latencies: Vec<&RegionLatency> = known
-            .filter(|latency| regions.contains(&latency.id))
-            .collect();
+        let latencies: Vec<&RegionLatency> =
+            known.filter(|latency| regions.contains(&latency.id)).collect();
         let select = |is_silent: bool| {
-            let selected = latencies
-                .iter()
-                .filter(move |latency| latency.is_silent == is_silent);
+            let selected = latencies.iter().filter(move |latency| latency.is_silent == is_silent);
             selected.map(|latency| latency.id)
         };
         let is_new = |region: &&RegionId| !latencies.iter().any(|latency| latency.id == **region);
@@ -179,10 +171,7 @@ mod tests {
         assert_eq!(order(&ranking), [1, 2, 3]);
         ranking.record_round_trip(RegionId(1), 90 * MS);
         assert_eq!(order(&ranking), [2, 1, 3]);
-        assert_eq!(
-            ranking.round_trip(RegionId(1)),
-            Some(Duration::from_millis(90))
-        );
+        assert_eq!(ranking.round_trip(RegionId(1)), Some(Duration::from_millis(90)));
     }
 
     #[test]

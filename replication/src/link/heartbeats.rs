@@ -46,8 +46,7 @@ impl PeerClock {
     /// one by a thousandth.
     fn instant(self, now: MonotonicMicros) -> MonotonicMicros {
         let elapsed = now.since(self.received_at).0;
-        self.reading
-            .plus(MonotonicMicros(elapsed.saturating_sub(elapsed / 1_000 + 1)))
+        self.reading.plus(MonotonicMicros(elapsed.saturating_sub(elapsed / 1_000 + 1)))
     }
 }
 
@@ -89,10 +88,8 @@ impl HeartbeatProtocol {
     /// Records the clock of another node.
     pub fn receive_heartbeat(&mut self, heartbeat: &Heartbeat, now: MonotonicMicros) {
         let run = (heartbeat.node, heartbeat.process_run);
-        let received = PeerClock {
-            reading: MonotonicMicros(heartbeat.clock_micros),
-            received_at: now,
-        };
+        let received =
+            PeerClock { reading: MonotonicMicros(heartbeat.clock_micros), received_at: now };
         if self.clocks.len() >= LINK_ECHOES && !self.clocks.contains_key(&run) {
             return;
         }
@@ -110,8 +107,7 @@ impl HeartbeatProtocol {
         closed_timestamps: impl IntoIterator<Item = OutgoingClosedTimestamp>,
         reports: impl IntoIterator<Item = DurabilityReport>,
     ) -> Heartbeat {
-        self.clocks
-            .retain(|_, clock| now.since(clock.received_at) < CLOCK_ECHO_RETENTION);
+        self.clocks.retain(|_, clock| now.since(clock.received_at) < CLOCK_ECHO_RETENTION);
         let echo =
             |((node, process_run), clock): (&(NodeId, ProcessRunId), &PeerClock)| NodeClockEcho {
                 node: *node,
@@ -140,9 +136,7 @@ impl HeartbeatProtocol {
         now: MonotonicMicros,
         timestamp: OutgoingClosedTimestamp,
     ) -> HeartbeatClosedTimestamp {
-        let omits_age = self
-            .injected_bug
-            .has(InjectedBug::ClosedTimestampDatedWhenSent);
+        let omits_age = self.injected_bug.has(InjectedBug::ClosedTimestampDatedWhenSent);
         let age = |sent_at| if omits_age { 0 } else { now.since(sent_at).0 };
         HeartbeatClosedTimestamp {
             shard: timestamp.shard,
@@ -162,11 +156,7 @@ impl HeartbeatProtocol {
         let is_for_this_run = |echo: &&NodeClockEcho| {
             echo.node == self.node && (echo.process_run == self.process_run || accepts_any_run)
         };
-        let echo = heartbeat
-            .echoes
-            .iter()
-            .find(is_for_this_run)
-            .map(|echo| echo.clock_micros);
+        let echo = heartbeat.echoes.iter().find(is_for_this_run).map(|echo| echo.clock_micros);
         heartbeat.closed_timestamps.iter().map(move |timestamp| {
             let stream = StreamId {
                 origin: heartbeat.origin,
@@ -189,7 +179,5 @@ impl HeartbeatProtocol {
 /// the one that measured the age. None if the result lies before this process run.
 fn subtract_age(instant: u64, age: u32) -> Option<MonotonicMicros> {
     let age = u64::from(age);
-    instant
-        .checked_sub(age + age / 1_000 + 1)
-        .map(MonotonicMicros)
+    instant.checked_sub(age + age / 1_000 + 1).map(MonotonicMicros)
 }

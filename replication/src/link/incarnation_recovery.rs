@@ -111,18 +111,12 @@ impl IncarnationRecovery {
     #[must_use]
     pub fn can_close_timestamps(&self) -> bool {
         self.injected_bug.has(InjectedBug::ClosedBeforeRecovery)
-            || self
-                .regions
-                .values()
-                .all(|state| *state == RegionMergeState::Merged)
+            || self.regions.values().all(|state| *state == RegionMergeState::Merged)
     }
 
     /// The regions that still have to be merged.
     pub fn unmerged_regions(&self) -> impl Iterator<Item = RegionId> + '_ {
-        let waiting = self
-            .regions
-            .iter()
-            .filter(|(_, state)| **state != RegionMergeState::Merged);
+        let waiting = self.regions.iter().filter(|(_, state)| **state != RegionMergeState::Merged);
         waiting.map(|(region, _)| *region)
     }
 }

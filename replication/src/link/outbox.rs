@@ -47,10 +47,7 @@ pub enum OutboxEvent {
         from: Option<StreamPosition>,
     },
     /// The transport has stored everything through this entry.
-    Delivered {
-        session: u64,
-        through: StreamPosition,
-    },
+    Delivered { session: u64, through: StreamPosition },
     /// The transport was full and refused this entry and all later ones.
     Full {
         session: u64,
@@ -163,11 +160,9 @@ impl Outbox {
             OutboxEvent::CapacityAvailable => self.is_full = false,
             OutboxEvent::Failed { session } => self.on_failed(session, effects),
             OutboxEvent::LogRead { after, entries } => self.on_read(after, entries, effects),
-            OutboxEvent::Closed {
-                position,
-                hlc,
-                sent_at,
-            } => self.closed_timestamps.add(position, hlc, sent_at),
+            OutboxEvent::Closed { position, hlc, sent_at } => {
+                self.closed_timestamps.add(position, hlc, sent_at)
+            }
         }
         self.send(effects);
     }
@@ -187,10 +182,7 @@ impl Outbox {
         self.session = Some(session);
         self.is_full = false;
         self.is_compacted &= self.audience == Audience::AllRegions;
-        if self
-            .injected_bug
-            .has(InjectedBug::OutboxContinuesAfterFailure)
-        {
+        if self.injected_bug.has(InjectedBug::OutboxContinuesAfterFailure) {
             return;
         }
         self.window.rewind(from);
@@ -204,11 +196,8 @@ impl Outbox {
         effects: &mut Vec<OutboxEffect>,
     ) {
         if self.session == Some(session) && self.window.deliver(through) {
-            self.closed_timestamps
-                .remove_covered(self.window.delivered());
-            effects.push(OutboxEffect::ShareDeliveredPosition(
-                self.window.delivered(),
-            ));
+            self.closed_timestamps.remove_covered(self.window.delivered());
+            effects.push(OutboxEffect::ShareDeliveredPosition(self.window.delivered()));
         }
     }
 
@@ -317,10 +306,7 @@ impl Outbox {
 /// The position of an entry in its stream.
 fn stream_position(entry: &LogEntry) -> StreamPosition {
     let header = entry.header();
-    StreamPosition {
-        incarnation: header.incarnation,
-        sequence: header.sequence,
-    }
+    StreamPosition { incarnation: header.incarnation, sequence: header.sequence }
 }
 
 /// Whether `entry` is the next one in the stream after `last`: the next of its incarnation, or the
@@ -350,11 +336,7 @@ impl ClosedTimestampQueue {
     }
 
     fn newest_through(&self, position: StreamPosition) -> Option<QueuedClosedTimestamp> {
-        self.0
-            .iter()
-            .rev()
-            .find(|queued| queued.0 <= position)
-            .copied()
+        self.0.iter().rev().find(|queued| queued.0 <= position).copied()
     }
 
     /// Removes the timestamps before the newest one whose entries are delivered. The newest one

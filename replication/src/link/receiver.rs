@@ -157,10 +157,7 @@ impl RegionLink {
         let mut link = Self {
             state: ReceiverState::Replay,
             last_submitted: logged_watermark.stream_position,
-            watermark: AppliedWatermark {
-                stream_position: committed,
-                ..logged_watermark
-            },
+            watermark: AppliedWatermark { stream_position: committed, ..logged_watermark },
             in_flight: VecDeque::new(),
             pending_bytes: 0,
             is_paused: false,
@@ -191,15 +188,12 @@ impl RegionLink {
     /// Handles an event.
     pub fn step(&mut self, now: StepTime, event: LinkEvent, effects: &mut Vec<LinkEffect>) {
         match event {
-            LinkEvent::Entry {
-                entry,
-                position,
-                block_reason,
-            } => self.on_entry(now, entry, position, block_reason, effects),
-            LinkEvent::ClosedTimestamp {
-                timestamp,
-                position,
-            } => self.on_closed_timestamp(now, timestamp, position, effects),
+            LinkEvent::Entry { entry, position, block_reason } => {
+                self.on_entry(now, entry, position, block_reason, effects)
+            }
+            LinkEvent::ClosedTimestamp { timestamp, position } => {
+                self.on_closed_timestamp(now, timestamp, position, effects)
+            }
             LinkEvent::UnsupportedRecord => self.block(BlockReason::NewerRecord),
             LinkEvent::Unreadable(position) => self.on_unreadable(now, position, effects),
             LinkEvent::PositionUnavailable => self.on_position_unavailable(now, effects),
@@ -288,10 +282,7 @@ impl RegionLink {
         } else {
             self.extend_gap_wait_and_advance(now, position);
         }
-        let committed = if self
-            .injected_bug
-            .has(InjectedBug::ClosedTimestampCountsBeforeCommit)
-        {
+        let committed = if self.injected_bug.has(InjectedBug::ClosedTimestampCountsBeforeCommit) {
             self.last_submitted
         } else {
             self.watermark.stream_position
@@ -343,9 +334,8 @@ impl RegionLink {
             self.in_flight.pop_back();
         }
         if !self.injected_bug.has(InjectedBug::SubmittedCountsAsLogged) {
-            self.last_submitted = self
-                .last_submitted
-                .min(position.max(self.watermark.stream_position));
+            self.last_submitted =
+                self.last_submitted.min(position.max(self.watermark.stream_position));
         }
         self.restart_reading(effects);
         self.resume_below_half(effects);
@@ -354,10 +344,7 @@ impl RegionLink {
     /// Restarts reading after the last entry that the log has.
     fn restart_reading(&mut self, effects: &mut Vec<LinkEffect>) {
         self.state = ReceiverState::Replay;
-        let last = self
-            .in_flight
-            .back()
-            .map(|last| last.watermark.transport_position);
+        let last = self.in_flight.back().map(|last| last.watermark.transport_position);
         let position = last.unwrap_or(self.watermark.transport_position);
         self.read_position = position;
         effects.push(LinkEffect::Read(ReadStart::Position(position)));
@@ -445,9 +432,7 @@ impl RegionLink {
     #[must_use]
     pub fn staleness(&self, now: StepTime) -> Option<MonotonicMicros> {
         if self.injected_bug.has(InjectedBug::StalenessFromWallClock) {
-            let staleness = now
-                .wall_millis
-                .saturating_sub(self.closed_timestamp().millis());
+            let staleness = now.wall_millis.saturating_sub(self.closed_timestamp().millis());
             return (self.closed_timestamp() > Hlc::ZERO)
                 .then_some(MonotonicMicros(staleness * 1_000));
         }

@@ -47,11 +47,7 @@ impl RegionCopy {
         if source.complete < source.collected.max(local.collected) {
             return Err(InvalidCopyError::SourceBehind);
         }
-        Ok(Self {
-            local,
-            source,
-            origins,
-        })
+        Ok(Self { local, source, origins })
     }
 
     /// Whether the receiver must remove rows that the source lacks. Meanwhile it must not apply
@@ -83,9 +79,6 @@ impl RegionCopy {
         } else {
             self.local.collected
         };
-        Ok(TombstoneWatermarks {
-            collected,
-            ..self.local
-        })
+        Ok(TombstoneWatermarks { collected, ..self.local })
     }
 }

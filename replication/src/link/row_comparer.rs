@@ -53,10 +53,7 @@ impl RowComparer {
         let can_compare =
             complete >= collected || injected_bug.has(InjectedBug::CollectedCountsAsLost);
         let through = if can_compare { complete } else { Hlc::ZERO };
-        Self {
-            through,
-            injected_bug,
-        }
+        Self { through, injected_bug }
     }
 
     /// Only rows without anything newer than this can be compared; none if it is zero.
@@ -96,17 +93,11 @@ mod tests {
     use super::*;
 
     fn watermarks(complete: u64, collected: u64) -> TombstoneWatermarks {
-        TombstoneWatermarks {
-            complete: Hlc(complete),
-            collected: Hlc(collected),
-        }
+        TombstoneWatermarks { complete: Hlc(complete), collected: Hlc(collected) }
     }
 
     fn row_digest(digest: u64, newest: u64) -> RowDigest {
-        RowDigest {
-            digest,
-            newest: Hlc(newest),
-        }
+        RowDigest { digest, newest: Hlc(newest) }
     }
 
     #[test]
@@ -115,26 +106,11 @@ mod tests {
             RowComparer::from_watermarks([watermarks(10, 2), watermarks(8, 4)], BugInjection::NONE);
         assert_eq!(comparer.through(), Hlc(8));
         let compare = |digests: &[RowDigest]| comparer.compare_row(digests);
-        assert_eq!(
-            compare(&[row_digest(1, 3), row_digest(1, 3)]),
-            RowDifference::Equal
-        );
-        assert_eq!(
-            compare(&[row_digest(1, 3), row_digest(2, 8)]),
-            RowDifference::Different
-        );
-        assert_eq!(
-            compare(&[row_digest(1, 3), RowDigest::default()]),
-            RowDifference::Different
-        );
-        assert_eq!(
-            compare(&[row_digest(1, 3), row_digest(2, 9)]),
-            RowDifference::InTransit
-        );
-        assert_eq!(
-            compare(&[row_digest(1, 3), row_digest(0, 9)]),
-            RowDifference::InTransit
-        );
+        assert_eq!(compare(&[row_digest(1, 3), row_digest(1, 3)]), RowDifference::Equal);
+        assert_eq!(compare(&[row_digest(1, 3), row_digest(2, 8)]), RowDifference::Different);
+        assert_eq!(compare(&[row_digest(1, 3), RowDigest::default()]), RowDifference::Different);
+        assert_eq!(compare(&[row_digest(1, 3), row_digest(2, 9)]), RowDifference::InTransit);
+        assert_eq!(compare(&[row_digest(1, 3), row_digest(0, 9)]), RowDifference::InTransit);
     }
 
     #[test]

@@ -82,9 +82,7 @@ impl TombstoneCollector {
     ) -> Option<TombstoneWatermarks> {
         let interval = MonotonicMicros::from(lateness.shortest / 4);
         let interval = interval.clamp(WATERMARKS_INTERVAL_MIN, WATERMARKS_INTERVAL_MAX);
-        let is_early = self
-            .logged_at
-            .is_some_and(|micros| now.since(micros) < interval);
+        let is_early = self.logged_at.is_some_and(|micros| now.since(micros) < interval);
         // The last tombstone that can exist is collected, so an idle shard logs nothing.
         let is_all_collected = input.last_write_time.event_time().plus(lateness.longest)
             < input.watermarks.collected.event_time();
@@ -97,13 +95,9 @@ impl TombstoneCollector {
             input.own_closed.min(input.others_closed)
         };
         let complete = input.watermarks.complete.max(closed);
-        let reported = input
-            .regions
-            .iter()
-            .map(|region| self.complete_watermarks.get(region));
-        let complete_in_all_regions = reported.fold(complete, |lowest, hlc| {
-            lowest.min(hlc.copied().unwrap_or_default())
-        });
+        let reported = input.regions.iter().map(|region| self.complete_watermarks.get(region));
+        let complete_in_all_regions =
+            reported.fold(complete, |lowest, hlc| lowest.min(hlc.copied().unwrap_or_default()));
         let next = TombstoneWatermarks {
             complete,
             collected: input.watermarks.collected.max(complete_in_all_regions),

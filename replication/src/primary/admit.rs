@@ -74,17 +74,13 @@ impl Primary {
         let Some(original) = core.log.find_uncommitted_request(&key) else {
             return false;
         };
-        let fingerprint = original
-            .request_outcome()
-            .and_then(|(_, fingerprint)| fingerprint);
+        let fingerprint = original.request_outcome().and_then(|(_, fingerprint)| fingerprint);
         if write.fingerprint.conflicts_with(fingerprint) {
             let outcome = request_id_reused(write);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return true;
         }
-        if core
-            .injected_bug
-            .has(InjectedBug::DuplicateAnsweredBeforeCommit)
+        if core.injected_bug.has(InjectedBug::DuplicateAnsweredBeforeCommit)
             && let Some(receipt) = WriteReceipt::from_entry(original)
         {
             let outcome = ShardWriteOutcome::Written(receipt);
@@ -108,9 +104,7 @@ impl Primary {
         extras_bytes: usize,
     ) -> Result<(), ShardWriteError> {
         if write.fence != self.fence {
-            return Err(ShardWriteError::EpochMismatch {
-                current: self.fence,
-            });
+            return Err(ShardWriteError::EpochMismatch { current: self.fence });
         }
         if core.damaged || self.epoch_entry_position.is_none() || ctx.clock.is_stopped() {
             return Err(ShardWriteError::NotReady);
@@ -217,23 +211,12 @@ impl Primary {
         let header = EntryHeader {
             part: write.part,
             request: write.request,
-            ..next_entry_header(
-                core,
-                EntryKind::Rows,
-                write.residency,
-                sequence,
-                last_write_time,
-            )
+            ..next_entry_header(core, EntryKind::Rows, write.residency, sequence, last_write_time)
         };
         let record_bytes = write.rows.iter().map(PreparedRow::bytes).sum();
         let mut builder = EntryBuilder::with_capacity(header, Some(extras), record_bytes);
         for (index, row) in write.rows.into_iter().enumerate() {
-            push_row(
-                &mut builder,
-                row,
-                Hlc(first_write_time.0 + index as u64),
-                &header,
-            );
+            push_row(&mut builder, row, Hlc(first_write_time.0 + index as u64), &header);
         }
         LogEntry::from_builder(header, builder)
     }

@@ -96,13 +96,8 @@ impl Primary {
     ) -> Option<LogEntry> {
         let head = core.log.heads().get(residency);
         let head = head.filter(|head| head.incarnation == self.fence.incarnation)?;
-        let header = next_entry_header(
-            core,
-            EntryKind::Reissued,
-            residency,
-            head.sequence.next(),
-            hlc,
-        );
+        let header =
+            next_entry_header(core, EntryKind::Reissued, residency, head.sequence.next(), hlc);
         let mut builder = EntryBuilder::new(header);
         for mut record in rows.into_iter().flatten() {
             record::seal(&mut record.bytes, header.position);
@@ -130,10 +125,7 @@ fn recovery_complete_entry(core: &ReplicaCore, residency: ResidencyId) -> Option
     if !head.needs_recovery() {
         return None;
     }
-    let recovered = StreamHead {
-        is_recovered: true,
-        ..head.clone()
-    };
+    let recovered = StreamHead { is_recovered: true, ..head.clone() };
     let header = next_entry_header(
         core,
         EntryKind::RecoveryComplete,

@@ -75,11 +75,7 @@ impl Primary {
     /// The last position that can be committed. Nothing is committed before all required replicas
     /// have the epoch entry, and therefore all entries before it.
     fn last_committable_position(&self, core: &ReplicaCore) -> Option<Position> {
-        if self.awaits_new_epoch
-            && !core
-                .injected_bug
-                .has(InjectedBug::JoiningReplicaNotRequired)
-        {
+        if self.awaits_new_epoch && !core.injected_bug.has(InjectedBug::JoiningReplicaNotRequired) {
             return None;
         }
         let durable_positions = self.required_peers(core).map(|peer| peer.durable);
@@ -88,9 +84,7 @@ impl Primary {
     }
 
     pub(super) fn required_peers(&self, core: &ReplicaCore) -> impl Iterator<Item = &Peer> {
-        let ignores_joining = core
-            .injected_bug
-            .has(InjectedBug::JoiningReplicaNotRequired);
+        let ignores_joining = core.injected_bug.has(InjectedBug::JoiningReplicaNotRequired);
         let is_required = move |peer: &&Peer| {
             peer.is_required()
                 && (!ignores_joining || peer.join_progress == super::peer::JoinProgress::None)
@@ -139,10 +133,8 @@ impl Primary {
                 core.freshness.record_closed_timestamp(closed_timestamp);
             }
             core.freshness.update_complete_as_of(sent_at);
-            self.last_complete_round = CompleteRound {
-                number: round.number,
-                closed: round.hlc.max(closed_before),
-            };
+            self.last_complete_round =
+                CompleteRound { number: round.number, closed: round.hlc.max(closed_before) };
             effects.push(ReplicaEffect::CloseRoundCompleted { round, sent_at });
         }
     }
@@ -151,7 +143,6 @@ impl Primary {
     /// propose joining replicas.
     pub(crate) fn is_epoch_committed(&self, core: &ReplicaCore) -> bool {
         let committed = core.log.committed().position;
-        self.epoch_entry_position
-            .is_some_and(|position| position <= committed)
+        self.epoch_entry_position.is_some_and(|position| position <= committed)
     }
 }

@@ -80,9 +80,7 @@ fn streams_to_change(
         !never_ended && (is_later || accepts_older && head.drain_state != drain_state)
     };
     let outdated = heads.iter().filter(|(_, head)| needs_change(head));
-    let mut changed: Vec<_> = outdated
-        .map(|(residency, head)| (residency, head.clone()))
-        .collect();
+    let mut changed: Vec<_> = outdated.map(|(residency, head)| (residency, head.clone())).collect();
     if heads.get(initial_residency).is_none() && drain_state.is_ended {
         changed.push((initial_residency, StreamHead::default()));
     }
@@ -101,10 +99,6 @@ fn drain_state_entry(
         false => EntryKind::Resume,
     };
     let header = next_entry_header(core, kind, residency, head.sequence.next(), hlc);
-    let extras = StreamHead {
-        drain_state,
-        ..head.clone()
-    }
-    .encode_extras();
+    let extras = StreamHead { drain_state, ..head.clone() }.encode_extras();
     LogEntry::from_builder(header, EntryBuilder::with_extras(header, &extras))
 }

@@ -69,9 +69,7 @@ impl Primary {
             MonotonicMicros(elapsed + elapsed / 1_000 + 1)
         };
         let origins = self.origins.iter();
-        origins
-            .map(|(origin, at)| (*origin, staleness(at)))
-            .collect()
+        origins.map(|(origin, at)| (*origin, staleness(at))).collect()
     }
 
     fn start_close_round(
@@ -115,8 +113,7 @@ impl Primary {
             core.send(peer.member.node, body, effects);
         }
         let sent_at = ctx.now.monotonic;
-        self.incomplete_rounds
-            .push_back(SentCloseRound { round, sent_at });
+        self.incomplete_rounds.push_back(SentCloseRound { round, sent_at });
         if self.incomplete_rounds.len() > MAX_CLOSE_ROUNDS {
             self.incomplete_rounds.pop_front();
         }
@@ -129,8 +126,6 @@ fn clock_echo(clock: ReportedClock, now: MonotonicMicros) -> ClockEcho {
     let elapsed = now.since(clock.received_at).0;
     ClockEcho {
         process_run: clock.process_run,
-        instant: clock
-            .reading
-            .plus(MonotonicMicros(elapsed.saturating_sub(elapsed / 1_000 + 1))),
+        instant: clock.reading.plus(MonotonicMicros(elapsed.saturating_sub(elapsed / 1_000 + 1))),
     }
 }

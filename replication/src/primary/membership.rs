@@ -61,11 +61,7 @@ impl Primary {
     fn update_join_progress(&mut self, core: &ReplicaCore, now: MonotonicMicros) {
         let is_epoch_committed = self.is_epoch_committed(core);
         let position = core.log.end().position;
-        let round = if is_epoch_committed {
-            self.last_sent_round + 1
-        } else {
-            0
-        };
+        let round = if is_epoch_committed { self.last_sent_round + 1 } else { 0 };
         let committed = core.log.committed().position;
         let epoch_entry_position = self.epoch_entry_position.unwrap_or_default();
         let mut is_another_joining = self
@@ -167,11 +163,11 @@ impl Primary {
 /// timestamps above the closed ones.
 fn bound_source_if_caught_up(peer: &Peer) -> Option<TimestampBoundSource> {
     match peer.join_progress {
-        JoinProgress::Required {
-            position,
-            round,
-            bound_source,
-        } if has_log_through(peer, position) && peer.promised_round >= round => Some(bound_source),
+        JoinProgress::Required { position, round, bound_source }
+            if has_log_through(peer, position) && peer.promised_round >= round =>
+        {
+            Some(bound_source)
+        }
         JoinProgress::None | JoinProgress::Required { .. } | JoinProgress::Proposed => None,
     }
 }

@@ -59,9 +59,7 @@ impl Primary {
         let ended =
             |(_, head): &(ResidencyId, &StreamHead)| head.incarnation < self.fence.incarnation;
         let heads = core.log.heads().iter().filter(ended);
-        heads
-            .map(|(residency, head)| (residency, head.clone()))
-            .collect()
+        heads.map(|(residency, head)| (residency, head.clone())).collect()
     }
 
     /// The *start* entry of a stream in this incarnation. It lists the ended incarnations.

@@ -33,11 +33,7 @@ pub(super) enum JoinProgress {
     /// Commits and close rounds require the peer. The primary proposes it once it has the log
     /// through `position`, has promised `round`, which was sent after the peer became required, and
     /// is bound by what was closed before.
-    Required {
-        position: Position,
-        round: u64,
-        bound_source: TimestampBoundSource,
-    },
+    Required { position: Position, round: u64, bound_source: TimestampBoundSource },
     /// The peer is proposed. Commits require it until another epoch begins, because the proposal
     /// may still be committed.
     Proposed,
@@ -103,11 +99,7 @@ impl Peer {
             member,
             role,
             process_run: previous.and_then(|previous| previous.process_run),
-            transfer_mode: if is_down {
-                TransferMode::Down
-            } else {
-                TransferMode::Streaming
-            },
+            transfer_mode: if is_down { TransferMode::Down } else { TransferMode::Streaming },
             join_progress: JoinProgress::None,
             session,
             next,
@@ -155,8 +147,7 @@ impl Peer {
         committed: Position,
         now: MonotonicMicros,
     ) -> Position {
-        self.join_target
-            .take_if(|(_, set_at)| now.since(*set_at) > MAX_JOIN_LAG);
+        self.join_target.take_if(|(_, set_at)| now.since(*set_at) > MAX_JOIN_LAG);
         self.join_target.get_or_insert((committed, now)).0
     }
 
@@ -223,11 +214,7 @@ impl Peer {
 
     /// Records whether the peer lacks entries of a log that ends at `end`.
     pub(super) fn update_progress(&mut self, end: Position, now: MonotonicMicros) {
-        self.behind_since = if self.durable < end {
-            self.behind_since.or(Some(now))
-        } else {
-            None
-        };
+        self.behind_since = if self.durable < end { self.behind_since.or(Some(now)) } else { None };
     }
 
     /// Records that an entry of `bytes` bytes was sent.

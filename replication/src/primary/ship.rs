@@ -41,11 +41,7 @@ impl Primary {
         effects: &mut Vec<ReplicaEffect>,
     ) {
         let last_complete_round = self.last_complete_round;
-        for peer in self
-            .peers
-            .values_mut()
-            .filter(|peer| is_selected(peer.member))
-        {
+        for peer in self.peers.values_mut().filter(|peer| is_selected(peer.member)) {
             peer.clear_in_flight(ctx.budget);
             peer.transfer_mode = TransferMode::Streaming;
             peer.next = core.log.end().position.next();
@@ -80,10 +76,7 @@ impl Primary {
         let now = ctx.now.monotonic;
         peer.record_response(now);
         peer.record_process_run(mismatch.process_run);
-        if matches!(
-            peer.transfer_mode,
-            TransferMode::Snapshot | TransferMode::Reading(_)
-        ) {
+        if matches!(peer.transfer_mode, TransferMode::Snapshot | TransferMode::Reading(_)) {
             effects.push(ReplicaEffect::MessageIgnored(IgnoreReason::AlreadySending));
             return;
         }
@@ -194,23 +187,13 @@ pub(super) fn send_progress(
     effects: &mut Vec<ReplicaEffect>,
 ) {
     let position = Position(peer.next.0 - 1);
-    let in_log = core
-        .log
-        .epoch_at(position)
-        .map(|epoch| LogPosition { epoch, position });
+    let in_log = core.log.epoch_at(position).map(|epoch| LogPosition { epoch, position });
     // The log in memory begins at the commit point. A peer that is further behind must notice lost
     // entries too: they count as in flight until it does, and may block all shards of its node.
     if peer.transfer_mode == TransferMode::Streaming
         && let Some(previous) = in_log.or_else(|| peer.last_in_flight())
     {
-        send_append_request(
-            core,
-            peer,
-            previous,
-            Vec::new(),
-            last_complete_round,
-            effects,
-        );
+        send_append_request(core, peer, previous, Vec::new(), last_complete_round, effects);
     }
 }
 
@@ -225,14 +208,7 @@ pub(super) fn send_progress_or_reconnect(
 ) {
     if peer.transfer_mode == TransferMode::Down {
         peer.next = core.log.end().position.next();
-        send_append_request(
-            core,
-            peer,
-            core.log.end(),
-            Vec::new(),
-            last_complete_round,
-            effects,
-        );
+        send_append_request(core, peer, core.log.end(), Vec::new(), last_complete_round, effects);
     } else {
         send_progress(core, peer, last_complete_round, effects);
     }

@@ -40,9 +40,7 @@ impl Primary {
                 return;
             }
             core.is_validated = true;
-            self.peers
-                .values_mut()
-                .for_each(|peer| peer.reset_timers(now));
+            self.peers.values_mut().for_each(|peer| peer.reset_timers(now));
         } else if now >= self.next_heartbeat || matches!(event, ReplicaEvent::PeerUp(_)) {
             self.next_heartbeat = now.plus(HEARTBEAT_INTERVAL);
             for member in self.other_in_sync_members() {
@@ -54,10 +52,7 @@ impl Primary {
     }
 
     fn record_log_end(&mut self, ctx: &mut StepContext<'_>, report: LogEndReport) {
-        if self
-            .other_in_sync_members()
-            .any(|member| member == report.member)
-        {
+        if self.other_in_sync_members().any(|member| member == report.member) {
             // An older volume also has an older bound of the clock, which may be below a promise.
             let adoptable = ctx.clock.largest_adoptable(ctx.now.wall_millis);
             ctx.observe(report.hlc.min(adoptable));
@@ -102,13 +97,8 @@ impl Primary {
             && !self.has_proposed_recently(now)
         {
             self.proposed_at = Some(now);
-            let successor = PrimaryId {
-                node: longer.member.node,
-                process_run: longer.process_run,
-            };
-            effects.push(ReplicaEffect::Propose(
-                configuration.with_primary(successor),
-            ));
+            let successor = PrimaryId { node: longer.member.node, process_run: longer.process_run };
+            effects.push(ReplicaEffect::Propose(configuration.with_primary(successor)));
         }
     }
 }

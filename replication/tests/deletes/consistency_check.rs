@@ -19,12 +19,7 @@ pub struct RowRepair {
 fn scan_watermarks(region: &DeletionModelRegion) -> TombstoneWatermarks {
     let closed = |region_id: &RegionId| region.closed.get(region_id).copied().unwrap_or_default();
     TombstoneWatermarks {
-        complete: region
-            .known_region_ids
-            .iter()
-            .map(closed)
-            .min()
-            .unwrap_or_default(),
+        complete: region.known_region_ids.iter().map(closed).min().unwrap_or_default(),
         collected: region.disk.watermarks.collected,
     }
 }
@@ -51,10 +46,7 @@ pub fn compare(
     bug: BugInjection,
 ) -> Vec<RowRepair> {
     // A region that is removing rows after a copy cannot be compared.
-    if regions
-        .iter()
-        .any(|(_, region)| region.sweeping_copy_from.is_some())
-    {
+    if regions.iter().any(|(_, region)| region.sweeping_copy_from.is_some()) {
         return Vec::new();
     }
     let comparer =
@@ -69,17 +61,9 @@ pub fn compare(
             let row_or_default = |rows: &std::collections::BTreeMap<u8, Row>| {
                 rows.get(&key).cloned().unwrap_or_default()
             };
-            (
-                row_or_default(&region.disk.rows),
-                row_or_default(&region.disk.uncollected),
-            )
+            (row_or_default(&region.disk.rows), row_or_default(&region.disk.uncollected))
         });
-        RowRepair {
-            to,
-            key,
-            row_pairs: rows.into(),
-            through: comparer.through(),
-        }
+        RowRepair { to, key, row_pairs: rows.into(), through: comparer.through() }
     };
     let repairs_of = |key: u8| regions.map(|(id, _)| repair(id, key));
     different_keys.into_iter().flat_map(repairs_of).collect()

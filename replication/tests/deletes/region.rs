@@ -17,10 +17,7 @@ pub const KEYS: u8 = 4;
 
 static SCHEMA: LazyLock<RowSchema> = LazyLock::new(|| {
     let latest = Column::new("int64".parse().expect("it is a type"));
-    let sum = Column {
-        combine: Combine::Sum,
-        ..latest
-    };
+    let sum = Column { combine: Combine::Sum, ..latest };
     RowSchema::new(ViewId(1), SchemaVersion(1), vec![latest, latest, sum])
 });
 
@@ -71,10 +68,7 @@ impl DeletionModelRegion {
 
     /// Merges a row into both sets of rows. `uncollected` is the row without tombstone collection.
     pub fn merge(&mut self, key: u8, row: Row, uncollected: Row) {
-        for (rows, row) in [
-            (&mut self.disk.rows, row),
-            (&mut self.disk.uncollected, uncollected),
-        ] {
+        for (rows, row) in [(&mut self.disk.rows, row), (&mut self.disk.uncollected, uncollected)] {
             let old = rows.remove(&key).unwrap_or_default();
             let merged = merge(old, row, &SCHEMA);
             if !merged.is_empty() {
@@ -107,19 +101,12 @@ impl DeletionModelRegion {
     pub fn check(&self) -> Result<(), String> {
         let visible_cells = |rows: &BTreeMap<u8, Row>| -> BTreeMap<u8, _> {
             let rows_with_cells = rows.iter().filter(|(_, row)| row.has_cells());
-            rows_with_cells
-                .map(|(key, row)| (*key, row.cells.clone()))
-                .collect()
+            rows_with_cells.map(|(key, row)| (*key, row.cells.clone())).collect()
         };
-        let (rows, cells) = (
-            visible_cells(&self.disk.rows),
-            visible_cells(&self.disk.uncollected),
-        );
+        let (rows, cells) = (visible_cells(&self.disk.rows), visible_cells(&self.disk.uncollected));
         if rows == cells {
             return Ok(());
         }
-        Err(format!(
-            "wrong rows: the region returns {rows:?} instead of {cells:?}"
-        ))
+        Err(format!("wrong rows: the region returns {rows:?} instead of {cells:?}"))
     }
 }

@@ -125,9 +125,7 @@ impl DeleteSimulation {
     }
 
     fn region(&mut self, id: RegionId) -> &mut DeletionModelRegion {
-        self.regions
-            .get_mut(&id)
-            .expect("regions are never removed")
+        self.regions.get_mut(&id).expect("regions are never removed")
     }
 
     pub fn step(&mut self) -> Result<(), String> {
@@ -189,9 +187,9 @@ impl DeleteSimulation {
             DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) if repairs.is_empty() => {
                 Ok(())
             }
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => Err(format!(
-                "regions {first} and {second} are reported to differ"
-            )),
+            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => {
+                Err(format!("regions {first} and {second} are reported to differ"))
+            }
         }
     }
 
@@ -210,10 +208,7 @@ impl DeleteSimulation {
         }
         let index = self.rng.index(self.pending_repairs.len());
         let repair = self.pending_repairs.swap_remove(index);
-        let region = self
-            .regions
-            .get_mut(&repair.to)
-            .expect("regions are never removed");
+        let region = self.regions.get_mut(&repair.to).expect("regions are never removed");
         self.counts.repaired_rows += u64::from(repair.merge(region));
     }
 
@@ -230,26 +225,19 @@ impl DeleteSimulation {
         let visible_cells = |region: &DeletionModelRegion| -> BTreeMap<u8, _> {
             let rows = region.disk.rows.iter();
             let rows_with_cells = rows.filter(|(_, row)| row.has_cells());
-            rows_with_cells
-                .map(|(key, row)| (*key, row.cells.clone()))
-                .collect()
+            rows_with_cells.map(|(key, row)| (*key, row.cells.clone())).collect()
         };
         let cells_by_region: Vec<_> = self.regions.values().map(visible_cells).collect();
         match cells_by_region.windows(2).all(|two| two[0] == two[1]) {
             true => Ok(()),
-            false => Err(format!(
-                "the regions return different rows: {cells_by_region:?}"
-            )),
+            false => Err(format!("the regions return different rows: {cells_by_region:?}")),
         }
     }
 
     fn compare_and_repair(&mut self, ids: [RegionId; 2]) {
         let compared = ids.map(|id| (id, &self.regions[&id]));
         for repair in compare(compared, BugInjection::NONE) {
-            let region = self
-                .regions
-                .get_mut(&repair.to)
-                .expect("regions are never removed");
+            let region = self.regions.get_mut(&repair.to).expect("regions are never removed");
             self.counts.repaired_rows += u64::from(repair.merge(region));
         }
     }
@@ -263,11 +251,7 @@ impl DeleteSimulation {
     }
 
     fn write(&mut self, id: RegionId) {
-        if self
-            .regions
-            .values()
-            .any(|region| !region.known_region_ids.contains(&id))
-        {
+        if self.regions.values().any(|region| !region.known_region_ids.contains(&id)) {
             // A joining region accepts no writes until all regions know it.
             return;
         }
@@ -277,9 +261,7 @@ impl DeleteSimulation {
             let ahead = self.rng.between(0, MAX_AHEAD.as_micros() as u64);
             write_time.event_time().plus(Duration::from_micros(ahead))
         } else {
-            write_time
-                .event_time()
-                .minus(Duration::from_micros(lateness))
+            write_time.event_time().minus(Duration::from_micros(lateness))
         };
         let row = self.random_row(CellVersion {
             event_time: EventTime::saturating(event_time.micros()),
@@ -288,10 +270,7 @@ impl DeleteSimulation {
         });
         let key = self.rng.between(0, u64::from(KEYS) - 1) as u8;
         self.region(id).apply(key, &row);
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("every region has a stream");
+        let stream = self.streams.get_mut(&id).expect("every region has a stream");
         stream.entries.push((key, row));
         let length = stream.entries.len();
         self.region(id).disk.applied.insert(id, length);
@@ -306,11 +285,7 @@ impl DeleteSimulation {
         match self.rng.index(3) {
             2 => {
                 let region = RegionId(self.rng.between(1, 2) as u16);
-                let regional_value = RegionalValue {
-                    region,
-                    version,
-                    content,
-                };
+                let regional_value = RegionalValue { region, version, content };
                 row.set(FeatureId(2), Cell::Regional(smallvec![regional_value]));
             }
             feature => row.set(FeatureId(feature as u16), Cell::Latest { version, content }),
@@ -320,12 +295,8 @@ impl DeleteSimulation {
 
     fn deliver(&mut self, id: RegionId, origin: RegionId) {
         let count = self.rng.between(1, 6) as usize;
-        let (stream, region) = (
-            &self.streams[&origin],
-            self.regions
-                .get_mut(&id)
-                .expect("regions are never removed"),
-        );
+        let (stream, region) =
+            (&self.streams[&origin], self.regions.get_mut(&id).expect("regions are never removed"));
         if id == origin || !region.known_region_ids.contains(&origin) {
             return;
         }
@@ -337,21 +308,16 @@ impl DeleteSimulation {
         }
         for (key, row) in stream.entries.iter().skip(applied).take(count) {
             region.apply(*key, row);
-            region.clock = region.clock.max(
-                row.version()
-                    .expect("every written row has a version")
-                    .write_time,
-            );
+            region.clock = region
+                .clock
+                .max(row.version().expect("every written row has a version").write_time);
             *region.disk.applied.entry(origin).or_default() += 1;
         }
     }
 
     fn close(&mut self, id: RegionId) {
         let hlc = self.next_timestamp(id);
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("every region has a stream");
+        let stream = self.streams.get_mut(&id).expect("every region has a stream");
         stream.closed_timestamps.push((stream.entries.len(), hlc));
         self.region(id).closed.insert(id, hlc);
     }
@@ -372,32 +338,20 @@ impl DeleteSimulation {
         let micros = MonotonicMicros(self.millis * 1_000);
         let region = self.region(id);
         let closed = |origin: &RegionId| region.closed.get(origin).copied().unwrap_or_default();
-        let other_regions = region
-            .known_region_ids
-            .iter()
-            .copied()
-            .filter(|other| *other != id)
-            .collect();
+        let other_regions =
+            region.known_region_ids.iter().copied().filter(|other| *other != id).collect();
         let own_hlc = closed(&id);
         let input = TombstoneCollectorInput {
             watermarks: region.disk.watermarks,
             last_write_time: region.clock,
             own_closed: own_hlc,
-            others_closed: region
-                .known_region_ids
-                .iter()
-                .map(closed)
-                .min()
-                .unwrap_or(own_hlc),
+            others_closed: region.known_region_ids.iter().map(closed).min().unwrap_or(own_hlc),
             regions: &other_regions,
         };
-        let lateness = LatenessBounds {
-            shortest: MAX_LATENESS / 8,
-            longest: MAX_LATENESS + MAX_AHEAD,
-        };
-        if let Some(watermarks) = region
-            .tombstone_collector
-            .next_watermarks(micros, &input, lateness)
+        let lateness =
+            LatenessBounds { shortest: MAX_LATENESS / 8, longest: MAX_LATENESS + MAX_AHEAD };
+        if let Some(watermarks) =
+            region.tombstone_collector.next_watermarks(micros, &input, lateness)
         {
             region.disk.watermarks = watermarks;
             region.sweeping_copy_from = None;
@@ -406,24 +360,16 @@ impl DeleteSimulation {
 
     fn report_watermark(&mut self, id: RegionId, other: RegionId) {
         let complete = self.regions[&other].disk.watermarks.complete;
-        self.region(id)
-            .tombstone_collector
-            .update_region(other, complete);
+        self.region(id).tombstone_collector.update_region(other, complete);
     }
 
     fn collect_tombstones(&mut self, id: RegionId) {
-        let region = self
-            .regions
-            .get_mut(&id)
-            .expect("regions are never removed");
+        let region = self.regions.get_mut(&id).expect("regions are never removed");
         self.counts.collected_tombstones += region.collect_tombstones(&mut self.rng);
     }
 
     fn truncate_stream(&mut self, id: RegionId) {
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("every region has a stream");
+        let stream = self.streams.get_mut(&id).expect("every region has a stream");
         stream.first = stream.entries.len().saturating_sub(self.rng.index(6));
     }
 
@@ -438,14 +384,10 @@ impl DeleteSimulation {
     /// Restores the saved disk, unless the region has written since. So it loses rows of other
     /// regions, but none of its own.
     fn restore_saved_disk(&mut self, id: RegionId) {
-        let (length, tombstone_collector) = (
-            self.streams[&id].entries.len(),
-            self.new_tombstone_collector(),
-        );
+        let (length, tombstone_collector) =
+            (self.streams[&id].entries.len(), self.new_tombstone_collector());
         let region = self.region(id);
-        let Some((disk, _)) = region
-            .saved
-            .take_if(|(_, saved_length)| *saved_length == length)
+        let Some((disk, _)) = region.saved.take_if(|(_, saved_length)| *saved_length == length)
         else {
             return;
         };
@@ -480,9 +422,7 @@ impl DeleteSimulation {
         let is_valid_source =
             |other: &RegionId| *other != id && self.regions[other].sweeping_copy_from.is_none();
         let known = self.regions[&id].known_region_ids.iter().copied();
-        let mut sources = std::iter::once(preferred_source)
-            .chain(known)
-            .filter(is_valid_source);
+        let mut sources = std::iter::once(preferred_source).chain(known).filter(is_valid_source);
         let Some(source_id) = sources.next().filter(|_| self.regions[&id].copy.is_none()) else {
             return;
         };
@@ -521,10 +461,8 @@ impl DeleteSimulation {
         }
         let key = copy.next_key;
         let row_or_default = |rows: &BTreeMap<u8, Row>| rows.get(&key).cloned().unwrap_or_default();
-        let (row, uncollected) = (
-            row_or_default(&source.rows),
-            row_or_default(&source.uncollected),
-        );
+        let (row, uncollected) =
+            (row_or_default(&source.rows), row_or_default(&source.uncollected));
         let region = self.region(id);
         if copy.copy.removes_missing_rows() {
             let own_row = region.disk.rows.get(&key).cloned().unwrap_or_default();
@@ -583,10 +521,9 @@ impl DeleteSimulation {
         }
         match self.bug {
             DeleteSimulationBug::LostRows => self.repair_all(),
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => self
-                .regions
-                .values()
-                .try_for_each(DeletionModelRegion::check),
+            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => {
+                self.regions.values().try_for_each(DeletionModelRegion::check)
+            }
         }
     }
 

@@ -18,21 +18,11 @@ fn staleness_is_unknown_from_a_gap_until_the_next_entry_and_closed_timestamp() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.catch_up();
     assert_eq!(harness.receive(&write(1, 5)), [read_before(3)]);
-    assert_eq!(
-        (harness.link.state(), harness.staleness()),
-        (LinkState::Gap, None)
-    );
+    assert_eq!((harness.link.state(), harness.staleness()), (LinkState::Gap, None));
     harness.receive_closed_timestamp(stream_position(1, 3), Some(harness.now.monotonic.0));
-    assert_eq!(
-        harness.link.state(),
-        LinkState::Gap,
-        "an entry is known to be missing"
-    );
+    assert_eq!(harness.link.state(), LinkState::Gap, "an entry is known to be missing");
     assert_eq!(applied_positions(&harness.receive(&write(1, 4))), [(1, 4)]);
-    assert_eq!(
-        (harness.link.state(), harness.staleness()),
-        (LinkState::Replay, None)
-    );
+    assert_eq!((harness.link.state(), harness.staleness()), (LinkState::Replay, None));
     assert_eq!(applied_positions(&harness.receive(&write(1, 5))), [(1, 5)]);
     harness.step(LinkEvent::Committed(stream_position(1, 5)));
     harness.catch_up();
@@ -42,10 +32,7 @@ fn staleness_is_unknown_from_a_gap_until_the_next_entry_and_closed_timestamp() {
 fn closed_timestamp_reveals_a_missing_entry() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.catch_up();
-    assert_eq!(
-        harness.receive_closed_timestamp(stream_position(1, 4), None),
-        [read_before(3)]
-    );
+    assert_eq!(harness.receive_closed_timestamp(stream_position(1, 4), None), [read_before(3)]);
     assert_eq!(harness.link.state(), LinkState::Gap);
 }
 
@@ -99,25 +86,16 @@ fn link_continues_after_a_region_copy_that_is_ahead() {
         (LinkState::Replay, stream_position(1, 40))
     );
     assert_eq!(applied_positions(&harness.receive(&write(1, 40))), []);
-    assert_eq!(
-        applied_positions(&harness.receive(&write(1, 41))),
-        [(1, 41)]
-    );
+    assert_eq!(applied_positions(&harness.receive(&write(1, 41))), [(1, 41)]);
 }
 
 #[test]
 fn region_copy_that_is_behind_changes_nothing() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 9));
     harness.step(LinkEvent::PositionUnavailable);
-    for position in [
-        stream_position(1, 9),
-        stream_position(1, 8),
-        stream_position(0, 0),
-    ] {
-        let watermark = AppliedWatermark {
-            stream_position: position,
-            ..AppliedWatermark::default()
-        };
+    for position in [stream_position(1, 9), stream_position(1, 8), stream_position(0, 0)] {
+        let watermark =
+            AppliedWatermark { stream_position: position, ..AppliedWatermark::default() };
         assert_eq!(harness.step(LinkEvent::RegionCopyMerged(watermark)), []);
         assert_eq!(
             (harness.link.state(), harness.link.committed()),
@@ -130,13 +108,7 @@ fn region_copy_that_is_behind_changes_nothing() {
 fn unavailable_position_leads_to_a_region_copy_unless_no_entry_is_missing() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     let effects = harness.step(LinkEvent::PositionUnavailable);
-    assert_eq!(
-        effects,
-        [
-            LinkEffect::RequestRegionCopy,
-            LinkEffect::Read(ReadStart::Beginning)
-        ]
-    );
+    assert_eq!(effects, [LinkEffect::RequestRegionCopy, LinkEffect::Read(ReadStart::Beginning)]);
     harness.receive_closed_timestamp(stream_position(1, 3), Some(harness.now.monotonic.0));
     assert_eq!(
         harness.link.state(),
@@ -156,14 +128,7 @@ fn unavailable_position_leads_to_a_region_copy_unless_no_entry_is_missing() {
 #[test]
 fn region_copy_is_requested_at_once_for_entries_that_the_origin_skipped() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
-    let skip = |sequence| {
-        entry_of(
-            EntryKind::Skip,
-            stream_position(1, sequence),
-            WALL_MILLIS,
-            &[],
-        )
-    };
+    let skip = |sequence| entry_of(EntryKind::Skip, stream_position(1, sequence), WALL_MILLIS, &[]);
     assert_eq!(harness.receive(&skip(9)), [LinkEffect::RequestRegionCopy]);
     let mut up_to_date = LinkHarness::committed_through(stream_position(1, 8));
     assert_eq!(
@@ -178,10 +143,7 @@ fn unreadable_record_leads_to_a_suspected_gap() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.catch_up();
     assert_eq!(harness.step(LinkEvent::Unreadable(70)), [read_before(3)]);
-    assert_eq!(
-        (harness.link.state(), harness.staleness()),
-        (LinkState::Gap, None)
-    );
+    assert_eq!((harness.link.state(), harness.staleness()), (LinkState::Gap, None));
     harness.catch_up();
     // The record arrives again whenever the stream is read from an earlier position, and must not
     // cause another restart.
@@ -233,22 +195,12 @@ fn duplicate_with_a_block_reason_does_not_block_the_link() {
 #[test]
 fn entry_with_a_future_timestamp_is_blocked_until_the_clock_catches_up() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
-    let ahead = entry_of(
-        EntryKind::Rows,
-        stream_position(1, 4),
-        WALL_MILLIS + 10_000,
-        &[],
-    );
+    let ahead = entry_of(EntryKind::Rows, stream_position(1, 4), WALL_MILLIS + 10_000, &[]);
     harness.receive(&ahead);
-    let state = LinkState::Blocked(BlockReason::ClockAhead(Hlc::from_millis(
-        WALL_MILLIS + 10_000,
-    )));
+    let state = LinkState::Blocked(BlockReason::ClockAhead(Hlc::from_millis(WALL_MILLIS + 10_000)));
     assert_eq!(harness.link.state(), state);
     assert_eq!(harness.advance_time(9_400), []);
-    assert_eq!(
-        harness.advance_time(100),
-        [LinkEffect::Read(ReadStart::Position(30))]
-    );
+    assert_eq!(harness.advance_time(100), [LinkEffect::Read(ReadStart::Position(30))]);
     assert_eq!(applied_positions(&harness.receive(&ahead)), [(1, 4)]);
 }
 
@@ -256,9 +208,6 @@ fn entry_with_a_future_timestamp_is_blocked_until_the_clock_catches_up() {
 fn record_of_a_later_release_blocks_the_link() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.step(LinkEvent::UnsupportedRecord);
-    assert_eq!(
-        harness.link.state(),
-        LinkState::Blocked(BlockReason::NewerRecord)
-    );
+    assert_eq!(harness.link.state(), LinkState::Blocked(BlockReason::NewerRecord));
     assert_eq!(harness.receive(&write(1, 4)), []);
 }

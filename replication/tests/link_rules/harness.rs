@@ -21,10 +21,7 @@ use replication::{
 pub const WALL_MILLIS: u64 = 1_795_000_000_000;
 
 pub fn stream_position(incarnation: u32, sequence: u64) -> StreamPosition {
-    StreamPosition {
-        incarnation: Incarnation(incarnation),
-        sequence: Sequence(sequence),
-    }
+    StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
 }
 
 pub fn entry_of(
@@ -62,17 +59,8 @@ pub fn entry_of(
 
 /// An entry with rows; the first one of an incarnation is a *start* entry.
 pub fn write(incarnation: u32, sequence: u64) -> LogEntry {
-    let kind = if sequence == 1 {
-        EntryKind::Start
-    } else {
-        EntryKind::Rows
-    };
-    entry_of(
-        kind,
-        stream_position(incarnation, sequence),
-        WALL_MILLIS + sequence,
-        &[],
-    )
+    let kind = if sequence == 1 { EntryKind::Start } else { EntryKind::Rows };
+    entry_of(kind, stream_position(incarnation, sequence), WALL_MILLIS + sequence, &[])
 }
 
 pub fn link_entry(entry: &LogEntry) -> LinkEntry {
@@ -113,30 +101,15 @@ impl LinkHarness {
             hlc: Hlc::from_millis(WALL_MILLIS + sequence),
             transport_position: sequence * 10,
         };
-        Self::open(
-            if sequence == 0 {
-                AppliedWatermark::default()
-            } else {
-                watermark
-            },
-            position,
-        )
+        Self::open(if sequence == 0 { AppliedWatermark::default() } else { watermark }, position)
     }
 
     pub fn open(watermark: AppliedWatermark, committed: StreamPosition) -> Self {
-        let now = StepTime {
-            monotonic: MonotonicMicros(50_000_000),
-            wall_millis: WALL_MILLIS,
-        };
+        let now = StepTime { monotonic: MonotonicMicros(50_000_000), wall_millis: WALL_MILLIS };
         let mut open_effects = Vec::new();
         let link = RegionLink::open(watermark, committed, now, &mut open_effects);
         let position = watermark.transport_position;
-        Self {
-            link,
-            now,
-            open_effects,
-            position,
-        }
+        Self { link, now, open_effects, position }
     }
 
     pub fn step(&mut self, event: LinkEvent) -> Vec<LinkEffect> {
@@ -162,11 +135,7 @@ impl LinkHarness {
     ) -> Vec<LinkEffect> {
         self.position += 1;
         let (entry, position) = (link_entry(entry), self.position);
-        self.step(LinkEvent::Entry {
-            entry,
-            position,
-            block_reason,
-        })
+        self.step(LinkEvent::Entry { entry, position, block_reason })
     }
 
     pub fn receive_closed_timestamp(
@@ -181,10 +150,7 @@ impl LinkHarness {
             instant: instant.map(MonotonicMicros),
         };
         let position = self.position;
-        self.step(LinkEvent::ClosedTimestamp {
-            timestamp,
-            position,
-        })
+        self.step(LinkEvent::ClosedTimestamp { timestamp, position })
     }
 
     pub fn staleness(&self) -> Option<u64> {

@@ -13,12 +13,7 @@ use replication::{
 
 fn node(region: u16, process_run: u64) -> HeartbeatProtocol {
     let node = NodeId(u64::from(region));
-    HeartbeatProtocol::new(
-        ClusterId(7),
-        RegionId(region),
-        node,
-        ProcessRunId(process_run),
-    )
+    HeartbeatProtocol::new(ClusterId(7), RegionId(region), node, ProcessRunId(process_run))
 }
 
 fn closed_timestamp(sent_at: Option<u64>) -> OutgoingClosedTimestamp {
@@ -49,41 +44,26 @@ fn instant_is_the_own_clock_when_the_round_was_sent_less_a_thousandth() {
     let (one, mut two) = connected_nodes();
     // One second passes until the echo, less a thousandth. The round was sent 100 ms before that,
     // plus a thousandth.
-    let heartbeat = two.next_heartbeat(
-        MonotonicMicros(8_000_000),
-        [closed_timestamp(Some(7_900_000))],
-        [],
-    );
+    let heartbeat =
+        two.next_heartbeat(MonotonicMicros(8_000_000), [closed_timestamp(Some(7_900_000))], []);
     let expected = 1_000_000_000 + (1_000_000 - 1_001) - (100_000 + 101);
-    assert_eq!(
-        instants(&one, &heartbeat),
-        [Some(MonotonicMicros(expected))]
-    );
+    assert_eq!(instants(&one, &heartbeat), [Some(MonotonicMicros(expected))]);
 }
 
 #[test]
 fn round_from_before_the_first_heartbeat_counts() {
     let (one, mut two) = connected_nodes();
-    let heartbeat = two.next_heartbeat(
-        MonotonicMicros(7_100_000),
-        [closed_timestamp(Some(6_000_000))],
-        [],
-    );
+    let heartbeat =
+        two.next_heartbeat(MonotonicMicros(7_100_000), [closed_timestamp(Some(6_000_000))], []);
     let expected = 1_000_000_000 + (100_000 - 101) - (1_100_000 + 1_101);
-    assert_eq!(
-        instants(&one, &heartbeat),
-        [Some(MonotonicMicros(expected))]
-    );
+    assert_eq!(instants(&one, &heartbeat), [Some(MonotonicMicros(expected))]);
 }
 
 #[test]
 fn echo_for_another_node_or_process_run_gives_no_instant() {
     let (_, mut two) = connected_nodes();
-    let heartbeat = two.next_heartbeat(
-        MonotonicMicros(8_000_000),
-        [closed_timestamp(Some(7_900_000))],
-        [],
-    );
+    let heartbeat =
+        two.next_heartbeat(MonotonicMicros(8_000_000), [closed_timestamp(Some(7_900_000))], []);
     assert_eq!(instants(&node(1, 99), &heartbeat), [None]);
     assert_eq!(instants(&node(3, 5), &heartbeat), [None]);
 }
@@ -95,11 +75,8 @@ fn instant_before_this_process_run_is_none() {
         &one.next_heartbeat(MonotonicMicros(500), [], []),
         MonotonicMicros(7_000_000),
     );
-    let heartbeat = two.next_heartbeat(
-        MonotonicMicros(7_000_001),
-        [closed_timestamp(Some(1_000_000))],
-        [],
-    );
+    let heartbeat =
+        two.next_heartbeat(MonotonicMicros(7_000_001), [closed_timestamp(Some(1_000_000))], []);
     assert_eq!(instants(&one, &heartbeat), [None]);
 }
 
@@ -115,11 +92,8 @@ fn delayed_heartbeat_does_not_move_the_echo_back() {
     let (mut one, mut two) = connected_nodes();
     let late = one.next_heartbeat(MonotonicMicros(999_000_000), [], []);
     two.receive_heartbeat(&late, MonotonicMicros(7_500_000));
-    let heartbeat = two.next_heartbeat(
-        MonotonicMicros(8_000_000),
-        [closed_timestamp(Some(8_000_000))],
-        [],
-    );
+    let heartbeat =
+        two.next_heartbeat(MonotonicMicros(8_000_000), [closed_timestamp(Some(8_000_000))], []);
     assert_eq!(
         instants(&one, &heartbeat),
         [Some(MonotonicMicros(1_000_000_000 + 1_000_000 - 1_001 - 1))]
@@ -129,18 +103,8 @@ fn delayed_heartbeat_does_not_move_the_echo_back() {
 #[test]
 fn clock_of_a_silent_process_run_is_no_longer_echoed() {
     let (_, mut two) = connected_nodes();
-    assert_eq!(
-        two.next_heartbeat(MonotonicMicros(36_000_000), [], [])
-            .echoes
-            .len(),
-        1
-    );
-    assert_eq!(
-        two.next_heartbeat(MonotonicMicros(37_000_000), [], [])
-            .echoes
-            .len(),
-        0
-    );
+    assert_eq!(two.next_heartbeat(MonotonicMicros(36_000_000), [], []).echoes.len(), 1);
+    assert_eq!(two.next_heartbeat(MonotonicMicros(37_000_000), [], []).echoes.len(), 0);
 }
 
 #[test]

@@ -20,31 +20,20 @@ fn step(
 fn timestamps_can_be_closed_once_every_region_applied_the_start_and_was_merged() {
     let mut recovery = IncarnationRecovery::new(Incarnation(2), [US, ASIA]);
     assert_eq!(
-        step(
-            &mut recovery,
-            IncarnationRecoveryEvent::Reported(US, stream_position(1, 500))
-        ),
+        step(&mut recovery, IncarnationRecoveryEvent::Reported(US, stream_position(1, 500))),
         []
     );
-    let effects = step(
-        &mut recovery,
-        IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)),
-    );
+    let effects =
+        step(&mut recovery, IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)));
     assert_eq!(effects, [IncarnationRecoveryEffect::MergeFrom(US)]);
     assert_eq!(
-        step(
-            &mut recovery,
-            IncarnationRecoveryEvent::Reported(US, stream_position(2, 2))
-        ),
+        step(&mut recovery, IncarnationRecoveryEvent::Reported(US, stream_position(2, 2))),
         [],
         "the merge is already running"
     );
     step(&mut recovery, IncarnationRecoveryEvent::Merged(US));
     assert_eq!(
-        (
-            recovery.can_close_timestamps(),
-            recovery.unmerged_regions().collect::<Vec<_>>()
-        ),
+        (recovery.can_close_timestamps(), recovery.unmerged_regions().collect::<Vec<_>>()),
         (false, vec![ASIA])
     );
     step(&mut recovery, IncarnationRecoveryEvent::Removed(ASIA));
@@ -54,15 +43,10 @@ fn timestamps_can_be_closed_once_every_region_applied_the_start_and_was_merged()
 #[test]
 fn failed_merge_is_repeated() {
     let mut recovery = IncarnationRecovery::new(Incarnation(2), [US]);
-    step(
-        &mut recovery,
-        IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)),
-    );
+    step(&mut recovery, IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)));
     step(&mut recovery, IncarnationRecoveryEvent::Failed(US));
-    let effects = step(
-        &mut recovery,
-        IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)),
-    );
+    let effects =
+        step(&mut recovery, IncarnationRecoveryEvent::Reported(US, stream_position(2, 1)));
     assert_eq!(effects, [IncarnationRecoveryEffect::MergeFrom(US)]);
 }
 

@@ -13,14 +13,8 @@ fn new_link_reads_from_the_beginning_and_others_from_their_watermark() {
         [LinkEffect::Read(ReadStart::Beginning)]
     );
     let harness = LinkHarness::committed_through(stream_position(1, 3));
-    assert_eq!(
-        harness.open_effects,
-        [LinkEffect::Read(ReadStart::Position(30))]
-    );
-    assert_eq!(
-        (harness.link.state(), harness.staleness()),
-        (LinkState::Replay, None)
-    );
+    assert_eq!(harness.open_effects, [LinkEffect::Read(ReadStart::Position(30))]);
+    assert_eq!((harness.link.state(), harness.staleness()), (LinkState::Replay, None));
 }
 
 #[test]
@@ -28,11 +22,7 @@ fn entries_are_applied_once_and_in_order() {
     let mut harness = LinkHarness::committed_through(stream_position(0, 0));
     assert_eq!(applied_positions(&harness.receive(&write(1, 1))), [(1, 1)]);
     assert_eq!(applied_positions(&harness.receive(&write(1, 2))), [(1, 2)]);
-    assert_eq!(
-        applied_positions(&harness.receive(&write(1, 2))),
-        [],
-        "the entry is a duplicate"
-    );
+    assert_eq!(applied_positions(&harness.receive(&write(1, 2))), [], "the entry is a duplicate");
     assert_eq!(
         applied_positions(&harness.receive(&write(1, 1))),
         [],
@@ -58,12 +48,7 @@ fn stream_begins_with_a_start_entry() {
 #[test]
 fn start_entry_is_applied_once_all_retained_entries_of_ended_incarnations_are_here() {
     let start = |ended_incarnations: &[(u32, u64)]| {
-        entry_of(
-            EntryKind::Start,
-            stream_position(4, 1),
-            WALL_MILLIS,
-            ended_incarnations,
-        )
+        entry_of(EntryKind::Start, stream_position(4, 1), WALL_MILLIS, ended_incarnations)
     };
     let is_applied = |position, ended_incarnations: &[(u32, u64)]| {
         let mut harness = LinkHarness::committed_through(position);
@@ -77,22 +62,13 @@ fn start_entry_is_applied_once_all_retained_entries_of_ended_incarnations_are_he
         is_applied(stream_position(2, 9), &[(1, 90), (2, 7)]),
         "an entry that the origin lost is here as well"
     );
-    assert!(
-        !is_applied(stream_position(2, 6), &[(1, 90), (2, 7)]),
-        "one entry is missing"
-    );
+    assert!(!is_applied(stream_position(2, 6), &[(1, 90), (2, 7)]), "one entry is missing");
     assert!(
         !is_applied(stream_position(1, 95), &[(1, 90), (2, 7)]),
         "this region did not follow the incarnation in between"
     );
-    assert!(
-        !is_applied(stream_position(2, 9), &[]),
-        "no entry is retained, but some are here"
-    );
-    assert!(
-        is_applied(stream_position(0, 0), &[]),
-        "no entry is retained, and none is here"
-    );
+    assert!(!is_applied(stream_position(2, 9), &[]), "no entry is retained, but some are here");
+    assert!(is_applied(stream_position(0, 0), &[]), "no entry is retained, and none is here");
     assert!(
         !is_applied(stream_position(0, 0), &[(1, 90)]),
         "the retained entries are missing here"
@@ -112,10 +88,7 @@ fn closed_timestamp_counts_once_its_entries_are_committed() {
     let instant = harness.now.monotonic.0 - 2_000_000;
     harness.receive(&write(1, 2));
     harness.receive_closed_timestamp(stream_position(1, 2), Some(instant));
-    assert_eq!(
-        (harness.staleness(), harness.link.closed_timestamp()),
-        (None, Hlc::ZERO)
-    );
+    assert_eq!((harness.staleness(), harness.link.closed_timestamp()), (None, Hlc::ZERO));
     harness.step(LinkEvent::Committed(stream_position(1, 2)));
     // Two seconds, plus a thousandth because clocks run at different rates.
     assert_eq!(harness.staleness(), Some(2_002_001));
@@ -128,10 +101,7 @@ fn closed_timestamp_without_an_echo_gives_no_staleness() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 1));
     harness.receive_closed_timestamp(stream_position(1, 1), None);
     assert!(harness.link.closed_timestamp() > Hlc::ZERO);
-    assert_eq!(
-        (harness.staleness(), harness.link.state()),
-        (None, LinkState::Replay)
-    );
+    assert_eq!((harness.staleness(), harness.link.state()), (None, LinkState::Replay));
 }
 
 #[test]
@@ -145,16 +115,12 @@ fn stream_without_entries_has_a_staleness() {
 fn older_closed_timestamp_does_not_change_the_staleness() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 5));
     harness.catch_up();
-    harness.receive_closed_timestamp(
-        stream_position(1, 3),
-        Some(harness.now.monotonic.0 - 9_000_000),
-    );
+    harness
+        .receive_closed_timestamp(stream_position(1, 3), Some(harness.now.monotonic.0 - 9_000_000));
     assert_eq!(harness.staleness(), Some(1_001_001));
     // A primary that was replaced long ago repeats a closed timestamp with its original date.
-    harness.receive_closed_timestamp(
-        stream_position(1, 5),
-        Some(harness.now.monotonic.0 - 7_000_000),
-    );
+    harness
+        .receive_closed_timestamp(stream_position(1, 5), Some(harness.now.monotonic.0 - 7_000_000));
     assert_eq!(harness.staleness(), Some(1_001_001));
 }
 
@@ -162,24 +128,12 @@ fn older_closed_timestamp_does_not_change_the_staleness() {
 fn new_incarnation_has_no_staleness_before_its_first_closed_timestamp() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 5));
     harness.catch_up();
-    harness.receive(&entry_of(
-        EntryKind::Start,
-        stream_position(2, 1),
-        WALL_MILLIS,
-        &[(1, 5)],
-    ));
+    harness.receive(&entry_of(EntryKind::Start, stream_position(2, 1), WALL_MILLIS, &[(1, 5)]));
     assert_eq!(harness.staleness(), None);
     harness.step(LinkEvent::Committed(stream_position(2, 1)));
-    assert_eq!(
-        (harness.staleness(), harness.link.closed_timestamp()),
-        (None, Hlc::ZERO)
-    );
+    assert_eq!((harness.staleness(), harness.link.closed_timestamp()), (None, Hlc::ZERO));
     harness.receive_closed_timestamp(stream_position(1, 5), Some(harness.now.monotonic.0));
-    assert_eq!(
-        harness.staleness(),
-        None,
-        "the closed timestamp belongs to the ended incarnation"
-    );
+    assert_eq!(harness.staleness(), None, "the closed timestamp belongs to the ended incarnation");
     harness.receive_closed_timestamp(stream_position(2, 1), Some(harness.now.monotonic.0));
     assert!(harness.staleness().is_some());
 }
@@ -191,11 +145,7 @@ fn entries_that_the_log_refused_are_read_again() {
     harness.receive(&write(1, 5));
     let effects = harness.step(LinkEvent::Refused(stream_position(1, 4)));
     assert_eq!(effects, [LinkEffect::Read(ReadStart::Position(31))]);
-    assert_eq!(
-        applied_positions(&harness.receive(&write(1, 6))),
-        [],
-        "entry 5 is not in the log"
-    );
+    assert_eq!(applied_positions(&harness.receive(&write(1, 6))), [], "entry 5 is not in the log");
     assert_eq!(applied_positions(&harness.receive(&write(1, 5))), [(1, 5)]);
 }
 
@@ -213,11 +163,7 @@ fn new_primary_continues_after_the_logs_end_and_counts_only_committed_entries() 
         "the log has the entry, uncommitted"
     );
     harness.receive_closed_timestamp(stream_position(1, 8), Some(harness.now.monotonic.0));
-    assert_eq!(
-        harness.staleness(),
-        None,
-        "the last entries are not committed"
-    );
+    assert_eq!(harness.staleness(), None, "the last entries are not committed");
     harness.step(LinkEvent::Committed(stream_position(1, 8)));
     assert!(harness.staleness().is_some());
 }
@@ -229,18 +175,12 @@ fn uncommitted_bytes_of_a_link_are_limited() {
     let mut is_paused = false;
     // Entries without rows are small, so many of them are necessary.
     let empty_entry = |sequence| {
-        let kind = if sequence == 1 {
-            EntryKind::Start
-        } else {
-            EntryKind::Rows
-        };
+        let kind = if sequence == 1 { EntryKind::Start } else { EntryKind::Rows };
         entry_of(kind, stream_position(1, sequence), WALL_MILLIS, &[])
     };
     while !is_paused {
         sequence += 1;
-        is_paused = harness
-            .receive(&empty_entry(sequence))
-            .contains(&LinkEffect::Pause);
+        is_paused = harness.receive(&empty_entry(sequence)).contains(&LinkEffect::Pause);
         assert!(sequence < 1_000_000, "the link never pauses");
     }
     let half = harness.step(LinkEvent::Committed(stream_position(1, sequence / 4)));
@@ -254,18 +194,8 @@ fn idle_link_saves_its_transport_position() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.receive_closed_timestamp(stream_position(1, 3), None);
     assert_eq!(harness.advance_time(9_000), []);
-    assert_eq!(
-        harness.advance_time(1_000),
-        [LinkEffect::SaveTransportPosition(31)]
-    );
-    assert_eq!(
-        harness.advance_time(10_000),
-        [],
-        "no record has arrived since"
-    );
+    assert_eq!(harness.advance_time(1_000), [LinkEffect::SaveTransportPosition(31)]);
+    assert_eq!(harness.advance_time(10_000), [], "no record has arrived since");
     harness.receive_closed_timestamp(stream_position(1, 3), None);
-    assert_eq!(
-        harness.advance_time(10_000),
-        [LinkEffect::SaveTransportPosition(32)]
-    );
+    assert_eq!(harness.advance_time(10_000), [LinkEffect::SaveTransportPosition(32)]);
 }

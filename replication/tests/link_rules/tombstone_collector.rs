@@ -12,10 +12,8 @@ use replication::{
 use std::{collections::BTreeSet, time::Duration};
 
 const SECOND: u64 = 1_000_000;
-const LATE: LatenessBounds = LatenessBounds {
-    shortest: Duration::from_secs(4),
-    longest: Duration::from_secs(60),
-};
+const LATE: LatenessBounds =
+    LatenessBounds { shortest: Duration::from_secs(4), longest: Duration::from_secs(60) };
 
 fn hlc(seconds: u64) -> Hlc {
     Hlc::from_millis(seconds * 1_000)
@@ -23,10 +21,7 @@ fn hlc(seconds: u64) -> Hlc {
 
 /// Tombstone watermarks in seconds.
 fn watermarks(complete: u64, collected: u64) -> TombstoneWatermarks {
-    TombstoneWatermarks {
-        complete: hlc(complete),
-        collected: hlc(collected),
-    }
+    TombstoneWatermarks { complete: hlc(complete), collected: hlc(collected) }
 }
 
 struct Shard {
@@ -43,10 +38,7 @@ impl Shard {
     fn new(other_regions: &[u16]) -> Self {
         Self {
             collector: TombstoneCollector::default(),
-            other_regions: other_regions
-                .iter()
-                .map(|region| RegionId(*region))
-                .collect(),
+            other_regions: other_regions.iter().map(|region| RegionId(*region)).collect(),
             watermarks: TombstoneWatermarks::default(),
             written: 1_000,
             now_micros: 0,
@@ -65,9 +57,7 @@ impl Shard {
             others_closed: hlc(others),
             regions: &self.other_regions,
         };
-        let next = self
-            .collector
-            .next_watermarks(MonotonicMicros(self.now_micros), &input, LATE);
+        let next = self.collector.next_watermarks(MonotonicMicros(self.now_micros), &input, LATE);
         self.watermarks = next.unwrap_or(self.watermarks);
         next
     }
@@ -125,10 +115,7 @@ fn copy_from_a_region_that_may_lack_collected_tombstones_is_refused() {
     let behind = copy(watermarks(10, 6), watermarks(5, 2));
     assert_eq!(behind.unwrap_err(), InvalidCopyError::SourceBehind);
     let is_still_catching_up = copy(watermarks(10, 0), watermarks(0, 2));
-    assert_eq!(
-        is_still_catching_up.unwrap_err(),
-        InvalidCopyError::SourceBehind
-    );
+    assert_eq!(is_still_catching_up.unwrap_err(), InvalidCopyError::SourceBehind);
     assert!(copy(watermarks(10, 6), watermarks(6, 2)).is_ok());
 }
 
@@ -140,22 +127,13 @@ fn receiver_that_lacks_deletions_removes_rows_that_the_copy_lacks() {
     let behind = copy(watermarks(5, 3), watermarks(9, 6)).unwrap();
     assert!(behind.removes_missing_rows());
     assert_eq!(behind.finish(watermarks(9, 6)), Ok(watermarks(5, 6)));
-    assert_eq!(
-        behind.finish(watermarks(9, 7)),
-        Err(InvalidCopyError::TombstonesCollected)
-    );
+    assert_eq!(behind.finish(watermarks(9, 7)), Err(InvalidCopyError::TombstonesCollected));
     let version = |seconds, origin| CellVersion {
         event_time: EventTime::default(),
         write_time: hlc(seconds),
         origin: RegionId(origin),
     };
     assert!(behind.covers(&version(9, 1)));
-    assert!(
-        !behind.covers(&version(10, 1)),
-        "the cell may still be in transit to the source"
-    );
-    assert!(
-        !behind.covers(&version(9, 3)),
-        "the source does not follow that region"
-    );
+    assert!(!behind.covers(&version(10, 1)), "the cell may still be in transit to the source");
+    assert!(!behind.covers(&version(9, 3)), "the source does not follow that region");
 }

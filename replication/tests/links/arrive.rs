@@ -28,16 +28,9 @@ impl LinkSimulation {
         if self.regions[region].find_primary(process_run).is_none() {
             return Ok(());
         }
-        self.schedule_primary(
-            20_000,
-            region,
-            process_run,
-            PrimaryAction::ReadTopic { origin },
-        );
-        let is_partitioned = self
-            .partitioned_until
-            .get(&(region, origin))
-            .is_some_and(|until| *until > self.now);
+        self.schedule_primary(20_000, region, process_run, PrimaryAction::ReadTopic { origin });
+        let is_partitioned =
+            self.partitioned_until.get(&(region, origin)).is_some_and(|until| *until > self.now);
         if is_partitioned {
             return Ok(());
         }
@@ -47,10 +40,8 @@ impl LinkSimulation {
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
         };
-        let reader = primary
-            .readers
-            .get_mut(&origin_id)
-            .expect("a primary reads all other regions");
+        let reader =
+            primary.readers.get_mut(&origin_id).expect("a primary reads all other regions");
         if reader.is_paused {
             return Ok(());
         }
@@ -60,12 +51,7 @@ impl LinkSimulation {
         if is_invalid && reader.generation == generation {
             reader.cursor = start;
             self.record_state("position unavailable");
-            return self.step_link(
-                region,
-                process_run,
-                origin_id,
-                LinkEvent::PositionUnavailable,
-            );
+            return self.step_link(region, process_run, origin_id, LinkEvent::PositionUnavailable);
         }
         let first = reader.cursor;
         reader.cursor = reader.cursor.max(end.min(first + READ_RECORDS));
@@ -90,18 +76,14 @@ impl LinkSimulation {
         origin: usize,
     ) -> Result<(), String> {
         let origin_id = self.regions[origin].id;
-        let (generation, end) = (
-            self.regions[origin].topic.generation,
-            self.regions[origin].topic.end(),
-        );
+        let (generation, end) =
+            (self.regions[origin].topic.generation, self.regions[origin].topic.end());
         let checks_now = self.rng.chance_per_mille(10);
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
         };
-        let reader = primary
-            .readers
-            .get_mut(&origin_id)
-            .expect("a primary reads all other regions");
+        let reader =
+            primary.readers.get_mut(&origin_id).expect("a primary reads all other regions");
         if reader.generation != generation && (checks_now || reader.cursor > end) {
             reader.generation = generation;
             return self.step_link(region, process_run, origin_id, LinkEvent::TransportRenewed);
@@ -124,11 +106,7 @@ impl LinkSimulation {
         let copies = 1 + u64::from(self.rng.chance_per_mille(self.fault_rates.repeat));
         for _ in 0..copies {
             let is_late = self.rng.chance_per_mille(self.fault_rates.delay);
-            let delay = if is_late {
-                self.rng.between(10_000, 6_000_000)
-            } else {
-                delay
-            };
+            let delay = if is_late { self.rng.between(10_000, 6_000_000) } else { delay };
             let mut bytes = bytes.clone();
             if self.rng.chance_per_mille(self.fault_rates.damage) {
                 let mut damaged = bytes.to_vec();
@@ -140,11 +118,7 @@ impl LinkSimulation {
                 delay,
                 region,
                 process_run,
-                PrimaryAction::ReceiveRecord {
-                    origin,
-                    position,
-                    bytes,
-                },
+                PrimaryAction::ReceiveRecord { origin, position, bytes },
             );
         }
     }
@@ -160,17 +134,11 @@ impl LinkSimulation {
         let origin_id = self.regions[origin].id;
         match proto::link::decode(&bytes) {
             Ok(LinkRecord::Entry(entry)) => {
-                let until = self
-                    .schema_unknown_until
-                    .get(&(origin_id, entry.stream_position()));
+                let until = self.schema_unknown_until.get(&(origin_id, entry.stream_position()));
                 let is_unknown = until.is_some_and(|until| *until > self.now);
                 let view = proto::id::ViewId(1);
                 let block_reason = is_unknown.then_some(BlockReason::UnknownView(view));
-                let event = LinkEvent::Entry {
-                    entry,
-                    position,
-                    block_reason,
-                };
+                let event = LinkEvent::Entry { entry, position, block_reason };
                 self.step_link(region, process_run, origin_id, event)
             }
             Ok(LinkRecord::Heartbeat(heartbeat)) => {
@@ -181,15 +149,11 @@ impl LinkSimulation {
                     return Ok(());
                 };
                 let monotonic_now = primary.monotonic(now);
-                primary
-                    .heartbeats
-                    .receive_heartbeat(&heartbeat, monotonic_now);
+                primary.heartbeats.receive_heartbeat(&heartbeat, monotonic_now);
                 let closed_timestamps: Vec<_> =
                     primary.heartbeats.closed_timestamps(&heartbeat).collect();
                 if heartbeat.process_run.0 < newest
-                    && closed_timestamps
-                        .iter()
-                        .any(|(_, timestamp)| timestamp.instant.is_some())
+                    && closed_timestamps.iter().any(|(_, timestamp)| timestamp.instant.is_some())
                 {
                     self.record_state("closed timestamp of a replaced primary counted");
                 }
@@ -198,10 +162,7 @@ impl LinkSimulation {
                         region,
                         process_run,
                         origin_id,
-                        LinkEvent::ClosedTimestamp {
-                            timestamp: closed_timestamp,
-                            position,
-                        },
+                        LinkEvent::ClosedTimestamp { timestamp: closed_timestamp, position },
                     )?;
                 }
                 for report in heartbeat.reports {
@@ -213,12 +174,7 @@ impl LinkSimulation {
             }
             Err(LinkRecordError::Malformed(_)) => {
                 self.record_state("damaged record");
-                self.step_link(
-                    region,
-                    process_run,
-                    origin_id,
-                    LinkEvent::Unreadable(position),
-                )
+                self.step_link(region, process_run, origin_id, LinkEvent::Unreadable(position))
             }
             Err(error @ LinkRecordError::Unsupported { .. }) => Err(error.to_string()),
         }
@@ -237,10 +193,8 @@ impl LinkSimulation {
             return Ok(());
         };
         let time = primary.step_time(now, wall);
-        let link = primary
-            .links
-            .get_mut(&origin)
-            .expect("a primary has links to all other regions");
+        let link =
+            primary.links.get_mut(&origin).expect("a primary has links to all other regions");
         let before = link.state();
         let mut effects = Vec::new();
         link.step(time, event, &mut effects);
@@ -310,9 +264,7 @@ impl LinkSimulation {
                         delay,
                         region,
                         process_run,
-                        PrimaryAction::StartRegionCopy {
-                            origin: origin_index,
-                        },
+                        PrimaryAction::StartRegionCopy { origin: origin_index },
                     );
                 }
             }
@@ -367,20 +319,11 @@ impl LinkSimulation {
         {
             self.record_state("start applied after more entries than the origin retained");
         }
-        self.oracle
-            .record_append(self.regions[region].id, origin, entry.stream_position())?;
+        self.oracle.record_append(self.regions[region].id, origin, entry.stream_position())?;
         let (stream_position, hlc) = (entry.stream_position(), entry.hlc());
-        let watermark = AppliedWatermark {
-            stream_position,
-            hlc,
-            transport_position: position,
-        };
+        let watermark = AppliedWatermark { stream_position, hlc, transport_position: position };
         let row = row_of(entry);
-        self.regions[region].push(RegionLogEntry::Remote {
-            origin,
-            watermark,
-            row,
-        });
+        self.regions[region].push(RegionLogEntry::Remote { origin, watermark, row });
         self.schedule_commit(region);
         Ok(())
     }
@@ -431,10 +374,8 @@ impl LinkSimulation {
             return;
         };
         let own_region_id = self.regions[region].id;
-        let watermarks: Watermarks = watermarks
-            .into_iter()
-            .filter(|(origin, _)| *origin != own_region_id)
-            .collect();
+        let watermarks: Watermarks =
+            watermarks.into_iter().filter(|(origin, _)| *origin != own_region_id).collect();
         let rows = self.regions[source].visible.rows.clone();
         let delay = self.rng.between(10_000, 2_000_000);
         self.schedule_primary(
@@ -498,14 +439,10 @@ impl LinkSimulation {
         for (origin, staleness) in claims {
             let instant = now.saturating_sub(staleness.0);
             let rows = &self.regions[region].visible.rows;
-            let rows_of_all_regions: Vec<_> = self
-                .regions
-                .iter()
-                .map(|other| &other.visible.rows)
-                .collect();
+            let rows_of_all_regions: Vec<_> =
+                self.regions.iter().map(|other| &other.visible.rows).collect();
             let reader = self.regions[region].id;
-            self.oracle
-                .check_complete(reader, origin, instant, rows, &rows_of_all_regions)?;
+            self.oracle.check_complete(reader, origin, instant, rows, &rows_of_all_regions)?;
         }
         Ok(())
     }

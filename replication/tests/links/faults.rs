@@ -77,10 +77,7 @@ impl LinkSimulation {
 
     /// Truncates a random part of the uncommitted entries, which the new primary may lack.
     fn truncate_uncommitted(&mut self, region: usize) {
-        let (committed, length) = (
-            self.regions[region].committed,
-            self.regions[region].log.len(),
-        );
+        let (committed, length) = (self.regions[region].committed, self.regions[region].log.len());
         let retained = self.rng.between(committed as u64, length as u64) as usize;
         if retained == length {
             return;
@@ -117,11 +114,7 @@ impl LinkSimulation {
         if own_region.primary.is_some() {
             return;
         }
-        let retained = own_region
-            .log
-            .len()
-            .min(own_region.committed)
-            .saturating_sub(lost);
+        let retained = own_region.log.len().min(own_region.committed).saturating_sub(lost);
         own_region.truncate(retained);
         own_region.visible = AppliedPrefix::from_log(&own_region.log[..own_region.committed]);
         if self.bug != LinkSimulationBug::SequenceReused {
@@ -193,13 +186,9 @@ fn last_own_position(
     head: StreamPosition,
 ) -> StreamPosition {
     let entries =
-        own_region
-            .log
-            .iter()
-            .rev()
-            .filter_map(|region_log_entry| match region_log_entry {
-                super::region::RegionLogEntry::Own { entry, .. } => Some(stream_position(entry)),
-                _ => None,
-            });
+        own_region.log.iter().rev().filter_map(|region_log_entry| match region_log_entry {
+            super::region::RegionLogEntry::Own { entry, .. } => Some(stream_position(entry)),
+            _ => None,
+        });
     entries.into_iter().next().unwrap_or(head)
 }

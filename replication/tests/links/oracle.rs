@@ -60,15 +60,8 @@ impl LinkOracle {
     ) {
         self.entries.insert((origin, position), row);
         if let Some((key, version)) = row.filter(|_| is_write) {
-            let acknowledged = AcknowledgedEntry {
-                acknowledged_at,
-                key,
-                version,
-            };
-            self.acknowledged
-                .entry(origin)
-                .or_default()
-                .push(acknowledged);
+            let acknowledged = AcknowledgedEntry { acknowledged_at, key, version };
+            self.acknowledged.entry(origin).or_default().push(acknowledged);
         }
     }
 
@@ -79,16 +72,11 @@ impl LinkOracle {
         position: StreamPosition,
         bytes: &Bytes,
     ) -> Result<(), String> {
-        let shipped = self
-            .shipped
-            .entry((origin, position))
-            .or_insert_with(|| bytes.clone());
+        let shipped = self.shipped.entry((origin, position)).or_insert_with(|| bytes.clone());
         if shipped == bytes {
             return Ok(());
         }
-        Err(format!(
-            "region {origin} ships {position:?} with two contents"
-        ))
+        Err(format!("region {origin} ships {position:?} with two contents"))
     }
 
     /// Checks that all entries through `position` are in the topic when a primary reports that they
@@ -98,10 +86,7 @@ impl LinkOracle {
         origin: RegionId,
         position: StreamPosition,
     ) -> Result<(), String> {
-        let first = StreamPosition {
-            incarnation: position.incarnation,
-            sequence: Sequence(1),
-        };
+        let first = StreamPosition { incarnation: position.incarnation, sequence: Sequence(1) };
         let required = self.entries.range((origin, first)..=(origin, position));
         for (entry_id, _) in required {
             if !self.shipped.contains_key(entry_id) && !self.is_skipped(*entry_id, position) {
@@ -130,9 +115,7 @@ impl LinkOracle {
         if self.logged.insert((reader, (origin, position))) {
             return Ok(());
         }
-        Err(format!(
-            "region {reader} appends {position:?} of {origin} twice"
-        ))
+        Err(format!("region {reader} appends {position:?} of {origin} twice"))
     }
 
     /// Forgets the state of a region whose log was truncated. `is_retained` says which remote entries the
@@ -146,8 +129,7 @@ impl LinkOracle {
             *region != reader || is_retained(*origin, *position)
         });
         self.verified.retain(|(region, _), _| *region != reader);
-        self.checked_acknowledgements
-            .retain(|(region, _), _| *region != reader);
+        self.checked_acknowledgements.retain(|(region, _), _| *region != reader);
     }
 
     /// Checks that a region's rows contain all entries up to its applied watermark.
@@ -158,21 +140,13 @@ impl LinkOracle {
         applied: StreamPosition,
         rows: &Rows,
     ) -> Result<(), String> {
-        let known_position = self
-            .verified
-            .get(&(reader, origin))
-            .copied()
-            .unwrap_or_default();
+        let known_position = self.verified.get(&(reader, origin)).copied().unwrap_or_default();
         let mut end = applied;
         while end.incarnation > Incarnation(0) {
             let is_known = known_position.incarnation == end.incarnation;
             let first = StreamPosition {
                 incarnation: end.incarnation,
-                sequence: if is_known {
-                    known_position.sequence
-                } else {
-                    Sequence(1)
-                },
+                sequence: if is_known { known_position.sequence } else { Sequence(1) },
             };
             if first <= end {
                 for ((_, position), row) in self.entries.range((origin, first)..=(origin, end)) {
@@ -208,13 +182,9 @@ impl LinkOracle {
     ) -> Result<(), String> {
         self.claims += 1;
         let acknowledged_entries = self.acknowledged.entry(origin).or_default();
-        let checked = self
-            .checked_acknowledgements
-            .entry((reader, origin))
-            .or_default();
-        while let Some(next) = acknowledged_entries
-            .get(*checked)
-            .filter(|next| next.acknowledged_at < instant)
+        let checked = self.checked_acknowledgements.entry((reader, origin)).or_default();
+        while let Some(next) =
+            acknowledged_entries.get(*checked).filter(|next| next.acknowledged_at < instant)
         {
             let is_applied = contains(rows, next.key, next.version);
             // If a newer cell of a third region has replaced it everywhere, it cannot be reissued.

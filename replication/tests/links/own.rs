@@ -20,11 +20,7 @@ impl LinkSimulation {
             return;
         }
         if self.has_active_primary(region) {
-            let keys = if self.focus == RunFocus::LossBeforeRegionCopy {
-                30
-            } else {
-                4
-            };
+            let keys = if self.focus == RunFocus::LossBeforeRegionCopy { 30 } else { 4 };
             let key = self.rng.index(keys) as u8;
             let event_time = self.now / 1_000_000 + self.rng.between(0, 2);
             self.append_own_entry(region, EntryKind::Rows, Some((key, event_time, None)));
@@ -46,10 +42,7 @@ impl LinkSimulation {
         let (id, incarnation) = (own_region.id, own_region.incarnation);
         if own_region.appended.last_position().incarnation != incarnation {
             let ended_incarnations = own_region.ended_incarnations();
-            let first = StreamPosition {
-                incarnation,
-                sequence: Sequence(1),
-            };
+            let first = StreamPosition { incarnation, sequence: Sequence(1) };
             let hlc = own_region.next_timestamp(now);
             let entry = own_entry(id, EntryKind::Start, first, hlc, &ended_incarnations, None);
             let parent = ended_incarnations.last().map_or_else(
@@ -77,10 +70,7 @@ impl LinkSimulation {
         }
         let shipped_early =
             (self.bug == LinkSimulationBug::ShippedBeforeCommit).then(|| entry.clone());
-        self.regions[region].push(RegionLogEntry::Own {
-            entry,
-            row: written,
-        });
+        self.regions[region].push(RegionLogEntry::Own { entry, row: written });
         self.schedule_commit(region);
         if let (Some(entry), Some(process_run)) = (shipped_early, self.current_process_run(region))
         {
@@ -91,19 +81,9 @@ impl LinkSimulation {
     pub fn schedule_commit(&mut self, region: usize) {
         let (epoch, length) = (self.regions[region].epoch, self.regions[region].log.len());
         let is_slow = self.rng.chance_per_mille(self.fault_rates.slow_commit);
-        let delay = if is_slow {
-            self.rng.between(20_000, 900_000)
-        } else {
-            self.rng.between(300, 6_000)
-        };
-        self.schedule(
-            delay,
-            LinkSimulationAction::Commit {
-                region,
-                epoch,
-                length,
-            },
-        );
+        let delay =
+            if is_slow { self.rng.between(20_000, 900_000) } else { self.rng.between(300, 6_000) };
+        self.schedule(delay, LinkSimulationAction::Commit { region, epoch, length });
     }
 
     /// Commits the entries that all in-sync replicas of the newest epoch have. Their writes are
@@ -130,9 +110,7 @@ impl LinkSimulation {
                     );
                     self.ship_committed(region, entry)?;
                 }
-                RegionLogEntry::Remote {
-                    origin, watermark, ..
-                } => {
+                RegionLogEntry::Remote { origin, watermark, .. } => {
                     self.record_remote_commit(region, origin, watermark.stream_position)?;
                 }
                 RegionLogEntry::Merged { watermarks, .. } => {
@@ -174,12 +152,7 @@ impl LinkSimulation {
 
     fn check_watermark(&mut self, region: usize, origin: RegionId) -> Result<(), String> {
         let region = &self.regions[region];
-        let watermark = region
-            .visible
-            .watermarks
-            .get(&origin)
-            .copied()
-            .unwrap_or_default();
+        let watermark = region.visible.watermarks.get(&origin).copied().unwrap_or_default();
         self.oracle.check_watermark(
             region.id,
             origin,

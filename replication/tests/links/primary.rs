@@ -77,10 +77,7 @@ impl Primary {
     }
 
     pub fn step_time(&self, now: u64, wall_millis: u64) -> StepTime {
-        StepTime {
-            monotonic: self.monotonic(now),
-            wall_millis,
-        }
+        StepTime { monotonic: self.monotonic(now), wall_millis }
     }
 
     /// The applied and closed position of each stream, which heartbeats report to the origins.

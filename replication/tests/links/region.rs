@@ -23,23 +23,10 @@ pub type Watermarks = BTreeMap<RegionId, AppliedWatermark>;
 
 #[derive(Clone)]
 pub enum RegionLogEntry {
-    Own {
-        entry: LogEntry,
-        row: WrittenRow,
-    },
-    Remote {
-        origin: RegionId,
-        watermark: AppliedWatermark,
-        row: WrittenRow,
-    },
-    Merged {
-        rows: Rows,
-        watermarks: Watermarks,
-    },
-    Position {
-        origin: RegionId,
-        position: u64,
-    },
+    Own { entry: LogEntry, row: WrittenRow },
+    Remote { origin: RegionId, watermark: AppliedWatermark, row: WrittenRow },
+    Merged { rows: Rows, watermarks: Watermarks },
+    Position { origin: RegionId, position: u64 },
 }
 
 /// The state after applying a prefix of the log.
@@ -59,28 +46,20 @@ impl AppliedPrefix {
                     merge(&mut self.rows, *key, *version);
                 }
             }
-            RegionLogEntry::Remote {
-                origin,
-                watermark,
-                row,
-            } => {
+            RegionLogEntry::Remote { origin, watermark, row } => {
                 advance(&mut self.watermarks, *origin, *watermark);
                 if let Some((key, version)) = row {
                     merge(&mut self.rows, *key, *version);
                 }
             }
             RegionLogEntry::Merged { rows, watermarks } => {
-                rows.iter()
-                    .for_each(|(key, version)| merge(&mut self.rows, *key, *version));
+                rows.iter().for_each(|(key, version)| merge(&mut self.rows, *key, *version));
                 watermarks.iter().for_each(|(origin, watermark)| {
                     advance(&mut self.watermarks, *origin, *watermark);
                 });
             }
             RegionLogEntry::Position { origin, position } => {
-                self.watermarks
-                    .entry(*origin)
-                    .or_default()
-                    .transport_position = *position;
+                self.watermarks.entry(*origin).or_default().transport_position = *position;
             }
         }
     }
@@ -93,12 +72,9 @@ impl AppliedPrefix {
 
     /// The position of the last entry in the region's own stream.
     pub fn last_position(&self) -> StreamPosition {
-        self.heads
-            .get(super::rows::RESIDENCY)
-            .map_or_else(StreamPosition::default, |head| StreamPosition {
-                incarnation: head.incarnation,
-                sequence: head.sequence,
-            })
+        self.heads.get(super::rows::RESIDENCY).map_or_else(StreamPosition::default, |head| {
+            StreamPosition { incarnation: head.incarnation, sequence: head.sequence }
+        })
     }
 }
 
@@ -170,8 +146,7 @@ impl LinkModelRegion {
     /// The current or the replaced primary with this process run.
     pub fn find_primary(&mut self, process_run: u64) -> Option<&mut Primary> {
         let both = self.primary.iter_mut().chain(self.replaced.iter_mut());
-        both.into_iter()
-            .find(|primary| primary.process_run.0 == process_run)
+        both.into_iter().find(|primary| primary.process_run.0 == process_run)
     }
 
     pub fn push(&mut self, entry: RegionLogEntry) {

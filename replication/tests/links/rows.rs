@@ -38,24 +38,15 @@ pub fn merge(rows: &mut Rows, key: u8, version: CellVersion) {
 }
 
 pub fn contains(rows: &Rows, key: u8, version: CellVersion) -> bool {
-    rows.get(&key)
-        .is_some_and(|known_version| *known_version >= version)
+    rows.get(&key).is_some_and(|known_version| *known_version >= version)
 }
 
 pub const fn stream(origin: RegionId) -> StreamId {
-    StreamId {
-        origin,
-        shard: SHARD,
-        residency: RESIDENCY,
-    }
+    StreamId { origin, shard: SHARD, residency: RESIDENCY }
 }
 
 pub fn version(event_time_micros: u64, write_time: Hlc, origin: RegionId) -> CellVersion {
-    CellVersion {
-        event_time: EventTime::saturating(event_time_micros),
-        write_time,
-        origin,
-    }
+    CellVersion { event_time: EventTime::saturating(event_time_micros), write_time, origin }
 }
 
 fn record(key: u8, version: CellVersion) -> Vec<u8> {
@@ -106,10 +97,7 @@ pub fn own_entry(
 }
 
 pub fn stream_position(entry: &LogEntry) -> StreamPosition {
-    StreamPosition {
-        incarnation: entry.header().incarnation,
-        sequence: entry.header().sequence,
-    }
+    StreamPosition { incarnation: entry.header().incarnation, sequence: entry.header().sequence }
 }
 
 pub fn row_of(entry: &LinkEntry) -> WrittenRow {

@@ -70,13 +70,9 @@ fn has_recovered(simulation: &LinkSimulation) -> bool {
         let time = primary.step_time(simulation.now, region.wall_millis(simulation.now));
         let is_up_to_date = |(origin, link): (&RegionId, &RegionLink)| {
             link.state() == LinkState::Live
-                && link
-                    .staleness(time)
-                    .is_some_and(|staleness| staleness.0 < 1_500_000)
+                && link.staleness(time).is_some_and(|staleness| staleness.0 < 1_500_000)
                 && link.committed()
-                    == simulation.regions[simulation.index_of(*origin)]
-                        .visible
-                        .last_position()
+                    == simulation.regions[simulation.index_of(*origin)].visible.last_position()
         };
         region.committed == region.log.len() && primary.links.iter().all(is_up_to_date)
     })
@@ -85,10 +81,7 @@ fn has_recovered(simulation: &LinkSimulation) -> bool {
 /// Without further writes all regions must have the same rows.
 fn check_equal_rows(simulation: &LinkSimulation) -> Result<(), String> {
     let first = &simulation.regions[0].visible.rows;
-    let different = simulation
-        .regions
-        .iter()
-        .find(|region| region.visible.rows != *first);
+    let different = simulation.regions.iter().find(|region| region.visible.rows != *first);
     match different {
         None => Ok(()),
         Some(region) => Err(format!(

@@ -34,21 +34,11 @@ impl LinkSimulation {
         let sent_at = primary.monotonic(now);
         let hlc = own_region.next_timestamp(now);
         let (position, length) = (own_region.appended.last_position(), own_region.log.len());
-        let round = ModelCloseRound {
-            position,
-            hlc,
-            sent_at,
-            length,
-        };
+        let round = ModelCloseRound { position, hlc, sent_at, length };
         let delay = self.rng.between(500, 8_000);
         self.schedule(
             delay,
-            LinkSimulationAction::CompleteRound {
-                region,
-                process_run,
-                epoch,
-                round,
-            },
+            LinkSimulationAction::CompleteRound { region, process_run, epoch, round },
         );
         self.schedule_primary(250_000, region, process_run, PrimaryAction::StartRound);
     }
@@ -68,12 +58,7 @@ impl LinkSimulation {
         if self.regions[region].committed < round.length {
             self.schedule(
                 20_000,
-                LinkSimulationAction::CompleteRound {
-                    region,
-                    process_run,
-                    epoch,
-                    round,
-                },
+                LinkSimulationAction::CompleteRound { region, process_run, epoch, round },
             );
         } else {
             self.schedule_primary(
@@ -97,21 +82,8 @@ impl LinkSimulation {
         if !can_close_timestamps {
             return Ok(());
         }
-        let ModelCloseRound {
-            position,
-            hlc,
-            sent_at,
-            ..
-        } = round;
-        self.step_outbox(
-            region,
-            process_run,
-            OutboxEvent::Closed {
-                position,
-                hlc,
-                sent_at,
-            },
-        )
+        let ModelCloseRound { position, hlc, sent_at, .. } = round;
+        self.step_outbox(region, process_run, OutboxEvent::Closed { position, hlc, sent_at })
     }
 
     pub fn send_heartbeat(&mut self, region: usize, process_run: u64) -> Result<(), String> {
@@ -144,10 +116,7 @@ impl LinkSimulation {
             return Ok(());
         };
         let session = primary.session;
-        let bytes = primary
-            .heartbeats
-            .next_heartbeat(monotonic_now, timestamps, reports)
-            .encode();
+        let bytes = primary.heartbeats.next_heartbeat(monotonic_now, timestamps, reports).encode();
         if session > 0 {
             self.send_record(region, process_run, session, bytes, None);
         }
@@ -269,10 +238,7 @@ impl LinkSimulation {
         self.oracle.check_delivered(own_region.id, position)?;
         // Sometimes the secondaries do not receive the position. The next primary then sends some
         // entries again.
-        if own_region
-            .primary
-            .as_ref()
-            .is_some_and(|primary| primary.process_run.0 == process_run)
+        if own_region.primary.as_ref().is_some_and(|primary| primary.process_run.0 == process_run)
             && self.rng.chance_per_mille(700)
         {
             own_region.shared_position = own_region.shared_position.max(position);
@@ -305,9 +271,8 @@ impl LinkSimulation {
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return;
         };
-        primary.next_delivery_at = (now + delay)
-            .max(primary.next_delivery_at + 1)
-            .max(topic_down_until + 1);
+        primary.next_delivery_at =
+            (now + delay).max(primary.next_delivery_at + 1).max(topic_down_until + 1);
         let delay = primary.next_delivery_at - now;
         self.schedule(
             delay,
@@ -377,14 +342,7 @@ impl LinkSimulation {
         primary.session += 1;
         primary.is_broken = false;
         let session = primary.session;
-        self.step_outbox(
-            region,
-            process_run,
-            OutboxEvent::Opened {
-                session,
-                from: None,
-            },
-        )
+        self.step_outbox(region, process_run, OutboxEvent::Opened { session, from: None })
     }
 
     pub fn read_log(
@@ -415,18 +373,14 @@ impl LinkSimulation {
             return;
         };
         let position = if claims_newest_incarnation {
-            StreamPosition {
-                incarnation: primary.incarnation,
-                ..position
-            }
+            StreamPosition { incarnation: primary.incarnation, ..position }
         } else {
             position
         };
         let mut effects = Vec::new();
-        primary.incarnation_recovery.step(
-            IncarnationRecoveryEvent::Reported(reporting_region, position),
-            &mut effects,
-        );
+        primary
+            .incarnation_recovery
+            .step(IncarnationRecoveryEvent::Reported(reporting_region, position), &mut effects);
         for IncarnationRecoveryEffect::MergeFrom(source) in effects {
             let source = self.index_of(source);
             let delay = self.rng.between(20_000, 2_000_000);
@@ -456,9 +410,7 @@ impl LinkSimulation {
         self.reissue_missing(region, &cells);
         let versions = &self.regions[region].visible.rows;
         let is_durable = self.bug == LinkSimulationBug::LostCellsNotReissued
-            || cells
-                .iter()
-                .all(|(key, version)| contains(versions, *key, *version));
+            || cells.iter().all(|(key, version)| contains(versions, *key, *version));
         if !is_durable {
             self.schedule_primary(
                 50_000,

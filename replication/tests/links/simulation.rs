@@ -83,37 +83,15 @@ pub enum PrimaryAction {
     Tick,
     OpenSession,
     ReportCapacity,
-    CloseTimestamp {
-        round: ModelCloseRound,
-    },
-    ReadTopic {
-        origin: usize,
-    },
-    ReceiveRecord {
-        origin: usize,
-        position: u64,
-        bytes: Bytes,
-    },
-    ConfirmDelivery {
-        session: u64,
-        through: StreamPosition,
-    },
-    FailDelivery {
-        session: u64,
-    },
-    ReadLog {
-        after: StreamPosition,
-    },
-    StartRegionCopy {
-        origin: usize,
-    },
-    MergeRegionCopy {
-        rows: Rows,
-        watermarks: Watermarks,
-    },
-    ReissueFrom {
-        source: usize,
-    },
+    CloseTimestamp { round: ModelCloseRound },
+    ReadTopic { origin: usize },
+    ReceiveRecord { origin: usize, position: u64, bytes: Bytes },
+    ConfirmDelivery { session: u64, through: StreamPosition },
+    FailDelivery { session: u64 },
+    ReadLog { after: StreamPosition },
+    StartRegionCopy { origin: usize },
+    MergeRegionCopy { rows: Rows, watermarks: Watermarks },
+    ReissueFrom { source: usize },
 }
 
 #[derive(Clone, Copy)]
@@ -219,9 +197,7 @@ impl LinkSimulation {
         };
         for region in 0..simulation.regions.len() {
             let id = simulation.regions[region].id;
-            simulation
-                .oracle
-                .record_incarnation(id, Incarnation(1), StreamPosition::default());
+            simulation.oracle.record_incarnation(id, Incarnation(1), StreamPosition::default());
             simulation.schedule(1, LinkSimulationAction::Promote(region));
             simulation.schedule(5_000, LinkSimulationAction::Write(region));
         }
@@ -235,8 +211,7 @@ impl LinkSimulation {
 
     pub fn schedule(&mut self, delay: u64, action: LinkSimulationAction) {
         self.scheduled += 1;
-        self.queue
-            .insert((self.now + delay, self.scheduled), action);
+        self.queue.insert((self.now + delay, self.scheduled), action);
     }
 
     pub fn index_of(&self, id: RegionId) -> usize {
@@ -260,9 +235,7 @@ impl LinkSimulation {
                 self.schedule(paused_until - self.now + 1, action);
                 continue;
             }
-            self.trace = (self.trace ^ at)
-                .wrapping_mul(0x0100_0000_01b3)
-                .rotate_left(23);
+            self.trace = (self.trace ^ at).wrapping_mul(0x0100_0000_01b3).rotate_left(23);
             self.execute(action)?;
         }
         self.now = end;
@@ -282,17 +255,12 @@ impl LinkSimulation {
     fn execute(&mut self, action: LinkSimulationAction) -> Result<(), String> {
         match action {
             LinkSimulationAction::Write(region) => self.write(region),
-            LinkSimulationAction::Commit {
-                region,
-                epoch,
-                length,
-            } => return self.commit(region, epoch, length),
-            LinkSimulationAction::CompleteRound {
-                region,
-                process_run,
-                epoch,
-                round,
-            } => self.complete_round(region, process_run, epoch, round),
+            LinkSimulationAction::Commit { region, epoch, length } => {
+                return self.commit(region, epoch, length);
+            }
+            LinkSimulationAction::CompleteRound { region, process_run, epoch, round } => {
+                self.complete_round(region, process_run, epoch, round)
+            }
             LinkSimulationAction::DeliverToTopic {
                 region,
                 process_run,
@@ -331,11 +299,9 @@ impl LinkSimulation {
             PrimaryAction::ReadTopic { origin } => {
                 return self.read_topic(region, process_run, origin);
             }
-            PrimaryAction::ReceiveRecord {
-                origin,
-                position,
-                bytes,
-            } => return self.receive_record(region, process_run, origin, position, bytes),
+            PrimaryAction::ReceiveRecord { origin, position, bytes } => {
+                return self.receive_record(region, process_run, origin, position, bytes);
+            }
             PrimaryAction::ConfirmDelivery { session, through } => {
                 return self.step_outbox(
                     region,
@@ -368,10 +334,7 @@ impl LinkSimulation {
         process_run: u64,
         action: PrimaryAction,
     ) {
-        self.schedule(
-            delay,
-            LinkSimulationAction::RunPrimary(region, process_run, action),
-        );
+        self.schedule(delay, LinkSimulationAction::RunPrimary(region, process_run, action));
     }
 
     /// Whether the region has a primary of the newest epoch that is not paused.
@@ -383,19 +346,11 @@ impl LinkSimulation {
     }
 
     pub fn current_process_run(&self, region: usize) -> Option<u64> {
-        self.regions[region]
-            .primary
-            .as_ref()
-            .map(|primary| primary.process_run.0)
+        self.regions[region].primary.as_ref().map(|primary| primary.process_run.0)
     }
 
     pub fn watermark_of(&self, region: usize, origin: RegionId) -> AppliedWatermark {
-        self.regions[region]
-            .appended
-            .watermarks
-            .get(&origin)
-            .copied()
-            .unwrap_or_default()
+        self.regions[region].appended.watermarks.get(&origin).copied().unwrap_or_default()
     }
 }
 

@@ -32,12 +32,7 @@ impl LinkSimulation {
         for (origin, effects) in reads {
             self.execute_effects(region, process_run, origin, effects)?;
             let origin = self.index_of(origin);
-            self.schedule_primary(
-                20_000,
-                region,
-                process_run,
-                PrimaryAction::ReadTopic { origin },
-            );
+            self.schedule_primary(20_000, region, process_run, PrimaryAction::ReadTopic { origin });
         }
         self.start_epoch(region);
         self.schedule_primary(10_000, region, process_run, PrimaryAction::OpenSession);
@@ -51,11 +46,7 @@ impl LinkSimulation {
         let bug = self.core_bug();
         let (clock_start, clock_ppm) = (self.rng.between(0, 40_000_000), self.rng.between(0, 300));
         let own_region = &self.regions[region];
-        let recovery_sources = if own_region.needs_recovery {
-            others
-        } else {
-            &[]
-        };
+        let recovery_sources = if own_region.needs_recovery { others } else { &[] };
         let mut primary = Primary::new(PrimaryStart {
             region: own_region.id,
             process_run: own_region.last_process_run,
@@ -88,12 +79,7 @@ impl LinkSimulation {
         let mut reads = Vec::new();
         for origin in others {
             let watermark = self.watermark_of(region, *origin);
-            let committed = own_region
-                .visible
-                .watermarks
-                .get(origin)
-                .copied()
-                .unwrap_or_default();
+            let committed = own_region.visible.watermarks.get(origin).copied().unwrap_or_default();
             let mut effects = Vec::new();
             let mut link =
                 RegionLink::open(watermark, committed.stream_position, time, &mut effects);

@@ -38,11 +38,7 @@ pub struct ModelClient {
 
 impl ModelClient {
     pub fn new() -> Self {
-        Self {
-            requests: Vec::new(),
-            replies: Vec::new(),
-            row: row(),
-        }
+        Self { requests: Vec::new(), replies: Vec::new(), row: row() }
     }
 
     /// Records the outcome of a write.
@@ -127,14 +123,8 @@ impl ReplicaSimulation {
             part: request.part,
             residency: request.residency,
             rows: (0..request.rows).map(|_| row()).collect(),
-            outcome: WriteOutcome {
-                accepted: request.rows,
-                ..WriteOutcome::default()
-            },
-            fingerprint: RequestFingerprint {
-                revision: Revision(1),
-                digest: number as u64,
-            },
+            outcome: WriteOutcome { accepted: request.rows, ..WriteOutcome::default() },
+            fingerprint: RequestFingerprint { revision: Revision(1), digest: number as u64 },
             max_write_time: Hlc(u64::MAX),
         }
     }

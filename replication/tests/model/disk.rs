@@ -101,10 +101,7 @@ impl ModelDisk {
     /// Reads the entries `from` to `to`. `None` if the log does not reach back that far.
     pub fn read(&self, from: Position, to: Position) -> Option<Vec<LogEntry>> {
         let entries: Vec<_> = self.log.range(from..=to).map(|(_, e)| e.clone()).collect();
-        entries
-            .first()
-            .is_some_and(|first| first.header().position == from)
-            .then_some(entries)
+        entries.first().is_some_and(|first| first.header().position == from).then_some(entries)
     }
 
     /// Drops the records that were not synced, except for a random number of the first ones.

@@ -35,16 +35,11 @@ impl ReplicaSimulation {
     }
 
     fn change_drain_state(&mut self, is_ended: bool, max_delay: u64) {
-        self.drain_state = DrainState {
-            revision: Revision(self.drain_state.revision.0 + 1),
-            is_ended,
-        };
+        self.drain_state =
+            DrainState { revision: Revision(self.drain_state.revision.0 + 1), is_ended };
         for node in 0..3 {
             let delay = self.rng.between(1_000, max_delay);
-            self.schedule(
-                delay,
-                ReplicaSimulationAction::UpdateDrainState(node, self.drain_state),
-            );
+            self.schedule(delay, ReplicaSimulationAction::UpdateDrainState(node, self.drain_state));
         }
     }
 
@@ -67,9 +62,6 @@ impl ReplicaSimulation {
         if drain_state.is_ended {
             self.drained_by = Some(self.nodes[node].process_run);
         }
-        self.step(
-            node,
-            ReplicaEvent::DrainStateChanged(drain_state, ResidencyId(1)),
-        )
+        self.step(node, ReplicaEvent::DrainStateChanged(drain_state, ResidencyId(1)))
     }
 }

@@ -30,11 +30,8 @@ impl ReplicaSimulation {
         }
         self.schedule_written_event(node);
         if let Some((records, through)) = self.nodes[node].disk.begin_sync() {
-            let window = if self.reports_unsynced_writes(node) {
-                self.rng.between(0, 200_000)
-            } else {
-                0
-            };
+            let window =
+                if self.reports_unsynced_writes(node) { self.rng.between(0, 200_000) } else { 0 };
             let delay = window
                 + if self.rng.chance_per_mille(self.fault_rates.slow_sync) {
                     self.rng.between(20_000, 1_500_000)
@@ -44,12 +41,7 @@ impl ReplicaSimulation {
             let process_run = self.nodes[node].process_run;
             self.schedule(
                 delay,
-                ReplicaSimulationAction::Synced {
-                    node,
-                    process_run,
-                    records,
-                    through,
-                },
+                ReplicaSimulationAction::Synced { node, process_run, records, through },
             );
         }
         self.check_reads(node)
@@ -65,19 +57,10 @@ impl ReplicaSimulation {
         if !self.reports_unsynced_writes(node) {
             return;
         }
-        let (process_run, through) = (
-            self.nodes[node].process_run,
-            self.nodes[node].disk.last_write_id(),
-        );
+        let (process_run, through) =
+            (self.nodes[node].process_run, self.nodes[node].disk.last_write_id());
         let delay = self.rng.between(10, 400);
-        self.schedule(
-            delay,
-            ReplicaSimulationAction::Written {
-                node,
-                process_run,
-                through,
-            },
-        );
+        self.schedule(delay, ReplicaSimulationAction::Written { node, process_run, through });
     }
 
     pub fn written(
@@ -129,19 +112,12 @@ impl ReplicaSimulation {
                 if outcome == ShardWriteOutcome::Unknown {
                     self.record_state("write outcome unknown");
                 }
-                return self
-                    .client
-                    .record_outcome(self.now, &mut self.oracle, to, outcome);
+                return self.client.record_outcome(self.now, &mut self.oracle, to, outcome);
             }
             ReplicaEffect::Propose(proposal) => self.propose(proposal),
             ReplicaEffect::RaiseClockBound { above } => self.raise_clock_bound(node, above),
             ReplicaEffect::ReadLog { peer, from, .. } => self.read_log(node, peer, from),
-            ReplicaEffect::StartSnapshot {
-                to,
-                process_run,
-                fence,
-                session,
-            } => {
+            ReplicaEffect::StartSnapshot { to, process_run, fence, session } => {
                 self.send_snapshot(node, to, process_run, fence, session);
             }
             ReplicaEffect::CloseRoundCompleted { round, .. } => {
@@ -174,16 +150,12 @@ impl ReplicaSimulation {
             ReplicaEffect::Reply { to, .. } => to.0 ^ 0x4e,
             _ => 7,
         };
-        self.trace = (self.trace ^ number ^ self.now)
-            .wrapping_mul(0x0100_0000_01b3)
-            .rotate_left(23);
+        self.trace =
+            (self.trace ^ number ^ self.now).wrapping_mul(0x0100_0000_01b3).rotate_left(23);
     }
 
     fn check_applied(&mut self, node: usize, through: Position) -> Result<(), String> {
-        let replica = self.nodes[node]
-            .replica
-            .as_ref()
-            .expect("the node just handled an event");
+        let replica = self.nodes[node].replica.as_ref().expect("the node just handled an event");
         let committed_by = if replica.role() == ReplicaRole::Primary {
             CommitReporter::Primary
         } else {
@@ -197,10 +169,8 @@ impl ReplicaSimulation {
         while self.nodes[node].checked_position < through {
             let next = self.nodes[node].checked_position.next();
             self.nodes[node].checked_position = next;
-            let entry = self.nodes[node]
-                .disk
-                .entry(next)
-                .ok_or("an applied entry is not in the log")?;
+            let entry =
+                self.nodes[node].disk.entry(next).ok_or("an applied entry is not in the log")?;
             self.oracle.record_applied(committed_by, entry)?;
         }
         Ok(())
@@ -210,17 +180,12 @@ impl ReplicaSimulation {
     /// its rows.
     fn check_reads(&mut self, node: usize) -> Result<(), String> {
         let node_state = &mut self.nodes[node];
-        let replica = node_state
-            .replica
-            .as_ref()
-            .expect("the node just handled an event");
+        let replica = node_state.replica.as_ref().expect("the node just handled an event");
         for residency in [1, 2] {
             let Some(closed_timestamp) = replica.closed_timestamp(ResidencyId(residency)) else {
                 continue;
             };
-            if node_state
-                .checked_closed_timestamps
-                .insert(residency, closed_timestamp)
+            if node_state.checked_closed_timestamps.insert(residency, closed_timestamp)
                 != Some(closed_timestamp)
             {
                 self.oracle.record_closed_timestamp(closed_timestamp)?;
@@ -232,8 +197,7 @@ impl ReplicaSimulation {
         };
         let committed = replica.committed().position;
         let instant = self.now as i64 - staleness.0 as i64;
-        self.oracle
-            .check_complete(u64::try_from(instant).unwrap_or(0), committed)
+        self.oracle.check_complete(u64::try_from(instant).unwrap_or(0), committed)
     }
 
     pub fn raise_clock_bound(&mut self, node: usize, above: Hlc) {
@@ -243,17 +207,11 @@ impl ReplicaSimulation {
         }
         self.nodes[node].pending_bound = bound;
         let is_slow = self.rng.chance_per_mille(self.fault_rates.slow_sync);
-        let delay = self
-            .rng
-            .between(200, if is_slow { 1_500_000 } else { 20_000 });
+        let delay = self.rng.between(200, if is_slow { 1_500_000 } else { 20_000 });
         let process_run = self.nodes[node].process_run;
         self.schedule(
             delay,
-            ReplicaSimulationAction::ClockBoundRaised {
-                node,
-                process_run,
-                bound,
-            },
+            ReplicaSimulationAction::ClockBoundRaised { node, process_run, bound },
         );
     }
 
@@ -277,30 +235,15 @@ impl ReplicaSimulation {
             .committed()
             .position;
         let is_retained = from.0 + self.fault_rates.retained_entries > committed.0;
-        let entries = if is_retained {
-            node_state.disk.read(from, committed)
-        } else {
-            None
-        };
+        let entries = if is_retained { node_state.disk.read(from, committed) } else { None };
         if entries.is_some() {
             self.record_state("read from the log");
         }
         let read = entries.map_or(ReadLogResponse::Compacted, ReadLogResponse::Entries);
         let process_run = self.nodes[node].process_run;
-        let event = ReplicaEvent::LogRead {
-            peer,
-            from,
-            response: read,
-        };
+        let event = ReplicaEvent::LogRead { peer, from, response: read };
         let delay = self.rng.between(100, 3_000);
-        self.schedule(
-            delay,
-            ReplicaSimulationAction::StepReplica {
-                node,
-                process_run,
-                event,
-            },
-        );
+        self.schedule(delay, ReplicaSimulationAction::StepReplica { node, process_run, event });
     }
 
     pub fn wipe_disk(&mut self, node: usize) {
@@ -339,10 +282,8 @@ impl ReplicaSimulation {
             } else {
                 self.rng.between(200, 4_000)
             };
-            let event = ReplicaEvent::Message {
-                from: self.nodes[from].id,
-                message: message.clone(),
-            };
+            let event =
+                ReplicaEvent::Message { from: self.nodes[from].id, message: message.clone() };
             self.schedule(delay, ReplicaSimulationAction::Deliver { to, event });
         }
     }

@@ -75,11 +75,7 @@ impl ReplicaSimulation {
     }
 
     fn restart_later(&mut self, node: usize) {
-        let max_delay = if self.rng.chance_per_mille(500) {
-            50_000
-        } else {
-            2_500_000
-        };
+        let max_delay = if self.rng.chance_per_mille(500) { 50_000 } else { 2_500_000 };
         let delay = self.rng.between(1_000, max_delay);
         self.schedule(delay, ReplicaSimulationAction::Restart(node));
     }
@@ -149,10 +145,8 @@ impl ReplicaSimulation {
 
     fn partition(&mut self, node: usize) {
         let other = (node + self.rng.between(1, 2) as usize) % 3;
-        let (blocks_sending, blocks_receiving) = (
-            self.rng.chance_per_mille(800),
-            self.rng.chance_per_mille(800),
-        );
+        let (blocks_sending, blocks_receiving) =
+            (self.rng.chance_per_mille(800), self.rng.chance_per_mille(800));
         self.partitioned[node][other] |= blocks_sending;
         self.partitioned[other][node] |= blocks_receiving;
         let duration = self.rng.between(50_000, 3_000_000);
@@ -170,14 +164,7 @@ impl ReplicaSimulation {
             let event = event(self.nodes[peer].id);
             let process_run = self.nodes[node].process_run;
             let delay = self.rng.between(100, 20_000);
-            self.schedule(
-                delay,
-                ReplicaSimulationAction::StepReplica {
-                    node,
-                    process_run,
-                    event,
-                },
-            );
+            self.schedule(delay, ReplicaSimulationAction::StepReplica { node, process_run, event });
         }
     }
 
@@ -197,11 +184,7 @@ impl ReplicaSimulation {
             return;
         }
         let unreachable_since = *self.primary_unreachable_since.get_or_insert(self.now);
-        let timeout = if self.faults_ended {
-            1_000_000
-        } else {
-            self.rng.between(0, 1_000_000)
-        };
+        let timeout = if self.faults_ended { 1_000_000 } else { self.rng.between(0, 1_000_000) };
         if is_mistaken || self.now - unreachable_since >= timeout {
             self.primary_unreachable_since = None;
             self.promote();
@@ -226,23 +209,14 @@ impl ReplicaSimulation {
                 && member_node.member() == **member
                 && !self.is_damaged(self.index_of(member.node))
         };
-        let reachable: Vec<_> = current
-            .in_sync
-            .iter()
-            .filter(is_reachable)
-            .copied()
-            .collect();
+        let reachable: Vec<_> = current.in_sync.iter().filter(is_reachable).copied().collect();
         let longest = reachable.iter().max_by_key(|member| {
             let replica = self.nodes[self.index_of(member.node)].replica.as_ref();
             replica.map(replication::ReplicaProtocol::log_end)
         });
         let longest = longest.copied();
         let any = self.rng.pick(&reachable).copied();
-        let Some(chosen) = (if self.rng.chance_per_mille(700) {
-            longest
-        } else {
-            any
-        }) else {
+        let Some(chosen) = (if self.rng.chance_per_mille(700) { longest } else { any }) else {
             return;
         };
         let mut proposal = current.with_primary(PrimaryId {

@@ -142,15 +142,9 @@ impl Node {
     }
 
     fn context(&mut self, now: u64) -> (Option<&mut ReplicaProtocol>, StepContext<'_>) {
-        let step_time = StepTime {
-            monotonic: self.monotonic(now),
-            wall_millis: self.wall_millis(now),
-        };
-        let ctx = StepContext {
-            now: step_time,
-            clock: &mut self.clock,
-            budget: &mut self.budget,
-        };
+        let step_time =
+            StepTime { monotonic: self.monotonic(now), wall_millis: self.wall_millis(now) };
+        let ctx = StepContext { now: step_time, clock: &mut self.clock, budget: &mut self.budget };
         (self.replica.as_mut(), ctx)
     }
 
@@ -179,17 +173,13 @@ impl Node {
 
     /// The next clock bound to make durable. It is above `above`.
     pub fn bound_above(&self, now: u64, above: Hlc) -> Hlc {
-        let next_bound = self
-            .clock
-            .next_bound(self.wall_millis(now), Duration::from_secs(1));
+        let next_bound = self.clock.next_bound(self.wall_millis(now), Duration::from_secs(1));
         next_bound.max(Hlc(above.0 + 1))
     }
 
     /// Whether the bound should be raised now, so that no write has to wait for it.
     pub fn is_bound_near(&self, now: u64) -> bool {
-        let soon = self
-            .clock
-            .next_bound(self.wall_millis(now), Duration::from_millis(300));
+        let soon = self.clock.next_bound(self.wall_millis(now), Duration::from_millis(300));
         self.clock.bound() < soon
     }
 

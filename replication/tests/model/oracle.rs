@@ -43,9 +43,7 @@ pub enum CommitReporter {
 
 impl Oracle {
     pub fn end(&self) -> Position {
-        self.committed
-            .last_key_value()
-            .map_or(Position(0), |(position, _)| *position)
+        self.committed.last_key_value().map_or(Position(0), |(position, _)| *position)
     }
 
     pub fn acknowledged(&self) -> usize {
@@ -71,24 +69,19 @@ impl Oracle {
         }
         let log_position = entry.log_position();
         if reporter == CommitReporter::OtherReplica {
-            return Err(format!(
-                "lookups return {log_position:?}, which was never committed"
-            ));
+            return Err(format!("lookups return {log_position:?}, which was never committed"));
         }
         if position != self.end().next() {
             return Err(format!("{log_position:?} is committed after a gap"));
         }
-        self.committed
-            .insert(position, (log_position, entry.bytes().clone()));
+        self.committed.insert(position, (log_position, entry.bytes().clone()));
         self.check_sequence(entry)
     }
 
     /// Checks the committed position with which a replica opens.
     pub fn check_recovered(&self, recovered: LogPosition) -> Result<(), String> {
-        let committed = self
-            .committed
-            .get(&recovered.position)
-            .map(|(known_position, _)| *known_position);
+        let committed =
+            self.committed.get(&recovered.position).map(|(known_position, _)| *known_position);
         if recovered.position == Position(0) || committed == Some(recovered) {
             Ok(())
         } else {
@@ -106,17 +99,10 @@ impl Oracle {
         let entry_id = (header.residency, header.incarnation, header.sequence);
         let previous = Sequence(header.sequence.0 - 1);
         let is_dense = header.sequence == Sequence(1)
-            || self
-                .streams
-                .contains_key(&(header.residency, header.incarnation, previous));
-        let record_count = EntryView::parse(entry.bytes())
-            .expect("an entry parses")
-            .record_count();
+            || self.streams.contains_key(&(header.residency, header.incarnation, previous));
+        let record_count = EntryView::parse(entry.bytes()).expect("an entry parses").record_count();
         let first_hlc = Hlc(header.hlc.0 + 1 - record_count.max(1) as u64);
-        let is_duplicate = self
-            .streams
-            .insert(entry_id, (header.position, first_hlc))
-            .is_some();
+        let is_duplicate = self.streams.insert(entry_id, (header.position, first_hlc)).is_some();
         if is_duplicate || !is_dense {
             return Err(format!("{entry_id:?} was assigned twice or after a gap"));
         }
@@ -143,15 +129,9 @@ impl Oracle {
         self.heads.advance(entry);
         let (header, after) = (entry.header(), self.heads.drain_state());
         if header.kind == EntryKind::Rows && before.is_ended {
-            return Err(format!(
-                "{:?} is a write after the end",
-                entry.log_position()
-            ));
+            return Err(format!("{:?} is a write after the end", entry.log_position()));
         }
-        let stream_state = self
-            .heads
-            .get(header.residency)
-            .map(|head| head.drain_state);
+        let stream_state = self.heads.get(header.residency).map(|head| head.drain_state);
         let changes_drain_state = matches!(header.kind, EntryKind::End | EntryKind::Resume);
         if changes_drain_state && stream_state != Some(after) {
             let position = entry.log_position();
@@ -178,22 +158,15 @@ impl Oracle {
             return if first == receipt {
                 Ok(())
             } else {
-                Err(format!(
-                    "a repeated request received {receipt:?} after {first:?}"
-                ))
+                Err(format!("a repeated request received {receipt:?} after {first:?}"))
             };
         }
         if self.requests.get(&key) != Some(&receipt.position) {
             let position = receipt.position;
-            return Err(format!(
-                "a write is acknowledged at {position} and not committed"
-            ));
+            return Err(format!("a write is acknowledged at {position} and not committed"));
         }
         self.receipts.insert(key, receipt.clone());
-        let largest = self
-            .acknowledged
-            .last()
-            .map_or(Position(0), |(_, position)| *position);
+        let largest = self.acknowledged.last().map_or(Position(0), |(_, position)| *position);
         self.acknowledged.push((now, largest.max(receipt.position)));
         Ok(())
     }
@@ -214,9 +187,7 @@ impl Oracle {
     /// Checks a replica's claim that it has everything acknowledged before `instant`.
     pub fn check_complete(&self, instant: u64, committed: Position) -> Result<(), String> {
         let before = self.acknowledged.partition_point(|(at, _)| *at < instant);
-        let required = before
-            .checked_sub(1)
-            .map_or(Position(0), |last| self.acknowledged[last].1);
+        let required = before.checked_sub(1).map_or(Position(0), |last| self.acknowledged[last].1);
         if required <= committed {
             return Ok(());
         }

@@ -12,15 +12,9 @@ impl PlacementGroup {
     /// The first configuration: one in-sync replica, and the others joining.
     pub fn new(members: &[ReplicaId], process_run: ProcessRunId, min_in_sync: usize) -> Self {
         let current = ReplicaSetConfig {
-            fence: FencingToken {
-                incarnation: Incarnation(1),
-                epoch: Epoch(1),
-            },
+            fence: FencingToken { incarnation: Incarnation(1), epoch: Epoch(1) },
             revision: Revision(1),
-            primary: PrimaryId {
-                node: members[0].node,
-                process_run,
-            },
+            primary: PrimaryId { node: members[0].node, process_run },
             in_sync: vec![members[0]],
             committed: Position(0),
             min_in_sync,
@@ -48,10 +42,7 @@ impl PlacementGroup {
     pub fn update_joining(&mut self, member_ids: &[ReplicaId]) {
         self.current.revision.0 += 1;
         let in_sync = &self.current.in_sync;
-        self.current.joining = member_ids
-            .iter()
-            .filter(|member| !in_sync.contains(member))
-            .copied()
-            .collect();
+        self.current.joining =
+            member_ids.iter().filter(|member| !in_sync.contains(member)).copied().collect();
     }
 }

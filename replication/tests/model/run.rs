@@ -97,24 +97,11 @@ fn describe(simulation: &ReplicaSimulation) -> String {
     let descriptions = simulation.nodes.iter().map(|node| {
         let state = |replica: &ReplicaProtocol| {
             let (fence, end) = (replica.fence(), replica.log_end());
-            format!(
-                "{:?} {} {:?} {:?}",
-                replica.role(),
-                fence.epoch,
-                replica.committed(),
-                end
-            )
+            format!("{:?} {} {:?} {:?}", replica.role(), fence.epoch, replica.committed(), end)
         };
-        let state = node
-            .replica
-            .as_ref()
-            .map_or_else(|| "down".to_owned(), state);
+        let state = node.replica.as_ref().map_or_else(|| "down".to_owned(), state);
         format!("\n  node {}: {state}", node.id)
     });
     let current = &simulation.placement_group.current;
-    format!(
-        "end {}, {current:?}{}",
-        simulation.oracle.end(),
-        descriptions.collect::<String>()
-    )
+    format!("end {}, {current:?}{}", simulation.oracle.end(), descriptions.collect::<String>())
 }

@@ -162,9 +162,7 @@ impl ReplicaSimulation {
         let mut rng = Rng::new(seed);
         let fault_rates = ReplicaFaultRates::random(&mut rng);
         let identity = member_identity(seed, bug);
-        let nodes: Vec<_> = (1..=3)
-            .map(|number| Node::new(number, identity, &mut rng))
-            .collect();
+        let nodes: Vec<_> = (1..=3).map(|number| Node::new(number, identity, &mut rng)).collect();
         let first_run = |node: &Node| ReplicaId {
             process_run: node
                 .member()
@@ -214,8 +212,7 @@ impl ReplicaSimulation {
 
     pub fn schedule(&mut self, delay: u64, action: ReplicaSimulationAction) {
         self.scheduled += 1;
-        self.queue
-            .insert((self.now + delay, self.scheduled), action);
+        self.queue.insert((self.now + delay, self.scheduled), action);
     }
 
     pub fn record_state(&mut self, name: &'static str) {
@@ -256,22 +253,15 @@ impl ReplicaSimulation {
     fn execute(&mut self, action: ReplicaSimulationAction) -> Result<(), String> {
         match action {
             ReplicaSimulationAction::Deliver { to, event } => self.step(to, event),
-            ReplicaSimulationAction::Synced {
-                node,
-                process_run,
-                records,
-                through,
-            } => self.synced(node, process_run, records, through),
-            ReplicaSimulationAction::Written {
-                node,
-                process_run,
-                through,
-            } => self.written(node, process_run, through),
-            ReplicaSimulationAction::ClockBoundRaised {
-                node,
-                process_run,
-                bound,
-            } if self.is_running(node, process_run) => {
+            ReplicaSimulationAction::Synced { node, process_run, records, through } => {
+                self.synced(node, process_run, records, through)
+            }
+            ReplicaSimulationAction::Written { node, process_run, through } => {
+                self.written(node, process_run, through)
+            }
+            ReplicaSimulationAction::ClockBoundRaised { node, process_run, bound }
+                if self.is_running(node, process_run) =>
+            {
                 self.nodes[node].raise_bound(bound);
                 self.step(node, ReplicaEvent::ClockBoundRaised)
             }
@@ -280,11 +270,11 @@ impl ReplicaSimulation {
             {
                 self.tick(node)
             }
-            ReplicaSimulationAction::StepReplica {
-                node,
-                process_run,
-                event,
-            } if self.is_running(node, process_run) => self.step(node, event),
+            ReplicaSimulationAction::StepReplica { node, process_run, event }
+                if self.is_running(node, process_run) =>
+            {
+                self.step(node, event)
+            }
             ReplicaSimulationAction::ClockBoundRaised { .. }
             | ReplicaSimulationAction::Tick { .. }
             | ReplicaSimulationAction::StepReplica { .. } => Ok(()),
@@ -293,10 +283,9 @@ impl ReplicaSimulation {
                 Ok(())
             }
             ReplicaSimulationAction::Snapshot(snapshot) => self.receive_snapshot(snapshot),
-            ReplicaSimulationAction::Install {
-                snapshot,
-                process_run,
-            } => self.install_snapshot(snapshot, process_run),
+            ReplicaSimulationAction::Install { snapshot, process_run } => {
+                self.install_snapshot(snapshot, process_run)
+            }
             ReplicaSimulationAction::SendWrite => self.write(),
             ReplicaSimulationAction::ToggleDrain => {
                 self.toggle_drain();
@@ -350,10 +339,7 @@ impl ReplicaSimulation {
             let member_ids: Vec<_> = self.nodes.iter().map(Node::member).collect();
             self.placement_group.update_joining(&member_ids);
         }
-        let replica = self.nodes[node]
-            .replica
-            .as_ref()
-            .expect("the node was just started");
+        let replica = self.nodes[node].replica.as_ref().expect("the node was just started");
         self.oracle.check_recovered(replica.committed())
     }
 
@@ -390,11 +376,7 @@ impl ReplicaSimulation {
     }
 
     fn apply_proposal(&mut self, proposal: &ConfigProposal) {
-        if let Some(index) = self
-            .proposals
-            .iter()
-            .position(|pending| pending == proposal)
-        {
+        if let Some(index) = self.proposals.iter().position(|pending| pending == proposal) {
             self.proposals.remove(index);
         }
         let before = self.placement_group.current.clone();
@@ -431,10 +413,7 @@ impl ReplicaSimulation {
         }
         self.record_state("promoted");
         let ends = self.nodes.iter().map(|node| {
-            let end = node
-                .replica
-                .as_ref()
-                .map(replication::ReplicaProtocol::log_end);
+            let end = node.replica.as_ref().map(replication::ReplicaProtocol::log_end);
             (node.id, end.map_or(Position(0), |end| end.position))
         });
         let ends: Vec<_> = ends.collect();

@@ -14,10 +14,7 @@ impl ReplicaSimulation {
         session: u32,
     ) {
         let sender = &self.nodes[from];
-        let replica = sender
-            .replica
-            .as_ref()
-            .expect("the node just handled an event");
+        let replica = sender.replica.as_ref().expect("the node just handled an event");
         let snapshot = Snapshot {
             from,
             from_process_run: sender.process_run,
@@ -41,11 +38,7 @@ impl ReplicaSimulation {
         let process_run = snapshot.from_process_run;
         self.schedule(
             delay,
-            ReplicaSimulationAction::StepReplica {
-                node: from,
-                process_run,
-                event,
-            },
+            ReplicaSimulationAction::StepReplica { node: from, process_run, event },
         );
     }
 
@@ -68,13 +61,7 @@ impl ReplicaSimulation {
         }
         self.nodes[to].awaited_snapshot = Some((snapshot.fence, snapshot.session));
         let delay = self.rng.between(1_000, 300_000);
-        self.schedule(
-            delay,
-            ReplicaSimulationAction::Install {
-                snapshot,
-                process_run,
-            },
-        );
+        self.schedule(delay, ReplicaSimulationAction::Install { snapshot, process_run });
         Ok(())
     }
 
@@ -91,13 +78,7 @@ impl ReplicaSimulation {
             return Ok(());
         }
         if self.nodes[to].is_paused {
-            self.schedule(
-                50_000,
-                ReplicaSimulationAction::Install {
-                    snapshot,
-                    process_run,
-                },
-            );
+            self.schedule(50_000, ReplicaSimulationAction::Install { snapshot, process_run });
             return Ok(());
         }
         self.nodes[to].awaited_snapshot = None;
@@ -114,19 +95,7 @@ impl ReplicaSimulation {
         }
         self.nodes[to].disk.install(&snapshot.base);
         self.nodes[to].checked_position = snapshot.base.committed.position;
-        let Snapshot {
-            fence,
-            session,
-            base,
-            ..
-        } = snapshot;
-        self.step(
-            to,
-            ReplicaEvent::SnapshotInstalled {
-                fence,
-                session,
-                base,
-            },
-        )
+        let Snapshot { fence, session, base, .. } = snapshot;
+        self.step(to, ReplicaEvent::SnapshotInstalled { fence, session, base })
     }
 }

@@ -49,19 +49,13 @@ fn close_round_is_promised_only_once_the_clock_bound_is_durable() {
     let effects = harness.receive(2, 2, promise_request(1, ahead, None));
     assert_eq!(effects, [ReplicaEffect::RaiseClockBound { above: ahead }]);
     harness.clock.raise_bound(Hlc(ahead.0 + 1));
-    assert_eq!(
-        acks(&harness.step(ReplicaEvent::ClockBoundRaised)),
-        [(0, 1)]
-    );
+    assert_eq!(acks(&harness.step(ReplicaEvent::ClockBoundRaised)), [(0, 1)]);
     assert!(
         harness.clock.next_timestamp(WALL_MILLIS).is_err(),
         "the next write time exceeds the promised one, or is refused"
     );
     // A round below the durable bound is promised at once.
-    assert_eq!(
-        acks(&harness.receive(2, 2, promise_request(2, ahead, None))),
-        [(0, 2)]
-    );
+    assert_eq!(acks(&harness.receive(2, 2, promise_request(2, ahead, None))), [(0, 2)]);
 }
 
 #[test]
@@ -69,12 +63,10 @@ fn replica_promises_no_more_than_its_clock_adopts_and_only_that_is_closed() {
     let mut harness = secondary();
     let two_hours_ahead = Hlc::from_millis(WALL_MILLIS + 7_200_000);
     let effects = harness.receive(2, 2, promise_request(1, two_hours_ahead, None));
-    let promised = message_bodies(&effects, 2)
-        .into_iter()
-        .find_map(|body| match body {
-            ReplicaMessageBody::Ack(ack) => Some(ack.promised),
-            _ => None,
-        });
+    let promised = message_bodies(&effects, 2).into_iter().find_map(|body| match body {
+        ReplicaMessageBody::Ack(ack) => Some(ack.promised),
+        _ => None,
+    });
     assert_eq!(promised, Some(Hlc::from_millis(WALL_MILLIS + 500)));
     let mut primary = ReplicaHarness::with_tail(Vec::new());
     primary.configure(configuration(2, 1, &[1, 2]));
@@ -93,15 +85,9 @@ fn timestamp_is_closed_once_its_round_is_complete_and_its_entries_are_applied() 
     let mut harness = secondary();
     let hlc = Hlc::from_millis(WALL_MILLIS);
     harness.receive(2, 2, promise_request(1, hlc, None));
-    assert!(
-        harness.replica.closed_timestamp(RESIDENCY).is_none(),
-        "the round is only promised"
-    );
+    assert!(harness.replica.closed_timestamp(RESIDENCY).is_none(), "the round is only promised");
     harness.receive(2, 2, append_with_complete_round(1));
-    assert_eq!(
-        harness.replica.closed_timestamp(RESIDENCY).unwrap().hlc,
-        hlc
-    );
+    assert_eq!(harness.replica.closed_timestamp(RESIDENCY).unwrap().hlc, hlc);
 }
 
 #[test]
@@ -124,15 +110,7 @@ fn primary_completes_a_round_once_all_required_replicas_promised_it() {
     let is_round_completed =
         |effect: &&ReplicaEffect| matches!(effect, ReplicaEffect::CloseRoundCompleted { .. });
     assert_eq!(effects.iter().filter(is_round_completed).count(), 1);
-    assert_eq!(
-        harness
-            .replica
-            .closed_timestamp(RESIDENCY)
-            .unwrap()
-            .sequence
-            .0,
-        2
-    );
+    assert_eq!(harness.replica.closed_timestamp(RESIDENCY).unwrap().sequence.0, 2);
 }
 
 #[test]
@@ -170,38 +148,20 @@ fn staleness_is_unknown_until_an_echo_and_then_grows_with_the_local_clock() {
             instant: MonotonicMicros(4_000_000),
         })
     };
-    harness.receive(
-        2,
-        2,
-        promise_request(1, Hlc::from_millis(WALL_MILLIS), echo(7)),
-    );
+    harness.receive(2, 2, promise_request(1, Hlc::from_millis(WALL_MILLIS), echo(7)));
     harness.receive(2, 2, append_with_complete_round(1));
     assert_eq!(
         harness.replica.staleness(harness.now),
         None,
         "the clock belongs to another process run"
     );
-    harness.receive(
-        2,
-        2,
-        promise_request(2, Hlc::from_millis(WALL_MILLIS + 1), echo(1)),
-    );
-    assert_eq!(
-        harness.replica.staleness(harness.now),
-        None,
-        "the round is not complete"
-    );
+    harness.receive(2, 2, promise_request(2, Hlc::from_millis(WALL_MILLIS + 1), echo(1)));
+    assert_eq!(harness.replica.staleness(harness.now), None, "the round is not complete");
     harness.receive(2, 2, append_with_complete_round(2));
     // One second, plus a thousandth because clocks run at different rates.
-    assert_eq!(
-        harness.replica.staleness(harness.now),
-        Some(MonotonicMicros(1_001_001))
-    );
+    assert_eq!(harness.replica.staleness(harness.now), Some(MonotonicMicros(1_001_001)));
     let later = MonotonicMicros(harness.now.0 + 1_000_000);
-    assert_eq!(
-        harness.replica.staleness(later),
-        Some(MonotonicMicros(2_002_001))
-    );
+    assert_eq!(harness.replica.staleness(later), Some(MonotonicMicros(2_002_001)));
 }
 
 #[test]
@@ -211,14 +171,9 @@ fn echo_is_the_peers_clock_advanced_by_slightly_less_than_the_elapsed_time() {
     harness.complete_syncs();
     harness.ack(member(2), 2, 1, 0);
     let effects = harness.advance_time(50);
-    let echo = message_bodies(&effects, 2)
-        .into_iter()
-        .find_map(|body| match body {
-            ReplicaMessageBody::RequestClosePromise { echo, .. } => *echo,
-            _ => None,
-        });
-    assert_eq!(
-        echo.unwrap().instant,
-        MonotonicMicros(77_000_000 + 50_000 - 51)
-    );
+    let echo = message_bodies(&effects, 2).into_iter().find_map(|body| match body {
+        ReplicaMessageBody::RequestClosePromise { echo, .. } => *echo,
+        _ => None,
+    });
+    assert_eq!(echo.unwrap().instant, MonotonicMicros(77_000_000 + 50_000 - 51));
 }

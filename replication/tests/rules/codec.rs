@@ -31,10 +31,7 @@ fn messages() -> Vec<ReplicaMessage> {
             member: member(1),
             session: 1,
             round: close_round(4, 9, Hlc(77)),
-            echo: Some(ClockEcho {
-                process_run: ProcessRunId(5),
-                instant: MonotonicMicros(123),
-            }),
+            echo: Some(ClockEcho { process_run: ProcessRunId(5), instant: MonotonicMicros(123) }),
         },
         ReplicaMessageBody::RequestClosePromise {
             member: member(1),
@@ -86,10 +83,7 @@ fn flip_each_bit(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 fn damaged_message_is_rejected_or_is_another_valid_one() {
     for bytes in messages().iter().map(encode_message) {
         for message in flip_each_bit(&bytes).flat_map(|bytes| decode_message(&bytes.into())) {
-            assert_eq!(
-                decode_message(&encode_message(&message).into()),
-                Ok(message)
-            );
+            assert_eq!(decode_message(&encode_message(&message).into()), Ok(message));
         }
     }
 }
@@ -108,18 +102,11 @@ fn messages_round_trip_and_truncated_ones_are_rejected() {
 #[test]
 fn changed_byte_of_an_entry_is_detected() {
     let bytes = encode_message(&messages()[0]);
-    let first = bytes.len()
-        - entries(3)
-            .iter()
-            .map(|e| e.bytes().len() + 4)
-            .sum::<usize>();
+    let first = bytes.len() - entries(3).iter().map(|e| e.bytes().len() + 4).sum::<usize>();
     for index in first..bytes.len() {
         let mut broken = bytes.clone();
         broken[index] ^= 0x10;
-        assert!(
-            decode_message(&Bytes::from(broken)).is_err(),
-            "index {index}"
-        );
+        assert!(decode_message(&Bytes::from(broken)).is_err(), "index {index}");
     }
 }
 
@@ -141,10 +128,8 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
     next.fence.incarnation = Incarnation(2);
     harness.configure(next);
     harness.complete_syncs();
-    let base = ShardCheckpoint {
-        readable_from: Position(99),
-        ..harness.replica.checkpoint().clone()
-    };
+    let base =
+        ShardCheckpoint { readable_from: Position(99), ..harness.replica.checkpoint().clone() };
     assert_eq!(base.requests.len(), 2);
     let bytes = encode_checkpoint(&base);
     assert_eq!(decode_checkpoint(&bytes), Ok(base));
@@ -158,18 +143,11 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
 
 #[test]
 fn checkpoint_of_an_earlier_release_is_read() {
-    let base = ShardCheckpoint {
-        readable_from: Position(3),
-        ..ShardCheckpoint::default()
-    };
+    let base = ShardCheckpoint { readable_from: Position(3), ..ShardCheckpoint::default() };
     let mut bytes = encode_checkpoint(&base);
     assert_eq!(bytes[0], 2);
     bytes[0] = 1;
-    assert_eq!(
-        decode_checkpoint(&bytes),
-        Ok(base),
-        "without requests both versions are equal"
-    );
+    assert_eq!(decode_checkpoint(&bytes), Ok(base), "without requests both versions are equal");
     bytes[0] = 3;
     assert!(decode_checkpoint(&bytes).is_err());
 }

@@ -27,10 +27,7 @@ fn change_drain_state(
     revision: u64,
     is_ended: bool,
 ) -> Vec<ReplicaEffect> {
-    let drain_state = DrainState {
-        revision: Revision(revision),
-        is_ended,
-    };
+    let drain_state = DrainState { revision: Revision(revision), is_ended };
     let effects = harness.step(ReplicaEvent::DrainStateChanged(drain_state, RESIDENCY));
     harness.complete_syncs();
     effects
@@ -38,18 +35,13 @@ fn change_drain_state(
 
 fn kinds(effects: &[ReplicaEffect]) -> Vec<(EntryKind, ResidencyId)> {
     let headers = appended_headers(effects).into_iter();
-    headers
-        .map(|header| (header.kind, header.residency))
-        .collect()
+    headers.map(|header| (header.kind, header.residency)).collect()
 }
 
 fn is_refused(effects: &[ReplicaEffect]) -> bool {
     matches!(
         replies(effects)[..],
-        [(
-            _,
-            ShardWriteOutcome::Refused(ShardWriteError::RegionDrained)
-        )]
+        [(_, ShardWriteOutcome::Refused(ShardWriteError::RegionDrained))]
     )
 }
 
@@ -77,23 +69,11 @@ fn all_streams_end_and_writes_are_refused_until_they_resume() {
     assert!(is_refused(&harness.step(ReplicaEvent::Write(new_stream))));
     // A repeat of an earlier write still gets its receipt.
     let repeat = harness.step(ReplicaEvent::Write(first));
-    assert!(matches!(
-        replies(&repeat)[..],
-        [(1, ShardWriteOutcome::Written(_))]
-    ));
-    assert!(
-        change_drain_state(&mut harness, 5, true).is_empty(),
-        "the end is recorded once"
-    );
+    assert!(matches!(replies(&repeat)[..], [(1, ShardWriteOutcome::Written(_))]));
+    assert!(change_drain_state(&mut harness, 5, true).is_empty(), "the end is recorded once");
     let resumed = change_drain_state(&mut harness, 7, false);
-    assert_eq!(
-        kinds(&resumed),
-        [(Resume, RESIDENCY), (Resume, OTHER_RESIDENCY)]
-    );
-    assert_eq!(
-        kinds(&harness.write(2, request_id(2), 1, 4)),
-        [(Rows, RESIDENCY)]
-    );
+    assert_eq!(kinds(&resumed), [(Resume, RESIDENCY), (Resume, OTHER_RESIDENCY)]);
+    assert_eq!(kinds(&harness.write(2, request_id(2), 1, 4)), [(Rows, RESIDENCY)]);
 }
 
 #[test]
@@ -112,10 +92,7 @@ fn next_primary_also_refuses_writes_and_ignores_older_revisions() {
     let resumed = change_drain_state(&mut successor, 6, false);
     assert_eq!(kinds(&resumed), [(Resume, RESIDENCY)]);
     assert!(change_drain_state(&mut successor, 5, true).is_empty());
-    assert_eq!(
-        kinds(&successor.write(3, request_id(2), 1, 2)),
-        [(Rows, RESIDENCY)]
-    );
+    assert_eq!(kinds(&successor.write(3, request_id(2), 1, 2)), [(Rows, RESIDENCY)]);
 }
 
 #[test]
@@ -126,10 +103,7 @@ fn outdated_end_does_not_end_a_stream_that_started_after_the_resume() {
     let mut new_stream = write(2, request_id(1), 1, 1);
     new_stream.residency = OTHER_RESIDENCY;
     let started = harness.step(ReplicaEvent::Write(new_stream));
-    assert_eq!(
-        kinds(&started),
-        [(Start, OTHER_RESIDENCY), (Rows, OTHER_RESIDENCY)]
-    );
+    assert_eq!(kinds(&started), [(Start, OTHER_RESIDENCY), (Rows, OTHER_RESIDENCY)]);
     harness.complete_syncs();
     assert!(change_drain_state(&mut harness, 5, true).is_empty());
 }
@@ -143,10 +117,7 @@ fn streams_stay_ended_in_a_new_incarnation() {
     let mut next = configuration(3, 1, &[1]);
     next.fence.incarnation.0 += 1;
     let effects = previous.configure(next);
-    assert_eq!(
-        kinds(&effects),
-        [(Epoch, ResidencyId(0)), (Start, RESIDENCY)]
-    );
+    assert_eq!(kinds(&effects), [(Epoch, ResidencyId(0)), (Start, RESIDENCY)]);
     previous.complete_syncs();
     let mut late = write(3, request_id(2), 1, 2);
     late.fence.incarnation.0 += 1;

@@ -28,26 +28,16 @@ pub const WALL_MILLIS: u64 = 1_795_000_000_000;
 pub const RESIDENCY: ResidencyId = ResidencyId(1);
 
 pub fn fence(epoch: u32) -> FencingToken {
-    FencingToken {
-        incarnation: Incarnation(1),
-        epoch: Epoch(epoch),
-    }
+    FencingToken { incarnation: Incarnation(1), epoch: Epoch(epoch) }
 }
 
 pub fn log_position(epoch: u32, position: u64) -> LogPosition {
-    LogPosition {
-        epoch: Epoch(epoch),
-        position: Position(position),
-    }
+    LogPosition { epoch: Epoch(epoch), position: Position(position) }
 }
 
 /// The member with a node's first disk.
 pub fn member(node: u64) -> ReplicaId {
-    ReplicaId {
-        node: NodeId(node),
-        store: StoreId(node * 10),
-        process_run: None,
-    }
+    ReplicaId { node: NodeId(node), store: StoreId(node * 10), process_run: None }
 }
 
 /// Node 1 is always the replica under test, in its process run 1.
@@ -56,10 +46,7 @@ pub fn configuration(epoch: u32, primary: u64, in_sync: &[u64]) -> ReplicaSetCon
     ReplicaSetConfig {
         fence: fence(epoch),
         revision: Revision(u64::from(epoch)),
-        primary: PrimaryId {
-            node: NodeId(primary),
-            process_run: ProcessRunId(1),
-        },
+        primary: PrimaryId { node: NodeId(primary), process_run: ProcessRunId(1) },
         in_sync: in_sync.iter().map(|node| member(*node)).collect(),
         committed: Position(0),
         min_in_sync: 1,
@@ -71,10 +58,7 @@ pub fn configuration(epoch: u32, primary: u64, in_sync: &[u64]) -> ReplicaSetCon
 
 /// The member of a node that is identified by its process run.
 pub fn member_in_run(node: u64, process_run: u64) -> ReplicaId {
-    ReplicaId {
-        process_run: Some(ProcessRunId(process_run)),
-        ..member(node)
-    }
+    ReplicaId { process_run: Some(ProcessRunId(process_run)), ..member(node) }
 }
 
 /// An entry of `epoch` that follows one of epoch `previous`.
@@ -101,9 +85,7 @@ pub fn entry(position: u64, epoch: u32, previous: u32) -> LogEntry {
 /// Entries 1 to `count` of epoch 1.
 pub fn entries(count: u64) -> Vec<LogEntry> {
     let previous = |position| u32::from(position > 1);
-    (1..=count)
-        .map(|position| entry(position, 1, previous(position)))
-        .collect()
+    (1..=count).map(|position| entry(position, 1, previous(position))).collect()
 }
 
 pub fn request_id(random: u128) -> RequestId {
@@ -122,10 +104,7 @@ pub struct ReplicaHarness {
 impl ReplicaHarness {
     /// A replica whose disk has only these uncommitted entries.
     pub fn with_tail(tail: Vec<LogEntry>) -> Self {
-        Self::open(RecoveredLog {
-            tail,
-            ..RecoveredLog::default()
-        })
+        Self::open(RecoveredLog { tail, ..RecoveredLog::default() })
     }
 
     pub fn open(log: RecoveredLog) -> Self {
@@ -134,10 +113,7 @@ impl ReplicaHarness {
         let mut budget = InFlightBudget::default();
         let now = MonotonicMicros(5_000_000);
         let mut ctx = StepContext {
-            now: StepTime {
-                monotonic: now,
-                wall_millis: WALL_MILLIS,
-            },
+            now: StepTime { monotonic: now, wall_millis: WALL_MILLIS },
             clock: &mut clock,
             budget: &mut budget,
         };
@@ -149,23 +125,13 @@ impl ReplicaHarness {
             process_run: ProcessRunId(1),
         };
         let replica = ReplicaProtocol::open(me, log, &mut ctx);
-        Self {
-            replica,
-            clock,
-            budget,
-            now,
-            wall_millis: WALL_MILLIS,
-            write_id: LogWriteId(0),
-        }
+        Self { replica, clock, budget, now, wall_millis: WALL_MILLIS, write_id: LogWriteId(0) }
     }
 
     pub fn step(&mut self, event: ReplicaEvent) -> Vec<ReplicaEffect> {
         let mut effects = Vec::new();
         let mut ctx = StepContext {
-            now: StepTime {
-                monotonic: self.now,
-                wall_millis: self.wall_millis,
-            },
+            now: StepTime { monotonic: self.now, wall_millis: self.wall_millis },
             clock: &mut self.clock,
             budget: &mut self.budget,
         };
@@ -185,10 +151,7 @@ impl ReplicaHarness {
     pub fn retire(mut self) -> Vec<ReplicaEffect> {
         let mut effects = Vec::new();
         let mut ctx = StepContext {
-            now: StepTime {
-                monotonic: self.now,
-                wall_millis: self.wall_millis,
-            },
+            now: StepTime { monotonic: self.now, wall_millis: self.wall_millis },
             clock: &mut self.clock,
             budget: &mut self.budget,
         };
@@ -251,10 +214,7 @@ impl ReplicaHarness {
         epoch: u32,
         body: ReplicaMessageBody,
     ) -> Vec<ReplicaEffect> {
-        let message = ReplicaMessage {
-            fence: fence(epoch),
-            body,
-        };
+        let message = ReplicaMessage { fence: fence(epoch), body };
         let from = NodeId(from);
         self.step(ReplicaEvent::Message { from, message })
     }
@@ -285,10 +245,7 @@ impl ReplicaHarness {
             member: member(1),
             session: 0,
             round: close_round(1, end.position.0, Hlc::from_millis(WALL_MILLIS)),
-            echo: Some(ClockEcho {
-                process_run: ProcessRunId(1),
-                instant: self.now,
-            }),
+            echo: Some(ClockEcho { process_run: ProcessRunId(1), instant: self.now }),
         };
         self.receive(2, epoch, request);
         let append = AppendRequest {
@@ -379,10 +336,8 @@ impl ReplicaHarness {
 }
 
 pub fn write(epoch: u32, request: RequestId, rows: usize, reply_to: u64) -> ShardWrite {
-    let row = || PreparedRow {
-        records: [row()].into_iter().collect(),
-        order: WriteOrder::WriteTime,
-    };
+    let row =
+        || PreparedRow { records: [row()].into_iter().collect(), order: WriteOrder::WriteTime };
     ShardWrite {
         reply_to: ReplyId(reply_to),
         fence: fence(epoch),
@@ -390,10 +345,7 @@ pub fn write(epoch: u32, request: RequestId, rows: usize, reply_to: u64) -> Shar
         part: RequestPartNumber(0),
         residency: RESIDENCY,
         rows: (0..rows).map(|_| row()).collect(),
-        outcome: WriteOutcome {
-            accepted: rows as u32,
-            ..WriteOutcome::default()
-        },
+        outcome: WriteOutcome { accepted: rows as u32, ..WriteOutcome::default() },
         fingerprint: fingerprint(1, rows as u64),
         max_write_time: Hlc(u64::MAX),
     }
@@ -401,10 +353,7 @@ pub fn write(epoch: u32, request: RequestId, rows: usize, reply_to: u64) -> Shar
 
 /// The fingerprint of rows with this digest, prepared under this registry revision.
 pub fn fingerprint(revision: u64, digest: u64) -> RequestFingerprint {
-    RequestFingerprint {
-        revision: Revision(revision),
-        digest,
-    }
+    RequestFingerprint { revision: Revision(revision), digest }
 }
 
 fn row() -> UnsealedRecord {
@@ -506,10 +455,7 @@ pub fn proposed_in_sync_sets(effects: &[ReplicaEffect]) -> Vec<Vec<u64>> {
 
 /// A complete round whose replicas promised everything that it asked for.
 pub const fn complete_round(number: u64) -> CompleteRound {
-    CompleteRound {
-        number,
-        closed: Hlc(u64::MAX),
-    }
+    CompleteRound { number, closed: Hlc(u64::MAX) }
 }
 
 pub fn close_round(number: u64, position: u64, hlc: Hlc) -> CloseRound {

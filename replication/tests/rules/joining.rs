@@ -24,11 +24,7 @@ fn joiner(tail: u64) -> ReplicaHarness {
 
 fn snapshot_begun(fence: FencingToken, process_run: u64, session: u32) -> ReplicaEvent {
     let process_run = ProcessRunId(process_run);
-    ReplicaEvent::SnapshotBegun {
-        fence,
-        process_run,
-        session,
-    }
+    ReplicaEvent::SnapshotBegun { fence, process_run, session }
 }
 
 fn append(session: u32) -> ReplicaMessageBody {
@@ -63,16 +59,8 @@ fn read_replica_differs_from_a_joining_replica_and_may_become_one() {
 #[test]
 fn log_is_dropped_only_for_the_process_run_and_session_that_the_primary_opened() {
     let cases = [
-        (
-            "for this process run and a new session",
-            snapshot_begun(fence(2), 1, 1),
-            true,
-        ),
-        (
-            "for an earlier process run",
-            snapshot_begun(fence(2), 0, 1),
-            false,
-        ),
+        ("for this process run and a new session", snapshot_begun(fence(2), 1, 1), true),
+        ("for an earlier process run", snapshot_begun(fence(2), 0, 1), false),
         ("of an earlier epoch", snapshot_begun(fence(1), 1, 1), false),
         ("of an old session", snapshot_begun(fence(2), 1, 0), false),
     ];
@@ -121,21 +109,15 @@ fn rows_of_a_snapshot_are_readable_from_the_end_of_its_scan() {
         readable_from: Position(41),
         ..ShardCheckpoint::default()
     };
-    let effects = harness.step(ReplicaEvent::SnapshotInstalled {
-        fence: fence(2),
-        session: 1,
-        base,
-    });
+    let effects =
+        harness.step(ReplicaEvent::SnapshotInstalled { fence: fence(2), session: 1, base });
     let [ReplicaMessageBody::Mismatch(mismatch)] = message_bodies(&effects, 2)[..] else {
         panic!("{effects:?}");
     };
     assert_eq!((mismatch.resume_from, mismatch.session), (Position(41), 1));
     harness.configure(configuration(3, 2, &[1, 2]));
     assert_eq!(harness.replica.role(), ReplicaRole::Secondary);
-    assert!(
-        !harness.is_readable(),
-        "the snapshot may contain entry 41 in part"
-    );
+    assert!(!harness.is_readable(), "the snapshot may contain entry 41 in part");
     harness.receive(
         2,
         3,
@@ -174,10 +156,7 @@ fn joining_replica_is_readable_once_it_has_caught_up() {
         member: member(1),
         session: 0,
         round: close_round(1, 2, Hlc::from_millis(WALL_MILLIS)),
-        echo: Some(ClockEcho {
-            process_run: ProcessRunId(1),
-            instant: MonotonicMicros(5),
-        }),
+        echo: Some(ClockEcho { process_run: ProcessRunId(1), instant: MonotonicMicros(5) }),
     };
     harness.receive(2, 2, promise_request);
     harness.receive(2, 2, committed(complete_round(1)));
@@ -191,10 +170,7 @@ fn log_of_an_earlier_incarnation_is_replaced_without_comparison() {
     next.fence.incarnation = Incarnation(2);
     let newer = next.fence;
     harness.configure(next);
-    let message = replication::ReplicaMessage {
-        fence: newer,
-        body: append(0),
-    };
+    let message = replication::ReplicaMessage { fence: newer, body: append(0) };
     let from = proto::id::NodeId(2);
     let effects = harness.step(ReplicaEvent::Message { from, message });
     let [ReplicaMessageBody::Mismatch(mismatch)] = message_bodies(&effects, 2)[..] else {

@@ -23,10 +23,7 @@ fn append_of_an_older_epoch_is_answered_with_the_configuration() {
     let mut harness = secondary(0);
     let effects = harness.append(1, log_position(0, 0), entries(1), 0);
     assert!(appended_headers(&effects).is_empty());
-    assert!(matches!(
-        message_bodies(&effects, 2)[..],
-        [ReplicaMessageBody::Configuration(_)]
-    ));
+    assert!(matches!(message_bodies(&effects, 2)[..], [ReplicaMessageBody::Configuration(_)]));
 }
 
 #[test]
@@ -34,16 +31,10 @@ fn append_of_a_newer_epoch_is_refused_until_its_configuration_arrives() {
     let mut harness = secondary(0);
     let effects = harness.append(3, log_position(0, 0), entries(1), 0);
     assert!(appended_headers(&effects).is_empty());
-    assert!(matches!(
-        message_bodies(&effects, 2)[..],
-        [ReplicaMessageBody::RequestConfiguration]
-    ));
+    assert!(matches!(message_bodies(&effects, 2)[..], [ReplicaMessageBody::RequestConfiguration]));
     let newer = ReplicaMessageBody::Configuration(configuration(3, 2, &[1, 2]));
     harness.receive(2, 3, newer);
-    assert_eq!(
-        appended_headers(&harness.append(3, log_position(0, 0), entries(1), 0)).len(),
-        1
-    );
+    assert_eq!(appended_headers(&harness.append(3, log_position(0, 0), entries(1), 0)).len(), 1);
 }
 
 #[test]
@@ -61,17 +52,9 @@ fn append_after_a_gap_is_answered_with_the_position_to_resume_from() {
 #[test]
 fn uncommitted_entries_are_truncated_where_they_differ_from_the_primarys() {
     let mut harness = secondary(3);
-    let effects = harness.append(
-        2,
-        log_position(1, 1),
-        vec![entry(2, 1, 1), entry(3, 2, 1)],
-        0,
-    );
+    let effects = harness.append(2, log_position(1, 1), vec![entry(2, 1, 1), entry(3, 2, 1)], 0);
     let after = Position(2);
-    let expected = ReplicaEffect::Truncate {
-        write_id: LogWriteId(1),
-        after,
-    };
+    let expected = ReplicaEffect::Truncate { write_id: LogWriteId(1), after };
     assert_eq!(effects[0], expected);
     assert_eq!(appended_headers(&effects).len(), 1);
     assert_eq!(harness.replica.log_end(), log_position(2, 3));
@@ -94,18 +77,10 @@ fn secondary_stops_instead_of_truncating_committed_entries() {
     // violates an invariant.
     let effects = harness.append(2, log_position(1, 3), vec![entry(4, 3, 1)], 3);
     let position = Position(4);
-    assert_eq!(
-        effects,
-        [ReplicaEffect::Stop(InvariantViolation::ConflictingEntry {
-            position
-        })]
-    );
+    assert_eq!(effects, [ReplicaEffect::Stop(InvariantViolation::ConflictingEntry { position })]);
     assert_eq!(harness.replica.role(), ReplicaRole::Stopped);
     assert!(!harness.is_readable());
-    assert!(
-        harness.step(ReplicaEvent::Tick).is_empty(),
-        "a stopped replica does nothing"
-    );
+    assert!(harness.step(ReplicaEvent::Tick).is_empty(), "a stopped replica does nothing");
 }
 
 #[test]
@@ -114,10 +89,7 @@ fn only_durable_entries_are_acknowledged() {
     let effects = harness.append(2, log_position(0, 0), entries(2), 0);
     assert!(acks(&effects).is_empty(), "the entries are only appended");
     let through = LogWriteId(1);
-    assert_eq!(
-        acks(&harness.step(ReplicaEvent::Durable { through })),
-        [(1, 0)]
-    );
+    assert_eq!(acks(&harness.step(ReplicaEvent::Durable { through })), [(1, 0)]);
     assert_eq!(acks(&harness.complete_syncs()), [(2, 0)]);
 }
 
@@ -138,16 +110,9 @@ fn sync_of_a_truncated_entry_does_not_count_for_its_replacement() {
     harness.receive(3, 3, ReplicaMessageBody::Append(message));
     // The report of the first entry's sync arrives late. It covers write 1; write 2 is the
     // truncation, and write 3 the new entry.
-    let late = harness.step(ReplicaEvent::Durable {
-        through: LogWriteId(1),
-    });
+    let late = harness.step(ReplicaEvent::Durable { through: LogWriteId(1) });
     assert!(acks(&late).is_empty());
-    assert_eq!(
-        acks(&harness.step(ReplicaEvent::Durable {
-            through: LogWriteId(3)
-        })),
-        [(1, 0)]
-    );
+    assert_eq!(acks(&harness.step(ReplicaEvent::Durable { through: LogWriteId(3) })), [(1, 0)]);
 }
 
 #[test]
@@ -190,10 +155,7 @@ fn entries_for_an_earlier_disk_of_the_node_are_refused() {
         harness.receive(2, 2, ReplicaMessageBody::Append(append)),
         [ReplicaEffect::MessageIgnored(IgnoreReason::OtherReceiver)]
     );
-    assert_eq!(
-        appended_headers(&harness.append(2, log_position(0, 0), entries(1), 0)).len(),
-        1
-    );
+    assert_eq!(appended_headers(&harness.append(2, log_position(0, 0), entries(1), 0)).len(), 1);
 }
 
 #[test]
@@ -206,10 +168,7 @@ fn replica_with_corrupt_rows_counts_as_damaged_if_another_member_has_them() {
     let mut last = ReplicaHarness::with_tail(entries(1));
     last.configure(configuration(2, 1, &[1]));
     last.step(ReplicaEvent::RowsDamaged);
-    assert!(
-        !last.replica.is_damaged(),
-        "no other member has the remaining rows"
-    );
+    assert!(!last.replica.is_damaged(), "no other member has the remaining rows");
 }
 
 #[test]
@@ -229,11 +188,7 @@ fn commit_point_advances_only_through_compared_entries() {
     let mut harness = secondary(9);
     let one = entries(1);
     harness.append(2, log_position(0, 0), one, 5);
-    assert_eq!(
-        harness.committed(),
-        1,
-        "entries 2 to 5 may differ from the primary's"
-    );
+    assert_eq!(harness.committed(), 1, "entries 2 to 5 may differ from the primary's");
     harness.append(2, log_position(1, 4), Vec::new(), 5);
     assert_eq!(harness.committed(), 4);
 }
@@ -241,10 +196,7 @@ fn commit_point_advances_only_through_compared_entries() {
 #[test]
 fn replica_that_left_the_configuration_is_not_readable() {
     let mut harness = secondary(0);
-    assert!(
-        !harness.is_readable(),
-        "its volume may be older than the shard"
-    );
+    assert!(!harness.is_readable(), "its volume may be older than the shard");
     harness.complete_close_round(2, log_position(0, 0));
     assert!(harness.is_readable() && harness.replica.is_validated());
     let mut without_it = configuration(3, 2, &[2, 3]);
@@ -255,10 +207,7 @@ fn replica_that_left_the_configuration_is_not_readable() {
 
     harness.configure(configuration(4, 2, &[2, 3]));
     assert_eq!(harness.replica.role(), ReplicaRole::Joining);
-    assert!(
-        !harness.is_readable(),
-        "it lacks writes that were acknowledged in the meantime"
-    );
+    assert!(!harness.is_readable(), "it lacks writes that were acknowledged in the meantime");
 }
 
 #[test]
@@ -268,25 +217,16 @@ fn restarted_replica_is_readable_once_earlier_writes_are_committed_again() {
     previous_run.primary.process_run.0 += 1;
     harness.configure(previous_run);
     assert_eq!(harness.replica.role(), ReplicaRole::Idle);
-    assert!(
-        !harness.is_readable(),
-        "lookups would not see entries 1 and 2"
-    );
+    assert!(!harness.is_readable(), "lookups would not see entries 1 and 2");
 
     harness.configure(configuration(3, 1, &[1]));
     assert_eq!(harness.replica.role(), ReplicaRole::Primary);
     assert_eq!(harness.committed(), 0);
-    assert!(
-        !harness.is_readable(),
-        "the first entry of its epoch is not committed"
-    );
+    assert!(!harness.is_readable(), "the first entry of its epoch is not committed");
 
     harness.complete_syncs();
     assert_eq!(harness.committed(), 3);
-    assert!(
-        harness.is_readable(),
-        "everything acknowledged before its epoch is committed"
-    );
+    assert!(harness.is_readable(), "everything acknowledged before its epoch is committed");
 }
 
 #[test]

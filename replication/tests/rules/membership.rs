@@ -29,10 +29,7 @@ fn with_proposed_joiner() -> ReplicaHarness {
 fn joining_replica_is_proposed_once_it_has_the_log_and_promised_a_later_round() {
     let mut harness = primary(configuration(2, 1, &[1]));
     let no_proposals: [Vec<u64>; 0] = [];
-    assert_eq!(
-        proposed_in_sync_sets(&harness.ack(member(2), 2, 0, 0)),
-        no_proposals
-    );
+    assert_eq!(proposed_in_sync_sets(&harness.ack(member(2), 2, 0, 0)), no_proposals);
     harness.advance_time(300);
     assert_eq!(
         proposed_in_sync_sets(&harness.ack(member(2), 2, 1, 1)),
@@ -53,11 +50,7 @@ fn commits_require_a_joining_replica_before_it_is_proposed() {
     harness.ack(member(2), 2, 3, 0);
     harness.write(2, request_id(2), 1, 2);
     harness.complete_syncs();
-    assert_eq!(
-        harness.committed(),
-        3,
-        "commits now require the joining replica"
-    );
+    assert_eq!(harness.committed(), 3, "commits now require the joining replica");
     harness.ack(member(2), 2, 4, 0);
     assert_eq!(harness.committed(), 4);
 }
@@ -72,9 +65,7 @@ fn is_proposed_under_continuous_writes(lag: usize) -> bool {
         let effects = harness.write(2, request_id(number.into()), 1, number);
         log_ends.push(appended_headers(&effects)[0].position.0);
         harness.complete_syncs();
-        log_ends[..log_ends.len().saturating_sub(lag)]
-            .last()
-            .copied()
+        log_ends[..log_ends.len().saturating_sub(lag)].last().copied()
     };
     (0..60).any(|_| {
         let durable = write(&mut harness).unwrap_or(0);
@@ -132,16 +123,8 @@ fn commits_require_a_proposed_joining_replica_until_another_epoch() {
     harness.write(2, request_id(1), 1, 1);
     harness.complete_syncs();
     let effects = harness.advance_time(3_000);
-    assert_eq!(
-        harness.committed(),
-        1,
-        "the proposal may have been committed"
-    );
-    assert_eq!(
-        proposed_in_sync_sets(&effects).last(),
-        Some(&vec![1]),
-        "an epoch without it"
-    );
+    assert_eq!(harness.committed(), 1, "the proposal may have been committed");
+    assert_eq!(proposed_in_sync_sets(&effects).last(), Some(&vec![1]), "an epoch without it");
     harness.configure(configuration(3, 1, &[1]));
     harness.complete_syncs();
     assert_eq!(harness.committed(), 4, "the new epoch settles the proposal");
@@ -205,10 +188,7 @@ fn in_sync_set_at_its_least_size_refuses_writes_instead_of_shrinking() {
     let effects = harness.advance_time(1_500);
     assert!(proposed_in_sync_sets(&effects).is_empty());
     let effects = harness.write(2, request_id(1), 1, 1);
-    assert!(
-        matches!(effects[..], [ReplicaEffect::Reply { .. }]),
-        "{effects:?}"
-    );
+    assert!(matches!(effects[..], [ReplicaEffect::Reply { .. }]), "{effects:?}");
 }
 
 #[test]
@@ -247,12 +227,7 @@ fn joining_replicas_are_added_one_at_a_time() {
     let mut harness = with_proposed_joiner();
     harness.ack(member(3), 2, 1, 5);
     let effects = harness.advance_time(1_100);
-    assert!(
-        proposed_in_sync_sets(&effects)
-            .iter()
-            .all(|set| *set != [1, 3]),
-        "{effects:?}"
-    );
+    assert!(proposed_in_sync_sets(&effects).iter().all(|set| *set != [1, 3]), "{effects:?}");
 }
 
 #[test]
@@ -284,11 +259,7 @@ fn acknowledgements_from_before_a_snapshot_do_not_count() {
     harness.ack(member(2), 2, 1, 0);
     harness.write(2, request_id(1), 1, 1);
     harness.complete_syncs();
-    assert_eq!(
-        harness.committed(),
-        1,
-        "commits require the joining replica"
-    );
+    assert_eq!(harness.committed(), 1, "commits require the joining replica");
     // It lost its log and requests a snapshot.
     let effects = harness.mismatch(2, 2, 0, 0);
     let starts_snapshot =
@@ -306,10 +277,7 @@ fn only_as_many_silent_members_are_removed_as_the_set_can_do_without() {
     let mut config = configuration(2, 1, &[1, 2, 3]);
     config.min_in_sync = 2;
     let mut harness = primary(config);
-    assert_eq!(
-        proposed_in_sync_sets(&harness.advance_time(1_500)),
-        [[1, 3]]
-    );
+    assert_eq!(proposed_in_sync_sets(&harness.advance_time(1_500)), [[1, 3]]);
 }
 
 #[test]
@@ -319,9 +287,7 @@ fn joining_replica_that_was_removed_and_rejoins_gets_a_new_session() {
     for (revision, is_joining) in [(8, false), (9, true)] {
         let mut changed = configuration(2, 1, &[1]);
         changed.revision = Revision(revision);
-        changed
-            .joining
-            .retain(|joiner| is_joining || *joiner != member(2));
+        changed.joining.retain(|joiner| is_joining || *joiner != member(2));
         harness.configure(changed);
     }
     let effects = harness.write(2, request_id(1), 1, 1);
@@ -337,10 +303,7 @@ fn joining_replica_is_not_proposed_while_it_lacks_entries() {
     harness.ack(member(2), 2, 1, 0);
     harness.advance_time(300);
     assert!(proposed_in_sync_sets(&harness.ack(member(2), 2, 2, 5)).is_empty());
-    assert_eq!(
-        proposed_in_sync_sets(&harness.ack(member(2), 2, 3, 5)),
-        [[1, 2]]
-    );
+    assert_eq!(proposed_in_sync_sets(&harness.ack(member(2), 2, 3, 5)), [[1, 2]]);
 }
 
 #[test]
@@ -390,24 +353,15 @@ fn removed_replica_can_be_dropped_even_if_the_set_has_its_least_size() {
         });
         harness.advance_time(50);
         harness.advance_time(60_000);
-        assert!(
-            harness.can_be_dropped(),
-            "all {} replicas are in sync",
-            others.len()
-        );
+        assert!(harness.can_be_dropped(), "all {} replicas are in sync", others.len());
     }
 }
 
 #[test]
 fn primary_sends_the_configuration_to_a_new_joining_replica() {
-    let mut harness = primary(ReplicaSetConfig {
-        joining: Vec::new(),
-        ..configuration(2, 1, &[1])
-    });
-    let config = ReplicaSetConfig {
-        revision: Revision(3),
-        ..configuration(2, 1, &[1])
-    };
+    let mut harness =
+        primary(ReplicaSetConfig { joining: Vec::new(), ..configuration(2, 1, &[1]) });
+    let config = ReplicaSetConfig { revision: Revision(3), ..configuration(2, 1, &[1]) };
     let effects = harness.configure(config.clone());
     let body = ReplicaMessageBody::Configuration(config);
     assert!(message_bodies(&effects, 2).contains(&&body));
@@ -423,18 +377,11 @@ fn commits_do_not_wait_for_a_read_replica() {
     let effects = harness.write(2, request_id(1), 1, 1);
     assert!(!append_requests(&effects, 2).is_empty(), "{effects:?}");
     harness.complete_syncs();
-    assert_eq!(
-        harness.committed(),
-        3,
-        "the primary is the only required member"
-    );
+    assert_eq!(harness.committed(), 3, "the primary is the only required member");
     harness.ack(member(2), 2, 3, 0);
     harness.advance_time(300);
     let no_proposals: [Vec<u64>; 0] = [];
-    assert_eq!(
-        proposed_in_sync_sets(&harness.ack(member(2), 2, 3, 5)),
-        no_proposals
-    );
+    assert_eq!(proposed_in_sync_sets(&harness.ack(member(2), 2, 3, 5)), no_proposals);
     harness.advance_time(5_000);
     harness.write(2, request_id(2), 1, 2);
     harness.complete_syncs();

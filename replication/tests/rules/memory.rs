@@ -54,11 +54,7 @@ fn entries_written_by_two_members_are_committed_before_they_are_on_disk() {
     harness.configure(config_of(2, 1, &two_members()));
     harness.write(2, request_id(1), 1, 1);
     harness.ack(member_in_run(2, 1), 2, 3, 0);
-    assert_eq!(
-        harness.committed(),
-        0,
-        "the primary has not written the entries yet"
-    );
+    assert_eq!(harness.committed(), 0, "the primary has not written the entries yet");
     harness.complete_writes();
     assert_eq!(harness.committed(), 3);
 }
@@ -75,11 +71,7 @@ fn single_remaining_member_commits_only_what_is_on_disk() {
     harness.complete_writes();
     assert_eq!(harness.committed(), 1, "no other member has the entries");
     harness.complete_syncs();
-    assert_eq!(
-        harness.committed(),
-        4,
-        "the epoch entry, the start entry and the rows"
-    );
+    assert_eq!(harness.committed(), 4, "the epoch entry, the start entry and the rows");
 }
 
 #[test]

@@ -23,11 +23,7 @@ fn restarted_primary_waits_for_every_member_and_removes_none() {
     assert!(append_requests(&effects, 2).is_empty());
     assert!(!harness.is_readable());
     let effects = harness.report_log_end(member(3), fence(2), None);
-    assert_eq!(
-        appended_headers(&effects).len(),
-        1,
-        "node 3 has lost its disk"
-    );
+    assert_eq!(appended_headers(&effects).len(), 1, "node 3 has lost its disk");
 }
 
 #[test]
@@ -37,10 +33,7 @@ fn restarted_primary_gives_way_to_a_longer_log() {
     let [ReplicaEffect::Propose(proposal)] = &effects[..] else {
         panic!("{effects:?}");
     };
-    assert_eq!(
-        (proposal.primary.node, proposal.in_sync.len()),
-        (NodeId(3), 3)
-    );
+    assert_eq!((proposal.primary.node, proposal.in_sync.len()), (NodeId(3), 3));
 }
 
 #[test]
@@ -51,10 +44,7 @@ fn only_member_does_not_lead_without_what_was_committed_when_the_others_left() {
             committed: Position(committed),
             ..configuration(2, 1, &[1])
         });
-        (
-            appended_headers(&effects).len(),
-            harness.replica.is_outdated(),
-        )
+        (appended_headers(&effects).len(), harness.replica.is_outdated())
     };
     assert_eq!(leads(3), (1, false));
     assert_eq!(leads(4), (0, true));

@@ -28,10 +28,7 @@ fn each_epoch_begins_with_its_own_entry_after_the_inherited_ones() {
     let mut harness = ReplicaHarness::with_tail(entries(3));
     let effects = harness.configure(configuration(2, 1, &[1, 2]));
     let header = appended_headers(&effects)[0];
-    assert_eq!(
-        (header.kind, header.epoch.0, header.previous_epoch.0),
-        (EntryKind::Epoch, 2, 1)
-    );
+    assert_eq!((header.kind, header.epoch.0, header.previous_epoch.0), (EntryKind::Epoch, 2, 1));
     assert_eq!(header.position, Position(4));
     // The same primary continues in the next epoch, which also starts with an epoch entry.
     let effects = harness.configure(configuration(3, 1, &[1]));
@@ -63,10 +60,7 @@ fn commits_wait_for_the_primarys_own_disk() {
 
 #[test]
 fn acknowledgements_count_only_from_members_by_disk_and_epoch() {
-    let other_disk = ReplicaId {
-        store: StoreId(21),
-        ..member(2)
-    };
+    let other_disk = ReplicaId { store: StoreId(21), ..member(2) };
     let cases = [
         ("another disk of the node", other_disk, 2),
         ("an earlier epoch", member(2), 1),
@@ -90,11 +84,7 @@ fn acknowledgements_of_the_previous_epoch_do_not_count() {
     harness.configure(configuration(3, 1, &[1, 2, 3]));
     harness.complete_syncs();
     harness.ack(member(2), 3, 4, 0);
-    assert_eq!(
-        harness.committed(),
-        1,
-        "node 3 has not acknowledged in this epoch"
-    );
+    assert_eq!(harness.committed(), 1, "node 3 has not acknowledged in this epoch");
     harness.ack(member(3), 3, 4, 0);
     assert_eq!(harness.committed(), 4);
 }
@@ -112,11 +102,7 @@ fn restarted_primary_proposes_a_new_epoch_even_if_it_is_the_only_member() {
     assert_eq!(proposal.expected, old.fence);
     assert_eq!(proposal.primary.process_run, ProcessRunId(1));
     assert!(appended_headers(&harness.write(2, request_id(1), 1, 1)).is_empty());
-    assert_eq!(
-        harness.committed(),
-        0,
-        "its uncommitted entries stay uncommitted"
-    );
+    assert_eq!(harness.committed(), 0, "its uncommitted entries stay uncommitted");
 }
 
 #[test]
@@ -132,10 +118,7 @@ fn replica_with_a_wiped_disk_does_not_propose_itself() {
 fn entries_are_sent_when_they_are_appended_and_the_commit_point_follows() {
     let mut harness = primary(0, &[1, 2]);
     let effects = harness.write(2, request_id(1), 1, 1);
-    assert!(
-        !append_requests(&effects, 2).is_empty(),
-        "before the primary's own sync"
-    );
+    assert!(!append_requests(&effects, 2).is_empty(), "before the primary's own sync");
     harness.complete_syncs();
     let effects = harness.ack(member(2), 2, 3, 0);
     let requests = append_requests(&effects, 2);
@@ -154,20 +137,12 @@ fn lagging_peer_receives_committed_and_uncommitted_entries() {
     };
     assert_eq!((peer, from), (member(2), Position(2)));
     let response = ReadLogResponse::Entries(entries(3)[1..].to_vec());
-    let effects = harness.step(ReplicaEvent::LogRead {
-        peer,
-        from,
-        response,
-    });
+    let effects = harness.step(ReplicaEvent::LogRead { peer, from, response });
     let requests = append_requests(&effects, 2);
     assert_eq!(requests[0].previous, log_position(1, 1));
     let positions = requests.iter().flat_map(|append| &append.entries);
     let positions: Vec<_> = positions.map(|entry| entry.header().position.0).collect();
-    assert_eq!(
-        positions,
-        [2, 3, 4, 5],
-        "two entries from the log, then the uncommitted ones"
-    );
+    assert_eq!(positions, [2, 3, 4, 5], "two entries from the log, then the uncommitted ones");
 }
 
 #[test]
@@ -187,27 +162,15 @@ fn lagging_peer_that_lost_all_entries_in_flight_receives_them_again() {
     }
     // The peer was frozen, and a full queue has dropped all of that. Commits did not wait for it.
     assert!(harness.budget.in_flight_bytes(NodeId(2)) >= MAX_IN_FLIGHT_BYTES);
-    assert_eq!(
-        harness.replica.committed(),
-        log.last().unwrap().log_position()
-    );
+    assert_eq!(harness.replica.committed(), log.last().unwrap().log_position());
 
     let effects = harness.advance_time(250);
     let heartbeats = append_requests(&effects, 2);
-    let previous = heartbeats
-        .first()
-        .expect("the peer can notice the gap")
-        .previous;
+    let previous = heartbeats.first().expect("the peer can notice the gap").previous;
     assert!(log.iter().any(|entry| entry.log_position() == previous));
     let effects = harness.mismatch(2, 2, 0, 1);
     assert!(
-        matches!(
-            effects[..],
-            [ReplicaEffect::ReadLog {
-                from: Position(1),
-                ..
-            }]
-        ),
+        matches!(effects[..], [ReplicaEffect::ReadLog { from: Position(1), .. }]),
         "{effects:?}"
     );
 }
@@ -222,27 +185,13 @@ fn response_to_an_earlier_read_of_the_log_is_ignored() {
     harness.step(ReplicaEvent::PeerUp(NodeId(2)));
     let effects = harness.mismatch(2, 2, 0, 2);
     assert!(
-        matches!(
-            effects[..],
-            [ReplicaEffect::ReadLog {
-                from: Position(2),
-                ..
-            }]
-        ),
+        matches!(effects[..], [ReplicaEffect::ReadLog { from: Position(2), .. }]),
         "{effects:?}"
     );
     let mut read = |from, response| {
-        harness.step(ReplicaEvent::LogRead {
-            peer: member(2),
-            from: Position(from),
-            response,
-        })
+        harness.step(ReplicaEvent::LogRead { peer: member(2), from: Position(from), response })
     };
-    assert_eq!(
-        read(1, ReadLogResponse::Compacted),
-        [],
-        "the peer needs no snapshot"
-    );
+    assert_eq!(read(1, ReadLogResponse::Compacted), [], "the peer needs no snapshot");
     let effects = read(2, ReadLogResponse::Entries(entries(3)[1..].to_vec()));
     assert_eq!(append_requests(&effects, 2)[0].entries.len(), 2);
 }
@@ -254,10 +203,7 @@ fn request_compacted_entries(
     epoch: u32,
 ) -> Vec<ReplicaEffect> {
     let effects = harness.mismatch(node, epoch, 0, 1);
-    assert!(
-        matches!(effects[..], [ReplicaEffect::ReadLog { .. }]),
-        "{effects:?}"
-    );
+    assert!(matches!(effects[..], [ReplicaEffect::ReadLog { .. }]), "{effects:?}");
     harness.step(ReplicaEvent::LogRead {
         peer: member(node),
         from: Position(1),
@@ -316,15 +262,9 @@ fn bytes_in_flight_to_one_peer_are_limited() {
     let limit = MAX_IN_FLIGHT_BYTES;
     assert!((limit..limit + (2 << 20)).contains(&sent), "{sent}");
     let epoch_entry_bytes = HEADER_BYTES;
-    assert_eq!(
-        harness.budget.in_flight_bytes(NodeId(2)),
-        epoch_entry_bytes + sent
-    );
+    assert_eq!(harness.budget.in_flight_bytes(NodeId(2)), epoch_entry_bytes + sent);
     let effects = harness.ack(member(2), 2, 10, 0);
-    assert!(
-        !append_requests(&effects, 2).is_empty(),
-        "the acknowledgement frees capacity"
-    );
+    assert!(!append_requests(&effects, 2).is_empty(), "the acknowledgement frees capacity");
 }
 
 #[test]
@@ -378,10 +318,7 @@ fn peer_with_a_lost_reconnect_event_receives_entries_once_it_responds() {
     harness.ack(member(2), 2, 1, 0);
     harness.step(ReplicaEvent::PeerDown(NodeId(2)));
     let effects = harness.write(2, request_id(1), 1, 1);
-    assert!(
-        append_requests(&effects, 2).is_empty(),
-        "its connection is down"
-    );
+    assert!(append_requests(&effects, 2).is_empty(), "its connection is down");
     // The event for the new connection is lost. Each heartbeat probes the peer.
     let probes = harness.advance_time(300);
     let probes = append_requests(&probes, 2);
@@ -403,22 +340,14 @@ fn no_close_round_is_sent_to_a_joining_replica_before_its_snapshot() {
     let effects = harness.advance_time(600);
     let count_rounds = |node| {
         let bodies = message_bodies(&effects, node).into_iter();
-        bodies
-            .filter(|body| matches!(body, ReplicaMessageBody::RequestClosePromise { .. }))
-            .count()
+        bodies.filter(|body| matches!(body, ReplicaMessageBody::RequestClosePromise { .. })).count()
     };
     assert_eq!(count_rounds(2), 0);
-    assert!(
-        count_rounds(3) > 0,
-        "the other joining replica does not wait for a snapshot"
-    );
+    assert!(count_rounds(3) > 0, "the other joining replica does not wait for a snapshot");
     harness.step(ReplicaEvent::SnapshotEnded { peer: member(2) });
     let effects = harness.advance_time(600);
     let is_new_session = |body: &&ReplicaMessageBody| {
-        matches!(
-            body,
-            ReplicaMessageBody::RequestClosePromise { session: 1, .. }
-        )
+        matches!(body, ReplicaMessageBody::RequestClosePromise { session: 1, .. })
     };
     assert!(message_bodies(&effects, 2).iter().any(is_new_session));
 }

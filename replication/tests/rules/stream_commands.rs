@@ -37,16 +37,11 @@ fn append_command(
 ) -> Vec<(EntryKind, u64)> {
     let effects = harness.step(ReplicaEvent::StreamCommand(residency, command));
     let headers = appended_headers(&effects).into_iter();
-    headers
-        .map(|header| (header.kind, header.sequence.0))
-        .collect()
+    headers.map(|header| (header.kind, header.sequence.0)).collect()
 }
 
 fn lost_row() -> StreamCommand {
-    StreamCommand::ReissueRows {
-        hlc: Hlc(7),
-        rows: vec![[padded_row(4)].into_iter().collect()],
-    }
+    StreamCommand::ReissueRows { hlc: Hlc(7), rows: vec![[padded_row(4)].into_iter().collect()] }
 }
 
 #[test]
@@ -57,25 +52,11 @@ fn stream_without_entries_starts_its_incarnation_once() {
             && !harness.replica.has_started_stream(OTHER_RESIDENCY)
     );
     assert_eq!(
-        append_command(
-            &mut harness,
-            OTHER_RESIDENCY,
-            StreamCommand::StartIncarnation
-        ),
+        append_command(&mut harness, OTHER_RESIDENCY, StreamCommand::StartIncarnation),
         [(EntryKind::Start, 1)]
     );
-    assert_eq!(
-        append_command(
-            &mut harness,
-            OTHER_RESIDENCY,
-            StreamCommand::StartIncarnation
-        ),
-        []
-    );
-    assert_eq!(
-        append_command(&mut harness, RESIDENCY, StreamCommand::StartIncarnation),
-        []
-    );
+    assert_eq!(append_command(&mut harness, OTHER_RESIDENCY, StreamCommand::StartIncarnation), []);
+    assert_eq!(append_command(&mut harness, RESIDENCY, StreamCommand::StartIncarnation), []);
 }
 
 #[test]
@@ -86,20 +67,10 @@ fn lost_rows_are_shipped_again_once_the_stream_has_started() {
         [],
         "the stream has not started"
     );
-    append_command(
-        &mut harness,
-        OTHER_RESIDENCY,
-        StreamCommand::StartIncarnation,
-    );
+    append_command(&mut harness, OTHER_RESIDENCY, StreamCommand::StartIncarnation);
     let reissued = (EntryKind::Reissued, 2);
-    assert_eq!(
-        append_command(&mut harness, OTHER_RESIDENCY, lost_row()),
-        [reissued]
-    );
-    assert_eq!(
-        append_command(&mut harness, RESIDENCY, lost_row()),
-        [reissued]
-    );
+    assert_eq!(append_command(&mut harness, OTHER_RESIDENCY, lost_row()), [reissued]);
+    assert_eq!(append_command(&mut harness, RESIDENCY, lost_row()), [reissued]);
 }
 
 #[test]
@@ -120,23 +91,12 @@ fn recovery_stays_complete_until_the_next_incarnation() {
     harness.complete_syncs();
     assert!(!needs_recovery(&harness));
     let base = harness.replica.checkpoint();
-    assert_eq!(
-        decode_checkpoint(&encode_checkpoint(base)).as_ref(),
-        Ok(base)
-    );
+    assert_eq!(decode_checkpoint(&encode_checkpoint(base)).as_ref(), Ok(base));
 
     let mut next = configuration(4, 1, &[1]);
     next.fence.incarnation = Incarnation(3);
     harness.configure(next);
     harness.complete_syncs();
     assert!(needs_recovery(&harness));
-    assert_eq!(
-        harness
-            .replica
-            .head(RESIDENCY)
-            .unwrap()
-            .ended_incarnations
-            .len(),
-        2
-    );
+    assert_eq!(harness.replica.head(RESIDENCY).unwrap().ended_incarnations.len(), 2);
 }

@@ -36,19 +36,14 @@ fn request_id_from_the_future_can_be_retried() {
         let id = RequestId::from_parts(millis, 7);
         refused(&harness.step(ReplicaEvent::Write(write(2, id, 1, 1))))
     };
-    assert_eq!(
-        write_with_id_of(WALL_MILLIS + 501),
-        Some(ShardWriteError::RequestIdAhead)
-    );
+    assert_eq!(write_with_id_of(WALL_MILLIS + 501), Some(ShardWriteError::RequestIdAhead));
     assert_eq!(write_with_id_of(WALL_MILLIS + 500), None);
 }
 
 #[test]
 fn old_request_id_is_refused_only_if_the_request_may_be_forgotten() {
     let mut harness = primary(&[1]);
-    harness
-        .clock
-        .raise_bound(Hlc::from_millis(WALL_MILLIS + 1_000_000));
+    harness.clock.raise_bound(Hlc::from_millis(WALL_MILLIS + 1_000_000));
     let id = |millis: u64| RequestId::from_parts(millis, 7);
     let write_id = |harness: &mut ReplicaHarness, id| {
         let refused = refused(&harness.write(2, id, 1, 1));
@@ -59,54 +54,30 @@ fn old_request_id_is_refused_only_if_the_request_may_be_forgotten() {
     assert_eq!(write_id(&mut harness, id(first)), None);
     harness.advance_time(655_000);
     let effects = harness.write(2, id(first), 1, 1);
-    assert!(matches!(
-        replies(&effects)[..],
-        [(1, ShardWriteOutcome::Written(_))]
-    ));
+    assert!(matches!(replies(&effects)[..], [(1, ShardWriteOutcome::Written(_))]));
     harness.advance_time(10_000);
     let old = Some(ShardWriteError::RequestIdExpired);
     assert_eq!(write_id(&mut harness, id(first)), old);
-    assert_eq!(
-        write_id(&mut harness, id(first + 1)),
-        None,
-        "it was never carried out"
-    );
+    assert_eq!(write_id(&mut harness, id(first + 1)), None, "it was never carried out");
 }
 
 #[test]
 fn shard_whose_log_is_two_hours_ahead_accepts_writes_and_newer_ones_win() {
     let ahead = Hlc::from_millis(WALL_MILLIS + 7_200_000);
-    let base = ShardCheckpoint {
-        hlc: ahead,
-        ..ShardCheckpoint::default()
-    };
-    let mut harness = ReplicaHarness::open(RecoveredLog {
-        base,
-        tail: Vec::new(),
-    });
+    let base = ShardCheckpoint { hlc: ahead, ..ShardCheckpoint::default() };
+    let mut harness = ReplicaHarness::open(RecoveredLog { base, tail: Vec::new() });
     harness.configure(configuration(2, 1, &[1]));
     let effects = harness.write(2, request_id(1), 2, 1);
-    let rows = *appended_headers(&effects)
-        .last()
-        .expect("the rows were appended");
+    let rows = *appended_headers(&effects).last().expect("the rows were appended");
     assert!(rows.hlc > ahead && rows.hlc.millis() == ahead.millis());
-    assert!(
-        harness.clock.last().millis() <= WALL_MILLIS,
-        "the clock stays right"
-    );
+    assert!(harness.clock.last().millis() <= WALL_MILLIS, "the clock stays right");
     harness.complete_syncs();
     harness.advance_time(500);
-    let closed = harness
-        .replica
-        .closed_timestamp(RESIDENCY)
-        .expect("it is closed");
+    let closed = harness.replica.closed_timestamp(RESIDENCY).expect("it is closed");
     assert!(closed.hlc.millis() <= harness.wall_millis);
     // Ids of the present are never forgotten early, although the log is ahead.
     let repeated = harness.write(2, request_id(1), 2, 1);
-    assert!(matches!(
-        replies(&repeated)[..],
-        [(1, ShardWriteOutcome::Written(_))]
-    ));
+    assert!(matches!(replies(&repeated)[..], [(1, ShardWriteOutcome::Written(_))]));
 }
 
 #[test]
@@ -129,19 +100,11 @@ fn stream_begins_with_a_start_entry_and_has_no_gaps() {
         write.residency = ResidencyId(residency);
         headers.extend(appended_headers(&harness.step(ReplicaEvent::Write(write))));
     }
-    let entries: Vec<_> = headers
-        .iter()
-        .map(|header| (header.kind, header.residency.0, header.sequence.0))
-        .collect();
+    let entries: Vec<_> =
+        headers.iter().map(|header| (header.kind, header.residency.0, header.sequence.0)).collect();
     use EntryKind::{Rows, Start};
-    let expected = [
-        (Start, 1, 1),
-        (Rows, 1, 2),
-        (Start, 2, 1),
-        (Rows, 2, 2),
-        (Rows, 1, 3),
-        (Rows, 2, 3),
-    ];
+    let expected =
+        [(Start, 1, 1), (Rows, 1, 2), (Start, 2, 1), (Rows, 2, 2), (Rows, 1, 3), (Rows, 2, 3)];
     assert_eq!(entries, expected);
 }
 
@@ -155,16 +118,10 @@ fn each_row_gets_its_own_write_time_in_request_order() {
     };
     let view = EntryView::parse(entry.bytes()).unwrap();
     view.verify().unwrap();
-    let write_times: Vec<_> = view
-        .records()
-        .map(|(_, record)| record.version().write_time)
-        .collect();
+    let write_times: Vec<_> =
+        view.records().map(|(_, record)| record.version().write_time).collect();
     assert_eq!(write_times[1].0, write_times[0].0 + 1);
-    assert_eq!(
-        write_times[2],
-        entry.header().hlc,
-        "the entry has the largest write time"
-    );
+    assert_eq!(write_times[2], entry.header().hlc, "the entry has the largest write time");
     assert!(write_times[0] >= Hlc::from_millis(WALL_MILLIS));
     let order = view.records().map(|(_, record)| record.version());
     assert!(
@@ -184,14 +141,8 @@ fn repeat_of_a_committed_write_gets_the_first_receipt() {
     harness.write(2, request_id(2), 1, 2);
     let repeat = harness.write(2, request_id(1), 2, 3);
     assert_eq!(replies(&repeat), [(3, &first)]);
-    let other_part = ShardWrite {
-        part: RequestPartNumber(1),
-        ..write(2, request_id(1), 2, 4)
-    };
-    assert_eq!(
-        appended_headers(&harness.step(ReplicaEvent::Write(other_part))).len(),
-        1
-    );
+    let other_part = ShardWrite { part: RequestPartNumber(1), ..write(2, request_id(1), 2, 4) };
+    assert_eq!(appended_headers(&harness.step(ReplicaEvent::Write(other_part))).len(), 1);
 }
 
 #[test]
@@ -222,10 +173,7 @@ fn new_primary_recognizes_repeats_of_inherited_writes() {
     successor.complete_syncs();
     assert!(replies(&successor.write(3, request_id(1), 1, 7)).is_empty());
     let effects = successor.ack(member(2), 3, 4, 0);
-    assert!(matches!(
-        replies(&effects)[..],
-        [(7, ShardWriteOutcome::Written(_))]
-    ));
+    assert!(matches!(replies(&effects)[..], [(7, ShardWriteOutcome::Written(_))]));
 }
 
 #[test]
@@ -248,18 +196,9 @@ fn refused_writes_have_no_effect() {
         write
     };
     let cases = [
-        (
-            "an older epoch",
-            changed(|write| write.fence.epoch = Epoch(1)),
-        ),
-        (
-            "a newer epoch",
-            changed(|write| write.fence.epoch = Epoch(3)),
-        ),
-        (
-            "an id from the future",
-            write(2, id_issued_at(WALL_MILLIS + 5_000), 1, 1),
-        ),
+        ("an older epoch", changed(|write| write.fence.epoch = Epoch(1))),
+        ("a newer epoch", changed(|write| write.fence.epoch = Epoch(3))),
+        ("an id from the future", write(2, id_issued_at(WALL_MILLIS + 5_000), 1, 1)),
         ("no id", write(2, RequestId::NONE, 1, 1)),
         (
             "too many bytes",
@@ -300,11 +239,7 @@ fn writes_are_refused_above_the_limit_of_uncommitted_bytes() {
     harness.complete_syncs();
     let end = harness.replica.log_end().position.0;
     harness.ack(member(2), 2, end, 0);
-    assert_eq!(
-        harness.budget.uncommitted_bytes(),
-        0,
-        "all entries are committed"
-    );
+    assert_eq!(harness.budget.uncommitted_bytes(), 0, "all entries are committed");
 }
 
 #[test]
@@ -337,9 +272,7 @@ fn other_rows_with_a_used_request_id_are_refused_and_the_first_receipt_remains()
         ..write(2, request_id(1), 2, 1)
     };
     harness.step(ReplicaEvent::Write(with(7, 40)));
-    let reused = Some(ShardWriteError::RequestIdReused {
-        request: request_id(1),
-    });
+    let reused = Some(ShardWriteError::RequestIdReused { request: request_id(1) });
     let waiting = harness.step(ReplicaEvent::Write(with(7, 41)));
     assert_eq!(refused(&waiting), reused, "the original is not committed");
     let first = harness.complete_syncs();
@@ -347,17 +280,12 @@ fn other_rows_with_a_used_request_id_are_refused_and_the_first_receipt_remains()
     let committed = harness.step(ReplicaEvent::Write(with(7, 41)));
     assert_eq!(refused(&committed), reused);
     assert!(appended_headers(&committed).is_empty());
-    let message = refused(&committed)
-        .expect("the write was refused")
-        .to_string();
+    let message = refused(&committed).expect("the write was refused").to_string();
     assert!(
         message.contains(&request_id(1).to_string()) && message.contains("new id"),
         "{message}"
     );
-    assert_eq!(
-        replies(&harness.step(ReplicaEvent::Write(with(7, 40)))),
-        [(1, &first)]
-    );
+    assert_eq!(replies(&harness.step(ReplicaEvent::Write(with(7, 40)))), [(1, &first)]);
     let other_revision = harness.step(ReplicaEvent::Write(with(8, 41)));
     assert_eq!(
         replies(&other_revision),

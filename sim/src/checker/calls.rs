@@ -128,9 +128,7 @@ impl<'a> CallIndex<'a> {
                 | HistoryEvent::Note(_) => {}
             }
         }
-        calls
-            .lookups
-            .sort_by_key(|lookup| lookup.answered_at_micros);
+        calls.lookups.sort_by_key(|lookup| lookup.answered_at_micros);
         calls.add_possible_writes(history.header())?;
         Ok(calls)
     }
@@ -152,18 +150,11 @@ impl<'a> CallIndex<'a> {
         let request = self
             .requests
             .entry(write.request)
-            .or_insert_with(|| RequestAttempts {
-                rows: &write.rows,
-                attempts: Vec::new(),
-            });
+            .or_insert_with(|| RequestAttempts { rows: &write.rows, attempts: Vec::new() });
         if request.rows != write.rows {
             return Err(InvalidHistoryError::RequestDiffers(write.request));
         }
-        request.attempts.push(WriteAttempt {
-            call: write.call,
-            issued_at_micros,
-            response: None,
-        });
+        request.attempts.push(WriteAttempt { call: write.call, issued_at_micros, response: None });
         Ok(())
     }
 
@@ -174,15 +165,8 @@ impl<'a> CallIndex<'a> {
         answered_at_micros: u64,
         outcome: &'a WriteCallOutcome,
     ) {
-        let attempts = self
-            .requests
-            .get_mut(&request)
-            .map(|request| &mut request.attempts);
-        for attempt in attempts
-            .into_iter()
-            .flatten()
-            .filter(|attempt| attempt.call == call)
-        {
+        let attempts = self.requests.get_mut(&request).map(|request| &mut request.attempts);
+        for attempt in attempts.into_iter().flatten().filter(|attempt| attempt.call == call) {
             attempt.response = Some((answered_at_micros, outcome));
         }
     }
@@ -243,9 +227,8 @@ fn combine_attempts<'a>(
     let mut first_acknowledgement: Option<(u64, &WriteAcknowledgement, CallId)> = None;
     let (mut last_acknowledgement, mut is_rejected, mut unwritten_attempts) = (0, false, 0);
     for attempt in &request.attempts {
-        let (at, outcome) = attempt
-            .response
-            .map_or((u64::MAX, None), |(at, outcome)| (at, Some(outcome)));
+        let (at, outcome) =
+            attempt.response.map_or((u64::MAX, None), |(at, outcome)| (at, Some(outcome)));
         match outcome {
             Some(WriteCallOutcome::Acknowledged(acknowledgement)) => {
                 match row_outcome(acknowledgement, row) {
@@ -311,16 +294,8 @@ enum RowOutcome {
 fn row_outcome(acknowledgement: &WriteAcknowledgement, row: usize) -> RowOutcome {
     let mut rejected_rows = acknowledgement.rejected.iter();
     if let Some(rejected) = rejected_rows.find(|rejected| rejected.row as usize == row) {
-        if rejected.is_permanent() {
-            RowOutcome::Rejected
-        } else {
-            RowOutcome::NotWritten
-        }
-    } else if acknowledgement
-        .unknown
-        .iter()
-        .any(|unknown| *unknown as usize == row)
-    {
+        if rejected.is_permanent() { RowOutcome::Rejected } else { RowOutcome::NotWritten }
+    } else if acknowledgement.unknown.iter().any(|unknown| *unknown as usize == row) {
         RowOutcome::Unknown
     } else {
         RowOutcome::Durable
@@ -331,10 +306,7 @@ fn check_requested_cells(
     lookup: &LookupCallEvent,
     header: &HistoryHeader,
 ) -> Result<(), InvalidHistoryError> {
-    lookup
-        .wanted
-        .iter()
-        .try_for_each(|cells| check_features(&cells.row, &cells.features, header))
+    lookup.wanted.iter().try_for_each(|cells| check_features(&cells.row, &cells.features, header))
 }
 
 fn check_features(
@@ -342,13 +314,8 @@ fn check_features(
     features: &[proto::id::FeatureId],
     header: &HistoryHeader,
 ) -> Result<(), InvalidHistoryError> {
-    let rule = header
-        .view(row.view)
-        .ok_or(InvalidHistoryError::UnknownView(row.view))?;
-    match features
-        .iter()
-        .find(|feature| usize::from(feature.0) >= rule.columns.len())
-    {
+    let rule = header.view(row.view).ok_or(InvalidHistoryError::UnknownView(row.view))?;
+    match features.iter().find(|feature| usize::from(feature.0) >= rule.columns.len()) {
         Some(feature) => Err(InvalidHistoryError::UnknownFeature(row.view, *feature)),
         None => Ok(()),
     }

@@ -50,19 +50,13 @@ impl CellHistory {
         cell_writes.sort_by_key(|cell_write| {
             Reverse((cell_write.order_micros, cell_write.issued_at_micros))
         });
-        let clock_tolerance = if header.regions <= 1 {
-            0
-        } else {
-            header.clock_error.saturating_mul(2)
-        };
+        let clock_tolerance =
+            if header.regions <= 1 { 0 } else { header.clock_error.saturating_mul(2) };
         let order_rule =
             WriteOrderRule::for_column(rule.columns[usize::from(feature.0)], clock_tolerance);
         let mut by_content: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (id, cell_write) in cell_writes.iter().enumerate() {
-            by_content
-                .entry(cell_write.content.clone())
-                .or_default()
-                .push(id);
+            by_content.entry(cell_write.content.clone()).or_default().push(id);
         }
         let by_write = cell_writes
             .iter()
@@ -102,9 +96,7 @@ impl CellHistory {
 
     /// The latest write that was acknowledged no later than `at_micros`.
     pub fn latest_acknowledged_by(&self, at_micros: u64) -> Option<CellWriteId> {
-        let count = self
-            .latest_acknowledged
-            .partition_point(|(at, _)| *at <= at_micros);
+        let count = self.latest_acknowledged.partition_point(|(at, _)| *at <= at_micros);
         self.latest_acknowledged[..count].last().map(|(_, id)| *id)
     }
 
@@ -120,10 +112,7 @@ impl CellHistory {
             // tokens.
             write.issued_at_micros <= answered_at_micros
                 && write.acknowledged_at_micros.is_some()
-                && write
-                    .token
-                    .as_ref()
-                    .is_some_and(|positions| token.covers(positions))
+                && write.token.as_ref().is_some_and(|positions| token.covers(positions))
         };
         self.writes.iter().position(is_covered)
     }
@@ -138,25 +127,13 @@ impl CellHistory {
 
     /// Records that a read returned `write` or a later write, and that its response had this token.
     pub fn record_observation(&mut self, write: CellWriteId, token: &Rc<ObservedPositions>) {
-        let start = self
-            .observations
-            .partition_point(|observation| observation.write < write);
-        let observations_of_write = self.observations[start..]
-            .iter()
-            .take_while(|observation| observation.write == write);
+        let start = self.observations.partition_point(|observation| observation.write < write);
+        let observations_of_write =
+            self.observations[start..].iter().take_while(|observation| observation.write == write);
         // If the new token covers a recorded one, every token that covers the new one covers the
         // recorded one too, so the new observation adds nothing.
-        if !observations_of_write
-            .into_iter()
-            .any(|observation| token.covers(&observation.token))
-        {
-            self.observations.insert(
-                start,
-                ObservedWrite {
-                    write,
-                    token: Rc::clone(token),
-                },
-            );
+        if !observations_of_write.into_iter().any(|observation| token.covers(&observation.token)) {
+            self.observations.insert(start, ObservedWrite { write, token: Rc::clone(token) });
         }
     }
 }
@@ -172,9 +149,7 @@ fn cell_write(
         RecordedRowChange::Delete => WrittenContent::Deleted,
         RecordedRowChange::Set(cells) => {
             let (_, value) = cells.iter().find(|(written, _)| *written == feature)?;
-            value
-                .clone()
-                .map_or(WrittenContent::Null, WrittenContent::Value)
+            value.clone().map_or(WrittenContent::Null, WrittenContent::Value)
         }
     };
     let event_time = write.row.event_time.micros();

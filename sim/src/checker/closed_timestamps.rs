@@ -22,9 +22,7 @@ pub fn check(history: &History, report: &mut CheckerReport) {
         if let HistoryEvent::Shipped(event) = &entry.event
             && let Some(hlc) = event.hlc
         {
-            let stream = write_times
-                .entry((event.stream, event.incarnation))
-                .or_default();
+            let stream = write_times.entry((event.stream, event.incarnation)).or_default();
             stream.insert(event.sequence, hlc);
         }
     }
@@ -34,12 +32,7 @@ pub fn check(history: &History, report: &mut CheckerReport) {
         };
         report.counts.node_records += 1;
         if let Some(message) = find_violation(&write_times, closed_timestamp) {
-            report.add(
-                &[Invariant::NoWriteBelowClosedTimestamp],
-                entry.at.0,
-                None,
-                message,
-            );
+            report.add(&[Invariant::NoWriteBelowClosedTimestamp], entry.at.0, None, message);
         }
     }
 }

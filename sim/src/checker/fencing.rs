@@ -16,22 +16,18 @@ pub fn check(history: &History, report: &mut CheckerReport) {
     let (mut processes, mut positions, mut sequences, mut rows) = Default::default();
     for entry in history.entries() {
         let (invariant, (contradiction, subject)) = match &entry.event {
-            HistoryEvent::Primary(event) => (
-                Invariant::OnePrimaryPerEpoch,
-                check_primary(&mut processes, event),
-            ),
-            HistoryEvent::Committed(event) => (
-                Invariant::EntriesNeverChange,
-                check_committed(&mut positions, event),
-            ),
-            HistoryEvent::Shipped(event) => (
-                Invariant::EntriesNeverChange,
-                check_shipped(&mut sequences, event),
-            ),
-            HistoryEvent::ReplicaContent(event) => (
-                Invariant::ReplicasConverge,
-                check_replica_content(&mut rows, event),
-            ),
+            HistoryEvent::Primary(event) => {
+                (Invariant::OnePrimaryPerEpoch, check_primary(&mut processes, event))
+            }
+            HistoryEvent::Committed(event) => {
+                (Invariant::EntriesNeverChange, check_committed(&mut positions, event))
+            }
+            HistoryEvent::Shipped(event) => {
+                (Invariant::EntriesNeverChange, check_shipped(&mut sequences, event))
+            }
+            HistoryEvent::ReplicaContent(event) => {
+                (Invariant::ReplicasConverge, check_replica_content(&mut rows, event))
+            }
             HistoryEvent::LossAccepted => {
                 // The log of the shard restarts, and its positions restart with it.
                 positions.clear();
@@ -57,14 +53,9 @@ fn check_primary(
     event: &PrimaryEvent,
 ) -> Contradiction {
     let key = (event.region, event.shard, event.epoch);
-    let subject = format!(
-        "a primary of region {} shard {} epoch {}",
-        event.region, event.shard, event.epoch
-    );
-    (
-        find_difference(processes, key, (event.node, event.process_run)),
-        subject,
-    )
+    let subject =
+        format!("a primary of region {} shard {} epoch {}", event.region, event.shard, event.epoch);
+    (find_difference(processes, key, (event.node, event.process_run)), subject)
 }
 
 /// Checks that a committed position has one content in all epochs: a promoted replica keeps
@@ -78,10 +69,7 @@ fn check_committed(
         "the entry of region {} shard {} at position {}",
         event.region, event.shard, event.position
     );
-    (
-        find_difference(positions, key, (event.epoch, event.digest)),
-        subject,
-    )
+    (find_difference(positions, key, (event.epoch, event.digest)), subject)
 }
 
 fn check_shipped(
@@ -105,10 +93,7 @@ fn check_replica_content(
         "the content (rows and digest) of region {} shard {} at position {} (now read from {})",
         event.region, event.shard, event.position, event.replica
     );
-    (
-        find_difference(rows, key, (event.rows, event.digest)),
-        subject,
-    )
+    (find_difference(rows, key, (event.rows, event.digest)), subject)
 }
 
 /// Returns the first value recorded under this key and the new one, if they differ.

@@ -13,9 +13,8 @@ pub fn check(calls: &CallIndex<'_>, report: &mut CheckerReport) {
     let mut first_reads: BTreeMap<(&RowKey, FeatureId), (&str, &ReadCell)> = BTreeMap::new();
     for (at, read) in &calls.final_reads {
         for (feature, cell) in read.wanted.features.iter().zip(&read.cells) {
-            let (first_replica, first_cell) = *first_reads
-                .entry((&read.wanted.row, *feature))
-                .or_insert((&read.replica, cell));
+            let (first_replica, first_cell) =
+                *first_reads.entry((&read.wanted.row, *feature)).or_insert((&read.replica, cell));
             if !are_compatible(first_cell, cell) {
                 let (row, replica) = (&read.wanted.row, &read.replica);
                 let message = format!(
@@ -28,10 +27,7 @@ pub fn check(calls: &CallIndex<'_>, report: &mut CheckerReport) {
         }
     }
     let read_rows: BTreeSet<&RowKey> = first_reads.into_keys().map(|(row, _)| row).collect();
-    let acknowledged = calls
-        .writes
-        .iter()
-        .filter(|write| write.acknowledged_at_micros.is_some());
+    let acknowledged = calls.writes.iter().filter(|write| write.acknowledged_at_micros.is_some());
     let rows: BTreeSet<&RowKey> = acknowledged.map(|write| &write.row.row).collect();
     report.counts.rows_without_final_read = rows.difference(&read_rows).count();
 }
@@ -50,12 +46,7 @@ fn are_compatible(left: &ReadCell, right: &ReadCell) -> bool {
 }
 
 fn describe_cell(cell: &ReadCell) -> String {
-    let value = cell
-        .value
-        .as_ref()
-        .map_or(String::new(), |value| format!(" {value}"));
-    let time = cell
-        .event_time
-        .map_or(String::new(), |time| format!(" of {}", time.micros()));
+    let value = cell.value.as_ref().map_or(String::new(), |value| format!(" {value}"));
+    let time = cell.event_time.map_or(String::new(), |time| format!(" of {}", time.micros()));
     format!("{:?}{value}{time}", cell.status)
 }

@@ -82,10 +82,7 @@ pub fn check(
             continue;
         };
         if let Some(explanations) = apply_constraints(context, value, explanations, report) {
-            explained_values.push(ExplainedValue {
-                value,
-                explanations,
-            });
+            explained_values.push(ExplainedValue { value, explanations });
         }
     }
     propagate_certain_writes(context, &mut explained_values, report);
@@ -126,23 +123,15 @@ fn find_explanations(
             ReadCellStatus::OutsideMaxAge => "no client had written to this cell",
             _ => "no client had written this value",
         };
-        report_violation(
-            &[Invariant::NoInventedData],
-            context,
-            observed,
-            message,
-            report,
-        );
+        report_violation(&[Invariant::NoInventedData], context, observed, message, report);
         return None;
     }
     let is_possible_at_this_age = |explanation: &Explanation| match explanation {
         Explanation::Write(id) => can_have_status(context, observed, observed.cell.write(*id)),
         Explanation::NeverWritten => true,
     };
-    let explanations: Vec<Explanation> = matching_writes
-        .into_iter()
-        .filter(is_possible_at_this_age)
-        .collect();
+    let explanations: Vec<Explanation> =
+        matching_writes.into_iter().filter(is_possible_at_this_age).collect();
     if explanations.is_empty() {
         match observed.read.status {
             ReadCellStatus::OutsideMaxAge => {
@@ -174,9 +163,9 @@ fn find_matching_writes(
 ) -> Vec<Explanation> {
     let cell = &observed.cell;
     let candidates: Vec<CellWriteId> = match (observed.read.status, &observed.read.value) {
-        (ReadCellStatus::Present, Some(value)) => cell
-            .writes_with_content(&WrittenContent::Value(value.clone()))
-            .to_vec(),
+        (ReadCellStatus::Present, Some(value)) => {
+            cell.writes_with_content(&WrittenContent::Value(value.clone())).to_vec()
+        }
         (ReadCellStatus::NullValue, _) => cell.writes_with_content(&WrittenContent::Null).to_vec(),
         (ReadCellStatus::NotFound, _) => {
             cell.writes_with_content(&WrittenContent::Deleted).to_vec()
@@ -198,11 +187,7 @@ fn find_matching_writes(
         let write = cell.write(*id);
         write.issued_at_micros <= context.answered_at_micros && has_event_time(write)
     };
-    candidates
-        .into_iter()
-        .filter(is_match)
-        .map(Explanation::Write)
-        .collect()
+    candidates.into_iter().filter(is_match).map(Explanation::Write).collect()
 }
 
 /// Whether a value of this write can have the status that was read, for any time that the gateway's
@@ -252,15 +237,10 @@ fn apply_constraints(
             ReadConstraint::Token,
             token.and_then(|token| cell.latest_covered_by(token, context.answered_at_micros)),
         ),
-        (
-            ReadConstraint::EarlierRead,
-            token.and_then(|token| cell.latest_observed_by(token)),
-        ),
+        (ReadConstraint::EarlierRead, token.and_then(|token| cell.latest_observed_by(token))),
         (
             ReadConstraint::ClaimedStaleness,
-            context
-                .complete_until_micros
-                .and_then(|until| cell.latest_acknowledged_by(until)),
+            context.complete_until_micros.and_then(|until| cell.latest_acknowledged_by(until)),
         ),
         (
             ReadConstraint::FinalRead,
@@ -275,14 +255,8 @@ fn apply_constraints(
         usize::from(required_writes.iter().any(|(_, write)| write.is_some()));
     for (constraint, required) in required_writes {
         let Some(required) = required else { continue };
-        explanations = keep_compatible(
-            context,
-            observed,
-            explanations,
-            constraint,
-            required,
-            report,
-        )?;
+        explanations =
+            keep_compatible(context, observed, explanations, constraint, required, report)?;
     }
     Some(explanations)
 }
@@ -297,10 +271,9 @@ fn keep_compatible(
 ) -> Option<Vec<Explanation>> {
     let required_write = observed.cell.write(required);
     let is_compatible = |explanation: &Explanation| match explanation {
-        Explanation::Write(id) => observed
-            .cell
-            .order_rule
-            .can_show(observed.cell.write(*id), required_write),
+        Explanation::Write(id) => {
+            observed.cell.order_rule.can_show(observed.cell.write(*id), required_write)
+        }
         // If the required write is a deletion, that deletion or a later one is the explanation.
         Explanation::NeverWritten => can_be_purged(context, observed.rule, required_write),
     };
@@ -318,12 +291,7 @@ fn can_be_purged(context: &ReadContext<'_>, rule: &ViewRule, write: &CellWrite) 
     let (Some(ttl), Some(grace)) = (rule.ttl, rule.purge_after) else {
         return false;
     };
-    write
-        .ttl_start_range
-        .0
-        .saturating_add(ttl)
-        .saturating_add(grace)
-        < context.wall_clock_range().1
+    write.ttl_start_range.0.saturating_add(ttl).saturating_add(grace) < context.wall_clock_range().1
 }
 
 fn report_missing_write(
@@ -335,19 +303,16 @@ fn report_missing_write(
 ) {
     let (invariant, reason) = match constraint {
         ReadConstraint::Token => (Invariant::ReadYourWrites, "its token covers"),
-        ReadConstraint::EarlierRead => (
-            Invariant::MonotonicReads,
-            "an earlier read, whose token it carries, showed",
-        ),
-        ReadConstraint::ClaimedStaleness => (
-            Invariant::StalenessIsUpperBound,
-            "the claimed staleness includes",
-        ),
+        ReadConstraint::EarlierRead => {
+            (Invariant::MonotonicReads, "an earlier read, whose token it carries, showed")
+        }
+        ReadConstraint::ClaimedStaleness => {
+            (Invariant::StalenessIsUpperBound, "the claimed staleness includes")
+        }
         ReadConstraint::FinalRead => (Invariant::NoLostWrites, "a final read must return"),
-        ReadConstraint::SameWrite => (
-            Invariant::NoInventedData,
-            "another value of this read comes from the same write as",
-        ),
+        ReadConstraint::SameWrite => {
+            (Invariant::NoInventedData, "another value of this read comes from the same write as")
+        }
         ReadConstraint::AcknowledgedBefore => (
             Invariant::NoLostWrites,
             "the write that this read returns was sent after the acknowledgement of",
@@ -374,20 +339,15 @@ fn propagate_certain_writes(
     let mut processed = BTreeSet::new();
     loop {
         let certain_writes =
-            explained_values
-                .iter()
-                .filter_map(|open| match open.explanations[..] {
-                    [Explanation::Write(id)] => {
-                        let write = open.value.cell.write(id);
-                        Some((write.write_index, write.issued_at_micros))
-                    }
-                    _ => None,
-                });
-        let Some(next) = certain_writes
-            .collect::<BTreeSet<_>>()
-            .difference(&processed)
-            .next()
-            .copied()
+            explained_values.iter().filter_map(|open| match open.explanations[..] {
+                [Explanation::Write(id)] => {
+                    let write = open.value.cell.write(id);
+                    Some((write.write_index, write.issued_at_micros))
+                }
+                _ => None,
+            });
+        let Some(next) =
+            certain_writes.collect::<BTreeSet<_>>().difference(&processed).next().copied()
         else {
             return;
         };
@@ -404,14 +364,10 @@ fn apply_certain_write(
     issued_at_micros: u64,
     report: &mut CheckerReport,
 ) -> bool {
-    let latest_earlier_micros = issued_at_micros
-        .checked_sub(1)
-        .filter(|_| context.header.regions <= 1);
+    let latest_earlier_micros =
+        issued_at_micros.checked_sub(1).filter(|_| context.header.regions <= 1);
     let required_writes = [
-        (
-            ReadConstraint::SameWrite,
-            explained.value.cell.find_write(write_index),
-        ),
+        (ReadConstraint::SameWrite, explained.value.cell.find_write(write_index)),
         (
             ReadConstraint::AcknowledgedBefore,
             latest_earlier_micros
@@ -421,14 +377,8 @@ fn apply_certain_write(
     for (constraint, required) in required_writes {
         let Some(required) = required else { continue };
         let explanations = std::mem::take(&mut explained.explanations);
-        match keep_compatible(
-            context,
-            explained.value,
-            explanations,
-            constraint,
-            required,
-            report,
-        ) {
+        match keep_compatible(context, explained.value, explanations, constraint, required, report)
+        {
             Some(explanations) => explained.explanations = explanations,
             None => return false,
         }
@@ -442,19 +392,14 @@ fn record_observations(context: &ReadContext<'_>, explained_values: Vec<Explaine
     let Some(token) = &context.returned_token else {
         return;
     };
-    for ExplainedValue {
-        value: observed,
-        explanations,
-    } in explained_values
-    {
+    for ExplainedValue { value: observed, explanations } in explained_values {
         let ids = explanations.iter().map(|explanation| match explanation {
             Explanation::Write(id) => Some(*id),
             Explanation::NeverWritten => None,
         });
         // Writes are sorted from latest to earliest, so the earliest has the largest index.
-        if let Some(earliest) = ids
-            .collect::<Option<Vec<_>>>()
-            .and_then(|ids| ids.into_iter().max())
+        if let Some(earliest) =
+            ids.collect::<Option<Vec<_>>>().and_then(|ids| ids.into_iter().max())
         {
             observed.cell.record_observation(earliest, token);
         }
@@ -473,9 +418,7 @@ fn report_violation(
         Some(value) => describe_content(&WrittenContent::Value(value.clone()), observed),
         None => String::new(),
     };
-    let time = read
-        .event_time
-        .map_or(String::new(), |time| format!(" of {}", time.micros()));
+    let time = read.event_time.map_or(String::new(), |time| format!(" of {}", time.micros()));
     let message = format!(
         "{} feature {} was read as {:?} {value}{time}, but {reason}",
         observed.row, observed.feature, read.status
@@ -485,10 +428,7 @@ fn report_violation(
 
 fn describe_write(write: &CellWrite, observed: &ObservedValue<'_>) -> String {
     let content = describe_content(&write.content, observed);
-    format!(
-        "{content} of {} (write sent at {} us)",
-        write.order_micros, write.issued_at_micros
-    )
+    format!("{content} of {} (write sent at {} us)", write.order_micros, write.issued_at_micros)
 }
 
 fn describe_content(content: &WrittenContent, observed: &ObservedValue<'_>) -> String {

@@ -77,11 +77,8 @@ fn check_lookup(
         token: lookup.token.clone().filter(|_| !lookup.values.stale),
         // Times are truncated to microseconds, so two events with equal times may have happened in
         // either order. The claim therefore covers one microsecond less.
-        complete_until_micros: largest_claimed_staleness(lookup).and_then(|staleness| {
-            lookup
-                .issued_at_micros
-                .checked_sub(staleness.saturating_add(1))
-        }),
+        complete_until_micros: largest_claimed_staleness(lookup)
+            .and_then(|staleness| lookup.issued_at_micros.checked_sub(staleness.saturating_add(1))),
         is_final: false,
         returned_token: lookup
             .returned_token
@@ -95,20 +92,11 @@ fn check_lookup(
     for (requested_cells, cells) in lookup.request.wanted.iter().zip(&lookup.values.rows) {
         if let Some(rule) = header.view(requested_cells.row.view) {
             let group = (rule.entity, requested_cells.row.key.clone());
-            by_group
-                .entry(group)
-                .or_default()
-                .push((requested_cells, cells));
+            by_group.entry(group).or_default().push((requested_cells, cells));
         }
     }
     for (group, read) in by_group {
-        check_entity_key(
-            &context,
-            groups.entry(group).or_default(),
-            &read,
-            calls,
-            report,
-        );
+        check_entity_key(&context, groups.entry(group).or_default(), &read, calls, report);
     }
 }
 
@@ -140,16 +128,8 @@ fn check_final_read(
         is_final: true,
         returned_token: None,
     };
-    let key_history = groups
-        .entry((rule.entity, read.wanted.row.key.clone()))
-        .or_default();
-    check_entity_key(
-        &context,
-        key_history,
-        &[(&read.wanted, &read.cells)],
-        calls,
-        report,
-    );
+    let key_history = groups.entry((rule.entity, read.wanted.row.key.clone())).or_default();
+    check_entity_key(&context, key_history, &[(&read.wanted, &read.cells)], calls, report);
 }
 
 fn check_entity_key(
@@ -177,13 +157,7 @@ fn check_entity_key(
     let mut observed_values: Vec<ObservedValue<'_>> = Vec::with_capacity(returned_cells.len());
     for (cell_key, cell) in &mut key_history.cells {
         if let Some((row, rule, read)) = returned_cells.get(cell_key).copied() {
-            observed_values.push(ObservedValue {
-                row,
-                feature: cell_key.1,
-                rule,
-                read,
-                cell,
-            });
+            observed_values.push(ObservedValue { row, feature: cell_key.1, rule, read, cell });
         }
     }
     reading::check(context, &mut observed_values, report);

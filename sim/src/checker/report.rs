@@ -121,9 +121,7 @@ impl CheckerReport {
     /// Whether `invariant` is violated.
     #[must_use]
     pub fn violates(&self, invariant: Invariant) -> bool {
-        self.violations
-            .iter()
-            .any(|violation| violation.violated.contains(&invariant))
+        self.violations.iter().any(|violation| violation.violated.contains(&invariant))
     }
 
     pub(super) fn add(
@@ -172,8 +170,6 @@ impl fmt::Display for CheckerReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.counts)?;
         writeln!(f, "{} violations", self.violations.len())?;
-        self.violations
-            .iter()
-            .try_for_each(|violation| writeln!(f, "{violation}"))
+        self.violations.iter().try_for_each(|violation| writeln!(f, "{violation}"))
     }
 }

@@ -9,11 +9,8 @@ use proto::request::RequestId;
 
 pub fn check(calls: &CallIndex<'_>, report: &mut CheckerReport) {
     report.counts.requests = calls.requests.len();
-    report.counts.acknowledged_rows = calls
-        .writes
-        .iter()
-        .filter(|write| write.acknowledged_at_micros.is_some())
-        .count();
+    report.counts.acknowledged_rows =
+        calls.writes.iter().filter(|write| write.acknowledged_at_micros.is_some()).count();
     report.counts.unknown_rows = calls.writes.len() - report.counts.acknowledged_rows;
     for (id, request) in &calls.requests {
         check_request(*id, request, report);
@@ -38,12 +35,7 @@ fn check_request(id: RequestId, request: &RequestAttempts<'_>, report: &mut Chec
     for (at, call, acknowledgement) in later {
         if let Some(difference) = describe_difference(first, acknowledgement) {
             let message = format!("request {id} got a different response before: {difference}");
-            report.add(
-                &[Invariant::RetriesGetSameResponse],
-                *at,
-                Some(*call),
-                message,
-            );
+            report.add(&[Invariant::RetriesGetSameResponse], *at, Some(*call), message);
         }
     }
 }
@@ -64,10 +56,8 @@ fn describe_difference(
     let is_outcome_open =
         |row: &u32| is_outcome_open_in(first, row) || is_outcome_open_in(later, row);
     let permanent_rejections = |acknowledgement: &WriteAcknowledgement| {
-        let rows = acknowledgement
-            .rejected
-            .iter()
-            .filter(|rejected| !is_outcome_open(&rejected.row));
+        let rows =
+            acknowledgement.rejected.iter().filter(|rejected| !is_outcome_open(&rejected.row));
         let mut rows: Vec<RejectedRow> = rows.copied().collect();
         rows.sort();
         rows
@@ -78,10 +68,7 @@ fn describe_difference(
     }
     let has_final_outcome = |acknowledgement: &WriteAcknowledgement| {
         acknowledgement.unknown.is_empty()
-            && acknowledgement
-                .rejected
-                .iter()
-                .all(RejectedRow::is_permanent)
+            && acknowledgement.rejected.iter().all(RejectedRow::is_permanent)
     };
     let have_final_outcomes = has_final_outcome(first) && has_final_outcome(later);
     if have_final_outcomes && first.superseded != later.superseded {

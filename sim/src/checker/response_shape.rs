@@ -88,10 +88,7 @@ fn find_row_error(
     let mut pairs = requested_cells.features.iter().zip(cells);
     pairs.find_map(|(feature, cell)| {
         let error = find_cell_error(&requested_cells.row, *feature, cell, header)?;
-        Some(format!(
-            "{} feature {feature}: {error}",
-            requested_cells.row
-        ))
+        Some(format!("{} feature {feature}: {error}", requested_cells.row))
     })
 }
 
@@ -103,11 +100,7 @@ fn find_cell_error(
 ) -> Option<String> {
     let rule = header.view(row.view)?;
     let ty = rule.columns[usize::from(feature.0)].ty;
-    let default = rule
-        .defaults
-        .iter()
-        .find(|(id, _)| *id == feature)
-        .map(|(_, value)| value);
+    let default = rule.defaults.iter().find(|(id, _)| *id == feature).map(|(_, value)| value);
     match (cell.status, &cell.value) {
         (ReadCellStatus::Present, None) => {
             Some("the status is PRESENT, but there is no value".to_owned())
@@ -118,10 +111,7 @@ fn find_cell_error(
         (ReadCellStatus::NotFound | ReadCellStatus::OutsideMaxAge, Some(value))
             if Some(value) != default =>
         {
-            Some(format!(
-                "{:?} with value {value}, which is not the view's default",
-                cell.status
-            ))
+            Some(format!("{:?} with value {value}, which is not the view's default", cell.status))
         }
         (ReadCellStatus::NullValue | ReadCellStatus::Unavailable, Some(value)) => {
             Some(format!("{:?} with value {value}", cell.status))

@@ -25,11 +25,8 @@ use proto::{
 
 const VIEW: ViewId = ViewId(1);
 const CLUSTER: ClusterId = ClusterId(9);
-const STREAM: StreamId = StreamId {
-    origin: RegionId(1),
-    shard: ShardId(3),
-    residency: ResidencyId(0),
-};
+const STREAM: StreamId =
+    StreamId { origin: RegionId(1), shard: ShardId(3), residency: ResidencyId(0) };
 /// The wall clock at time 0 of the history. Values with an earlier event time are expired.
 const WALL_AT_START: u64 = 1_000_000_000;
 
@@ -43,11 +40,8 @@ fn header() -> HistoryHeader {
         ttl: Some(1_000_000),
         purge_after: None,
     };
-    let by_write_time = ViewRule {
-        view: ViewId(2),
-        order_by: HistoryOrderBy::WriteTime,
-        ..rule.clone()
-    };
+    let by_write_time =
+        ViewRule { view: ViewId(2), order_by: HistoryOrderBy::WriteTime, ..rule.clone() };
     HistoryHeader {
         format: FORMAT,
         title: "made by hand".to_owned(),
@@ -66,10 +60,7 @@ fn number(value: i64) -> CellBytes {
 
 fn token(sequence: u64) -> HexBytes {
     let mut token = ConsistencyToken::default();
-    let position = StreamPosition {
-        incarnation: Incarnation(1),
-        sequence: Sequence(sequence),
-    };
+    let position = StreamPosition { incarnation: Incarnation(1), sequence: Sequence(sequence) };
     token.advance(STREAM, position, Hlc(sequence));
     HexBytes::from_slice(&token.encode(CLUSTER))
 }
@@ -82,11 +73,7 @@ struct HistoryBuilder {
 }
 
 fn history_builder() -> HistoryBuilder {
-    HistoryBuilder {
-        header: header(),
-        entries: Vec::new(),
-        call_count: 0,
-    }
+    HistoryBuilder { header: header(), entries: Vec::new(), call_count: 0 }
 }
 
 /// A write without a recorded outcome.
@@ -97,10 +84,7 @@ struct PendingWrite<'a> {
 
 impl HistoryBuilder {
     fn push(&mut self, at: u64, event: HistoryEvent) -> &mut Self {
-        self.entries.push(HistoryLine {
-            at: HistoryTime(at),
-            event,
-        });
+        self.entries.push(HistoryLine { at: HistoryTime(at), event });
         self
     }
 
@@ -115,17 +99,9 @@ impl HistoryBuilder {
         let request = RequestId::from_parts(request, u128::from(request));
         self.push(
             sent,
-            HistoryEvent::WriteIssued(WriteCallEvent {
-                call,
-                request,
-                rows,
-                token: None,
-            }),
+            HistoryEvent::WriteIssued(WriteCallEvent { call, request, rows, token: None }),
         );
-        PendingWrite {
-            builder: self,
-            call,
-        }
+        PendingWrite { builder: self, call }
     }
 
     /// Sends a write of one row in a request of its own.
@@ -136,11 +112,7 @@ impl HistoryBuilder {
         change: RecordedRowChange,
     ) -> PendingWrite<'_> {
         let request = 1_000 + self.call_count;
-        self.attempt(
-            sent,
-            request,
-            vec![build_row_write(VIEW, event_offset, change)],
-        )
+        self.attempt(sent, request, vec![build_row_write(VIEW, event_offset, change)])
     }
 
     fn look_up(
@@ -154,21 +126,11 @@ impl HistoryBuilder {
         self.call_count += 1;
         let call = CallId(self.call_count);
         let cells = vec![requested_cells(VIEW, features)];
-        self.push(
-            sent,
-            HistoryEvent::LookupIssued(LookupCallEvent {
-                call,
-                wanted: cells,
-                token,
-            }),
-        );
+        self.push(sent, HistoryEvent::LookupIssued(LookupCallEvent { call, wanted: cells, token }));
         let outcome = LookupCallOutcome::Values(values);
         self.push(
             answered,
-            HistoryEvent::LookupAnswered(LookupResponseEvent {
-                call,
-                answer: outcome,
-            }),
+            HistoryEvent::LookupAnswered(LookupResponseEvent { call, answer: outcome }),
         )
     }
 
@@ -195,21 +157,15 @@ impl HistoryBuilder {
     #[track_caller]
     fn expect_violations(&self, violations: &[&[Invariant]]) {
         let report = self.report();
-        let found: Vec<_> = report
-            .violations
-            .iter()
-            .map(|violation| violation.violated.clone())
-            .collect();
+        let found: Vec<_> =
+            report.violations.iter().map(|violation| violation.violated.clone()).collect();
         assert_eq!(found, violations, "{report}");
     }
 }
 
 impl<'a> PendingWrite<'a> {
     fn record_outcome(self, at: u64, outcome: WriteCallOutcome) -> &'a mut HistoryBuilder {
-        let event = WriteResponseEvent {
-            call: self.call,
-            answer: outcome,
-        };
+        let event = WriteResponseEvent { call: self.call, answer: outcome };
         self.builder.push(at, HistoryEvent::WriteAnswered(event))
     }
 
@@ -228,10 +184,7 @@ impl<'a> PendingWrite<'a> {
 }
 
 fn row_key(view: ViewId) -> RowKey {
-    RowKey {
-        view,
-        key: HexBytes::from_slice(b"k"),
-    }
+    RowKey { view, key: HexBytes::from_slice(b"k") }
 }
 
 fn build_row_write(view: ViewId, event_offset: u64, change: RecordedRowChange) -> RecordedRowWrite {
@@ -259,25 +212,15 @@ fn set_both(first: i64, second: i64) -> RecordedRowChange {
 }
 
 fn values(cells: Vec<ReadCell>) -> LookupValues {
-    LookupValues {
-        rows: vec![cells],
-        ..LookupValues::default()
-    }
+    LookupValues { rows: vec![cells], ..LookupValues::default() }
 }
 
 fn values_with_token(cells: Vec<ReadCell>, sequence: u64) -> LookupValues {
-    LookupValues {
-        token: Some(token(sequence)),
-        ..values(cells)
-    }
+    LookupValues { token: Some(token(sequence)), ..values(cells) }
 }
 
 fn present(value: i64) -> ReadCell {
-    ReadCell {
-        status: ReadCellStatus::Present,
-        value: Some(number(value)),
-        event_time: None,
-    }
+    ReadCell { status: ReadCellStatus::Present, value: Some(number(value)), event_time: None }
 }
 
 fn present_with_event_time(value: i64, event_offset: u64) -> ReadCell {
@@ -288,11 +231,7 @@ fn present_with_event_time(value: i64, event_offset: u64) -> ReadCell {
 }
 
 const fn without_value(status: ReadCellStatus) -> ReadCell {
-    ReadCell {
-        status,
-        value: None,
-        event_time: None,
-    }
+    ReadCell { status, value: None, event_time: None }
 }
 
 const MISSING: ReadCell = without_value(ReadCellStatus::NotFound);
@@ -307,9 +246,7 @@ use Invariant::{
 fn lost_write_is_detected_by_final_reads() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
-    history
-        .read_final_state(100, "a", vec![present(5)])
-        .expect_violations(&[]);
+    history.read_final_state(100, "a", vec![present(5)]).expect_violations(&[]);
     history
         .read_final_state(110, "b", vec![MISSING])
         .expect_violations(&[&[NoLostWrites, OneStatusPerValue], &[ReplicasConverge]]);
@@ -320,16 +257,12 @@ fn older_final_value_is_a_lost_write_unless_the_newer_write_is_open() {
     let mut acknowledged = history_builder();
     acknowledged.write(10, 1, set(5)).acknowledge(20, 1);
     acknowledged.write(30, 2, set(6)).acknowledge(40, 2);
-    acknowledged
-        .read_final_state(100, "a", vec![present(5)])
-        .expect_violations(&[&[NoLostWrites]]);
+    acknowledged.read_final_state(100, "a", vec![present(5)]).expect_violations(&[&[NoLostWrites]]);
     let mut open = history_builder();
     open.write(10, 1, set(5)).acknowledge(20, 1);
     open.write(30, 2, set(6)).record_unknown_outcome(40);
-    open.read_final_state(100, "a", vec![present(5)])
-        .expect_violations(&[]);
-    open.read_final_state(100, "a", vec![present(6)])
-        .expect_violations(&[&[ReplicasConverge]]);
+    open.read_final_state(100, "a", vec![present(5)]).expect_violations(&[]);
+    open.read_final_state(100, "a", vec![present(6)]).expect_violations(&[&[ReplicasConverge]]);
 }
 
 #[test]
@@ -337,9 +270,7 @@ fn accepted_data_loss_is_no_violation() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
     history.push(30, HistoryEvent::LossAccepted);
-    history
-        .read_final_state(100, "a", vec![MISSING])
-        .expect_violations(&[]);
+    history.read_final_state(100, "a", vec![MISSING]).expect_violations(&[]);
 }
 
 #[test]
@@ -349,9 +280,7 @@ fn late_event_is_ignored_and_of_equal_event_times_the_later_write_wins() {
     history.write(30, 4, set(2)).acknowledge(40, 2);
     history.write(50, 5, set(3)).acknowledge(60, 3);
     history.look_up(30, 35, Some(token(2)), &[0], values(vec![present(1)]));
-    history
-        .read_final_state(100, "a", vec![present(3)])
-        .expect_violations(&[]);
+    history.read_final_state(100, "a", vec![present(3)]).expect_violations(&[]);
     history
         .read_final_state(100, "a", vec![present(1)])
         .expect_violations(&[&[NoLostWrites], &[ReplicasConverge]]);
@@ -363,21 +292,14 @@ fn either_of_two_concurrent_writes_with_equal_event_time_may_win() {
         let mut history = history_builder();
         let first = history.write(10, 5, set(1)).call;
         history.write(15, 5, set(2)).acknowledge(30, 2);
-        let acknowledgement = WriteAcknowledgement {
-            token: Some(token(1)),
-            ..WriteAcknowledgement::default()
-        };
+        let acknowledgement =
+            WriteAcknowledgement { token: Some(token(1)), ..WriteAcknowledgement::default() };
         let outcome = WriteCallOutcome::Acknowledged(acknowledgement);
         history.push(
             25,
-            HistoryEvent::WriteAnswered(WriteResponseEvent {
-                call: first,
-                answer: outcome,
-            }),
+            HistoryEvent::WriteAnswered(WriteResponseEvent { call: first, answer: outcome }),
         );
-        history
-            .read_final_state(100, "a", vec![present(value)])
-            .expect_violations(&[]);
+        history.read_final_state(100, "a", vec![present(value)]).expect_violations(&[]);
     }
 }
 
@@ -385,9 +307,7 @@ fn either_of_two_concurrent_writes_with_equal_event_time_may_win() {
 fn value_that_no_client_wrote_is_detected() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).record_unknown_outcome(20);
-    history
-        .look_up(30, 40, None, &[0], values(vec![present(5)]))
-        .expect_violations(&[]);
+    history.look_up(30, 40, None, &[0], values(vec![present(5)])).expect_violations(&[]);
     history
         .look_up(30, 40, None, &[0], values(vec![present(6)]))
         .expect_violations(&[&[NoInventedData]]);
@@ -396,18 +316,13 @@ fn value_that_no_client_wrote_is_detected() {
 #[test]
 fn refused_rejected_and_later_writes_do_not_explain_a_value() {
     let mut refused = history_builder();
-    refused
-        .write(10, 1, set(5))
-        .record_outcome(20, WriteCallOutcome::Refused(ErrorReason::Quota));
+    refused.write(10, 1, set(5)).record_outcome(20, WriteCallOutcome::Refused(ErrorReason::Quota));
     refused
         .look_up(30, 40, None, &[0], values(vec![present(5)]))
         .expect_violations(&[&[NoInventedData]]);
     let mut rejected = history_builder();
     let acknowledgement = WriteAcknowledgement {
-        rejected: vec![RejectedRow {
-            row: 0,
-            reason: ErrorReason::WrongType,
-        }],
+        rejected: vec![RejectedRow { row: 0, reason: ErrorReason::WrongType }],
         ..WriteAcknowledgement::default()
     };
     rejected
@@ -419,10 +334,7 @@ fn refused_rejected_and_later_writes_do_not_explain_a_value() {
     let mut not_written = history_builder();
     let attempt = |history: &mut HistoryBuilder, at| {
         let acknowledgement = WriteAcknowledgement {
-            rejected: vec![RejectedRow {
-                row: 0,
-                reason: ErrorReason::NoPrimary,
-            }],
+            rejected: vec![RejectedRow { row: 0, reason: ErrorReason::NoPrimary }],
             ..WriteAcknowledgement::default()
         };
         let attempt = history.attempt(at, 1, vec![build_row_write(VIEW, 5, set(5))]);
@@ -435,8 +347,7 @@ fn refused_rejected_and_later_writes_do_not_explain_a_value() {
     let mut open = history_builder();
     open.attempt(1, 1, vec![build_row_write(VIEW, 5, set(5))]);
     attempt(&mut open, 10);
-    open.look_up(30, 40, None, &[0], values(vec![present(5)]))
-        .expect_violations(&[]);
+    open.look_up(30, 40, None, &[0], values(vec![present(5)])).expect_violations(&[]);
     let mut later = history_builder();
     later.look_up(30, 40, None, &[0], values(vec![present(5)]));
     later.write(50, 1, set(5)).acknowledge(60, 1);
@@ -448,34 +359,18 @@ fn value_with_a_wrong_event_time_is_detected() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
     history
-        .look_up(
-            30,
-            40,
-            None,
-            &[0],
-            values(vec![present_with_event_time(5, 1)]),
-        )
+        .look_up(30, 40, None, &[0], values(vec![present_with_event_time(5, 1)]))
         .expect_violations(&[]);
     history
-        .look_up(
-            30,
-            40,
-            None,
-            &[0],
-            values(vec![present_with_event_time(5, 2)]),
-        )
+        .look_up(30, 40, None, &[0], values(vec![present_with_event_time(5, 2)]))
         .expect_violations(&[&[NoInventedData]]);
 }
 
 #[test]
 fn partially_applied_write_is_detected() {
     let mut history = history_builder();
-    history
-        .write(10, 1, set_both(1, 1))
-        .record_unknown_outcome(20);
-    history
-        .write(30, 2, set_both(2, 2))
-        .record_unknown_outcome(40);
+    history.write(10, 1, set_both(1, 1)).record_unknown_outcome(20);
+    history.write(30, 2, set_both(2, 2)).record_unknown_outcome(40);
     history
         .look_up(50, 60, None, &[0, 1], values(vec![present(2), present(2)]))
         .expect_violations(&[]);
@@ -488,11 +383,7 @@ fn partially_applied_write_is_detected() {
 fn missing_write_before_a_returned_write_is_detected() {
     let mut history = history_builder();
     history
-        .write(
-            10,
-            1,
-            RecordedRowChange::Set(vec![(FeatureId(1), Some(number(1)))]),
-        )
+        .write(10, 1, RecordedRowChange::Set(vec![(FeatureId(1), Some(number(1)))]))
         .acknowledge(20, 1);
     history.write(30, 2, set(2)).acknowledge(40, 2);
     history
@@ -506,19 +397,10 @@ fn missing_write_before_a_returned_write_is_detected() {
 fn read_with_token_contains_the_clients_own_writes() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
-    history
-        .look_up(30, 40, None, &[0], values(vec![MISSING]))
-        .expect_violations(&[]);
-    history
-        .look_up(30, 40, Some(token(1)), &[0], values(vec![present(5)]))
-        .expect_violations(&[]);
-    let stale = LookupValues {
-        stale: true,
-        ..values(vec![MISSING])
-    };
-    history
-        .look_up(30, 40, Some(token(1)), &[0], stale)
-        .expect_violations(&[]);
+    history.look_up(30, 40, None, &[0], values(vec![MISSING])).expect_violations(&[]);
+    history.look_up(30, 40, Some(token(1)), &[0], values(vec![present(5)])).expect_violations(&[]);
+    let stale = LookupValues { stale: true, ..values(vec![MISSING]) };
+    history.look_up(30, 40, Some(token(1)), &[0], stale).expect_violations(&[]);
     history
         .look_up(30, 40, Some(token(1)), &[0], values(vec![MISSING]))
         .expect_violations(&[&[ReadYourWrites, OneStatusPerValue]]);
@@ -528,9 +410,7 @@ fn read_with_token_contains_the_clients_own_writes() {
 fn token_guarantees_only_the_writes_that_it_covers() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 2);
-    history
-        .look_up(30, 40, Some(token(1)), &[0], values(vec![MISSING]))
-        .expect_violations(&[]);
+    history.look_up(30, 40, Some(token(1)), &[0], values(vec![MISSING])).expect_violations(&[]);
     history
         .look_up(30, 40, Some(token(3)), &[0], values(vec![MISSING]))
         .expect_violations(&[&[ReadYourWrites, OneStatusPerValue]]);
@@ -542,15 +422,9 @@ fn reads_with_a_token_are_monotonic() {
     history.write(10, 1, set(5)).record_unknown_outcome(20);
     history.write(30, 2, set(6)).record_unknown_outcome(40);
     history.look_up(50, 60, None, &[0], values_with_token(vec![present(6)], 7));
-    history
-        .look_up(70, 80, None, &[0], values(vec![present(5)]))
-        .expect_violations(&[]);
-    history
-        .look_up(70, 80, Some(token(7)), &[0], values(vec![present(6)]))
-        .expect_violations(&[]);
-    history
-        .look_up(70, 80, Some(token(6)), &[0], values(vec![present(5)]))
-        .expect_violations(&[]);
+    history.look_up(70, 80, None, &[0], values(vec![present(5)])).expect_violations(&[]);
+    history.look_up(70, 80, Some(token(7)), &[0], values(vec![present(6)])).expect_violations(&[]);
+    history.look_up(70, 80, Some(token(6)), &[0], values(vec![present(5)])).expect_violations(&[]);
     history
         .look_up(70, 80, Some(token(7)), &[0], values(vec![present(5)]))
         .expect_violations(&[&[MonotonicReads]]);
@@ -564,13 +438,7 @@ fn ambiguous_read_requires_only_the_earlier_write_from_later_reads() {
     history.write(50, 3, set(6)).record_unknown_outcome(60);
     history.look_up(70, 80, None, &[0], values_with_token(vec![present(6)], 7));
     history
-        .look_up(
-            90,
-            95,
-            Some(token(7)),
-            &[0],
-            values(vec![present_with_event_time(6, 2)]),
-        )
+        .look_up(90, 95, Some(token(7)), &[0], values(vec![present_with_event_time(6, 2)]))
         .expect_violations(&[]);
     history
         .look_up(90, 95, Some(token(7)), &[0], values(vec![present(5)]))
@@ -581,16 +449,10 @@ fn ambiguous_read_requires_only_the_earlier_write_from_later_reads() {
 fn deleted_row_that_reappears_is_detected() {
     let mut history = history_builder();
     history.write(10, 1, set(5)).acknowledge(20, 1);
-    history
-        .write(30, 2, RecordedRowChange::Delete)
-        .acknowledge(40, 2);
+    history.write(30, 2, RecordedRowChange::Delete).acknowledge(40, 2);
     history.write(50, 2, set(6)).acknowledge(60, 3);
-    history
-        .look_up(70, 80, Some(token(3)), &[0], values(vec![present(6)]))
-        .expect_violations(&[]);
-    history
-        .look_up(70, 80, Some(token(2)), &[0], values(vec![MISSING]))
-        .expect_violations(&[]);
+    history.look_up(70, 80, Some(token(3)), &[0], values(vec![present(6)])).expect_violations(&[]);
+    history.look_up(70, 80, Some(token(2)), &[0], values(vec![MISSING])).expect_violations(&[]);
     history
         .look_up(70, 80, Some(token(2)), &[0], values(vec![present(5)]))
         .expect_violations(&[&[ReadYourWrites, NoResurrectedData]]);
@@ -599,13 +461,9 @@ fn deleted_row_that_reappears_is_detected() {
 #[test]
 fn late_partial_update_does_not_restore_a_deleted_row() {
     let mut history = history_builder();
-    history
-        .write(10, 5, RecordedRowChange::Delete)
-        .acknowledge(20, 1);
+    history.write(10, 5, RecordedRowChange::Delete).acknowledge(20, 1);
     history.write(30, 4, set(1)).acknowledge(40, 2);
-    history
-        .read_final_state(100, "a", vec![MISSING, MISSING])
-        .expect_violations(&[]);
+    history.read_final_state(100, "a", vec![MISSING, MISSING]).expect_violations(&[]);
     history
         .read_final_state(100, "a", vec![present(1), MISSING])
         .expect_violations(&[&[NoLostWrites, NoResurrectedData], &[ReplicasConverge]]);
@@ -659,20 +517,8 @@ fn claimed_staleness_is_checked() {
     let lookup_with_claim = |micros| {
         let mut history = history_builder();
         history.write(10, 1, set(5)).acknowledge(20, 1);
-        let staleness = vec![OriginStaleness {
-            origin: RegionId(1),
-            micros,
-        }];
-        history.look_up(
-            50,
-            60,
-            None,
-            &[0],
-            LookupValues {
-                staleness,
-                ..values(vec![MISSING])
-            },
-        );
+        let staleness = vec![OriginStaleness { origin: RegionId(1), micros }];
+        history.look_up(50, 60, None, &[0], LookupValues { staleness, ..values(vec![MISSING]) });
         history
     };
     lookup_with_claim(None).expect_violations(&[]);
@@ -688,37 +534,19 @@ fn response_has_one_status_per_value() {
         history.look_up(30, 40, None, &[0, 1], values(cells));
         history
     };
-    let default = ReadCell {
-        value: Some(number(77)),
-        ..MISSING
-    };
-    let other = ReadCell {
-        value: Some(number(78)),
-        ..MISSING
-    };
-    let failed_with_value = ReadCell {
-        status: ReadCellStatus::Unavailable,
-        ..default.clone()
-    };
+    let default = ReadCell { value: Some(number(77)), ..MISSING };
+    let other = ReadCell { value: Some(number(78)), ..MISSING };
+    let failed_with_value = ReadCell { status: ReadCellStatus::Unavailable, ..default.clone() };
     response_of(vec![present(5), MISSING]).expect_violations(&[]);
     response_of(vec![present(5), default.clone()]).expect_violations(&[]);
-    response_of(vec![
-        without_value(ReadCellStatus::Unavailable),
-        default.clone(),
-    ])
-    .expect_violations(&[]);
+    response_of(vec![without_value(ReadCellStatus::Unavailable), default.clone()])
+        .expect_violations(&[]);
     response_of(vec![present(5)]).expect_violations(&[&[OneStatusPerValue]]);
     response_of(vec![present(5), other]).expect_violations(&[&[OneStatusPerValue]]);
     response_of(vec![present(5), failed_with_value]).expect_violations(&[&[OneStatusPerValue]]);
-    response_of(vec![
-        without_value(ReadCellStatus::Present),
-        default.clone(),
-    ])
-    .expect_violations(&[&[OneStatusPerValue]]);
-    let short = ReadCell {
-        value: Some(HexBytes::from_slice(&[1, 2])),
-        ..present(5)
-    };
+    response_of(vec![without_value(ReadCellStatus::Present), default.clone()])
+        .expect_violations(&[&[OneStatusPerValue]]);
+    let short = ReadCell { value: Some(HexBytes::from_slice(&[1, 2])), ..present(5) };
     response_of(vec![short, default]).expect_violations(&[&[OneStatusPerValue]]);
     let mut history = history_builder();
     history
@@ -743,9 +571,7 @@ fn replicas_that_differ_in_final_reads_are_detected() {
         .read_final_state(100, "a", vec![present(5)])
         .read_final_state(100, "b", vec![present(5)])
         .expect_violations(&[]);
-    history
-        .read_final_state(100, "c", vec![MISSING])
-        .expect_violations(&[&[ReplicasConverge]]);
+    history.read_final_state(100, "c", vec![MISSING]).expect_violations(&[&[ReplicasConverge]]);
 }
 
 fn history_of_two_attempts(
@@ -753,36 +579,20 @@ fn history_of_two_attempts(
     second: WriteAcknowledgement,
 ) -> HistoryBuilder {
     let mut history = history_builder();
-    let rows = || {
-        vec![
-            build_row_write(VIEW, 1, set(5)),
-            build_row_write(VIEW, 2, set(6)),
-        ]
-    };
-    history
-        .attempt(10, 7, rows())
-        .record_outcome(20, WriteCallOutcome::Acknowledged(first));
-    history
-        .attempt(30, 7, rows())
-        .record_outcome(40, WriteCallOutcome::Acknowledged(second));
+    let rows = || vec![build_row_write(VIEW, 1, set(5)), build_row_write(VIEW, 2, set(6))];
+    history.attempt(10, 7, rows()).record_outcome(20, WriteCallOutcome::Acknowledged(first));
+    history.attempt(30, 7, rows()).record_outcome(40, WriteCallOutcome::Acknowledged(second));
     history
 }
 
 #[test]
 fn retried_request_gets_its_first_response() {
-    let superseded = |superseded| WriteAcknowledgement {
-        superseded,
-        ..WriteAcknowledgement::default()
-    };
+    let superseded =
+        |superseded| WriteAcknowledgement { superseded, ..WriteAcknowledgement::default() };
     let rejected = |rows: &[u32]| {
-        let rejected = rows.iter().map(|row| RejectedRow {
-            row: *row,
-            reason: ErrorReason::TooLarge,
-        });
-        WriteAcknowledgement {
-            rejected: rejected.collect(),
-            ..WriteAcknowledgement::default()
-        }
+        let rejected =
+            rows.iter().map(|row| RejectedRow { row: *row, reason: ErrorReason::TooLarge });
+        WriteAcknowledgement { rejected: rejected.collect(), ..WriteAcknowledgement::default() }
     };
     let unknown = |rows: &[u32]| WriteAcknowledgement {
         unknown: rows.to_vec(),
@@ -810,16 +620,10 @@ fn retried_request_gets_its_first_response() {
 #[test]
 fn request_and_its_retry_are_one_write() {
     let mut history = history_builder();
-    history
-        .attempt(10, 7, vec![build_row_write(VIEW, 1, set(5))])
-        .record_unknown_outcome(20);
+    history.attempt(10, 7, vec![build_row_write(VIEW, 1, set(5))]).record_unknown_outcome(20);
     history.write(30, 1, set(6)).acknowledge(40, 1);
-    history
-        .attempt(50, 7, vec![build_row_write(VIEW, 1, set(5))])
-        .acknowledge(60, 2);
-    history
-        .read_final_state(100, "a", vec![present(5)])
-        .expect_violations(&[]);
+    history.attempt(50, 7, vec![build_row_write(VIEW, 1, set(5))]).acknowledge(60, 2);
+    history.read_final_state(100, "a", vec![present(5)]).expect_violations(&[]);
     assert_eq!(history.report().counts.requests, 2);
     let refused = |reason| WriteCallOutcome::Refused(reason);
     history
@@ -903,12 +707,7 @@ fn later_entry_with_a_write_time_at_or_below_a_closed_timestamp_is_detected() {
     };
     let history_with = |closed_timestamp| {
         let mut history = history_builder();
-        for event in [
-            closed_timestamp,
-            shipped(4, 40),
-            shipped(5, 50),
-            shipped(6, 60),
-        ] {
+        for event in [closed_timestamp, shipped(4, 40), shipped(5, 50), shipped(6, 60)] {
             history.push(1, event);
         }
         history
@@ -975,9 +774,7 @@ fn event_times_are_ignored_in_a_view_ordered_by_write_time() {
         wanted: requested_cells(ViewId(2), &[0]),
         cells: vec![present_with_event_time(value, 35)],
     };
-    history
-        .push(101, HistoryEvent::FinalRead(read(6)))
-        .expect_violations(&[]);
+    history.push(101, HistoryEvent::FinalRead(read(6))).expect_violations(&[]);
     history
         .push(101, HistoryEvent::FinalRead(read(5)))
         .expect_violations(&[&[NoLostWrites], &[ReplicasConverge]]);
@@ -987,10 +784,7 @@ fn event_times_are_ignored_in_a_view_ordered_by_write_time() {
 fn invalid_history_is_rejected() {
     let mut unknown_view = history_builder();
     unknown_view.attempt(10, 1, vec![build_row_write(ViewId(5), 1, set(5))]);
-    assert_eq!(
-        check(&unknown_view.history()),
-        Err(InvalidHistoryError::UnknownView(ViewId(5)))
-    );
+    assert_eq!(check(&unknown_view.history()), Err(InvalidHistoryError::UnknownView(ViewId(5))));
     let mut different_request = history_builder();
     different_request.attempt(10, 1, vec![build_row_write(VIEW, 1, set(5))]);
     different_request.attempt(10, 1, vec![build_row_write(VIEW, 1, set(6))]);
@@ -999,19 +793,10 @@ fn invalid_history_is_rejected() {
         Err(InvalidHistoryError::RequestDiffers(_))
     ));
     let mut token = history_builder();
-    token.look_up(
-        1,
-        2,
-        Some(HexBytes::from_slice(b"no token")),
-        &[0],
-        values(vec![MISSING]),
-    );
+    token.look_up(1, 2, Some(HexBytes::from_slice(b"no token")), &[0], values(vec![MISSING]));
     assert!(matches!(
         check(&token.history()),
-        Err(InvalidHistoryError::Token {
-            call: CallId(1),
-            ..
-        })
+        Err(InvalidHistoryError::Token { call: CallId(1), .. })
     ));
 }
 
@@ -1022,27 +807,15 @@ fn report_counts_checks() {
     history.write(10, 1, set(5)).acknowledge(20, 1);
     history.look_up(30, 40, Some(token(1)), &[0], values(vec![present(5)]));
     let counts = history.report().counts;
-    assert_eq!(
-        (
-            counts.acknowledged_rows,
-            counts.token_lookups,
-            counts.bounded_values
-        ),
-        (1, 1, 1)
-    );
-    assert_eq!(
-        counts.rows_without_final_read, 1,
-        "the only row was not read at the end"
-    );
+    assert_eq!((counts.acknowledged_rows, counts.token_lookups, counts.bounded_values), (1, 1, 1));
+    assert_eq!(counts.rows_without_final_read, 1, "the only row was not read at the end");
 }
 
 #[test]
 fn written_history_reads_back_unchanged() {
     let mut builder = history_builder();
     builder.write(10, 1, set_both(5, -6)).acknowledge(20, 1);
-    builder
-        .write(10, 2, RecordedRowChange::Delete)
-        .record_unknown_outcome(20);
+    builder.write(10, 2, RecordedRowChange::Delete).record_unknown_outcome(20);
     builder.look_up(
         30,
         40,
@@ -1060,11 +833,7 @@ fn written_history_reads_back_unchanged() {
     let read = History::read_jsonl(&lines[..]).unwrap();
     assert_eq!(read.entries(), history.entries());
     assert_eq!(check(&read), check(&history));
-    let newer = String::from_utf8(lines)
-        .unwrap()
-        .replacen("\"format\":1", "\"format\":2", 1);
-    let error = History::read_jsonl(newer.as_bytes())
-        .unwrap_err()
-        .to_string();
+    let newer = String::from_utf8(lines).unwrap().replacen("\"format\":1", "\"format\":2", 1);
+    let error = History::read_jsonl(newer.as_bytes()).unwrap_err().to_string();
     assert!(error.contains("has format 2"), "{error}");
 }

@@ -29,9 +29,7 @@ impl ObservedPositions {
     /// Whether a client that has seen these positions has also seen all of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|(stream, other_position)| {
-            self.0
-                .get(stream)
-                .is_some_and(|own_position| own_position >= other_position)
+            self.0.get(stream).is_some_and(|own_position| own_position >= other_position)
         })
     }
 }

@@ -78,10 +78,8 @@ impl WriteOrderRule {
             .saturating_add(self.clock_tolerance_micros)
             .min(u64::MAX >> 1);
         let claimed_version = version(claimed.order_micros, 2 * latest + 1);
-        let contained_version = version(
-            contained.order_micros,
-            2 * contained.issued_at_micros.min(u64::MAX >> 1),
-        );
+        let contained_version =
+            version(contained.order_micros, 2 * contained.issued_at_micros.min(u64::MAX >> 1));
         let merged = merge(
             build_row(&contained.content, contained_version),
             build_row(&claimed.content, claimed_version),
@@ -91,9 +89,9 @@ impl WriteOrderRule {
             WrittenContent::Deleted => {
                 !merged.has_cells() && merged.deletion == Some(claimed_version)
             }
-            WrittenContent::Null | WrittenContent::Value(_) => merged
-                .cell(FeatureId(0))
-                .is_some_and(|cell| cell.version() == claimed_version),
+            WrittenContent::Null | WrittenContent::Value(_) => {
+                merged.cell(FeatureId(0)).is_some_and(|cell| cell.version() == claimed_version)
+            }
         }
     }
 }
@@ -113,12 +111,6 @@ fn build_row(content: &WrittenContent, version: CellVersion) -> Row {
         WrittenContent::Value(value) => CellValue::Value(value.as_slice().to_vec().into()),
     };
     let mut row = Row::default();
-    row.set(
-        FeatureId(0),
-        Cell::Latest {
-            version,
-            content: cell_value,
-        },
-    );
+    row.set(FeatureId(0), Cell::Latest { version, content: cell_value });
     row
 }

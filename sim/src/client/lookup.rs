@@ -35,40 +35,28 @@ pub fn build_lookup(
     token: Option<&TokenBytes>,
     with_event_times: bool,
 ) -> RecordedLookup {
-    let key_numbers = requested_cells
-        .iter()
-        .map(|cells| schema.key_number(&cells.row));
+    let key_numbers = requested_cells.iter().map(|cells| schema.key_number(&cells.row));
     let key_numbers: BTreeSet<u64> = key_numbers.collect();
     let mut columns = BTreeSet::new();
     for view in WorkloadView::ALL {
-        let cells_of_view = requested_cells
-            .iter()
-            .filter(|cells| cells.row.view == schema.view_id(view));
+        let cells_of_view =
+            requested_cells.iter().filter(|cells| cells.row.view == schema.view_id(view));
         columns.extend(
             cells_of_view.flat_map(|cells| cells.features.iter().map(|feature| (view, *feature))),
         );
     }
-    let names = columns
-        .iter()
-        .map(|(view, feature)| feature_name(*view, *feature));
-    let features = v1::Features {
-        names: names.collect(),
-    };
+    let names = columns.iter().map(|(view, feature)| feature_name(*view, *feature));
+    let features = v1::Features { names: names.collect() };
     let key = v1::KeyColumn {
         name: WorkloadSchema::KEY.into(),
-        ints: key_numbers
-            .iter()
-            .map(|number| number.cast_signed())
-            .collect(),
+        ints: key_numbers.iter().map(|number| number.cast_signed()).collect(),
         ..v1::KeyColumn::default()
     };
     let message = v1::LookupRequest {
         project: WorkloadSchema::PROJECT.into(),
         select: Some(Select::Features(features)),
         rows: vec![key],
-        token: token
-            .map_or_else(Vec::new, |token| token.as_slice().to_vec())
-            .into(),
+        token: token.map_or_else(Vec::new, |token| token.as_slice().to_vec()).into(),
         event_times: with_event_times,
         ..v1::LookupRequest::default()
     };
@@ -87,9 +75,7 @@ fn build_requested_cells(
 ) -> Vec<RequestedCells> {
     let mut table = Vec::new();
     for view in WorkloadView::ALL {
-        let columns_of_view = columns
-            .iter()
-            .filter(|(column_view, _)| *column_view == view);
+        let columns_of_view = columns.iter().filter(|(column_view, _)| *column_view == view);
         let features: Vec<FeatureId> = columns_of_view.map(|(_, feature)| *feature).collect();
         if !features.is_empty() {
             table.extend(key_numbers.iter().map(|number| RequestedCells {
@@ -159,10 +145,10 @@ impl RecordedLookup {
                 rows[first_row_of_view + row].push(decode_cell(response, column, scalar, row)?);
             }
         }
-        let staleness = response.staleness.iter().map(|origin| OriginStaleness {
-            origin: RegionId(1),
-            micros: origin.micros,
-        });
+        let staleness = response
+            .staleness
+            .iter()
+            .map(|origin| OriginStaleness { origin: RegionId(1), micros: origin.micros });
         Some(LookupValues {
             rows,
             region: RegionId(1),
@@ -186,9 +172,9 @@ fn decode_cell(
         Some(index) => decode_status(*response.statuses.get(index)?.get(row)?)?,
     };
     let value = match (status, scalar) {
-        (ReadCellStatus::Present, ScalarType::Float64) => Some(HexBytes::from_slice(
-            &column.f64.get(row)?.to_bits().to_le_bytes(),
-        )),
+        (ReadCellStatus::Present, ScalarType::Float64) => {
+            Some(HexBytes::from_slice(&column.f64.get(row)?.to_bits().to_le_bytes()))
+        }
         (ReadCellStatus::Present, ScalarType::String) => {
             Some(HexBytes::from_slice(column.strings.get(row)?.as_bytes()))
         }
@@ -202,11 +188,7 @@ fn decode_cell(
         // 0 means that there is no row.
         Some(index) => Some(*response.times.get(index)?.micros.get(row)?).filter(|time| *time != 0),
     };
-    Some(ReadCell {
-        status,
-        value,
-        event_time: event_time.and_then(EventTime::from_micros),
-    })
+    Some(ReadCell { status, value, event_time: event_time.and_then(EventTime::from_micros) })
 }
 
 /// Decodes a status. No feature of the workload has a default, so the status for a default value

@@ -195,25 +195,16 @@ impl RecordingClient {
         write: &RecordedWrite,
     ) -> Result<WriteCompletion, RecordEventError> {
         let rows = write.rows.clone();
-        let call = self
-            .recorder
-            .record_write_call((self.clock)(), write.id, rows, None)?;
+        let call = self.recorder.record_write_call((self.clock)(), write.id, rows, None)?;
         let mut client = self.client();
         let call_timeout = self.call_timeout;
         let response = match write.message.clone() {
             WriteMessage::Write(message) => {
-                with_timeout(
-                    call_timeout,
-                    client.write(with_deadline(call_timeout, message)),
-                )
-                .await
+                with_timeout(call_timeout, client.write(with_deadline(call_timeout, message))).await
             }
             WriteMessage::Delete(message) => {
-                with_timeout(
-                    call_timeout,
-                    client.delete(with_deadline(call_timeout, message)),
-                )
-                .await
+                with_timeout(call_timeout, client.delete(with_deadline(call_timeout, message)))
+                    .await
             }
         };
         let outcome = write.outcome(response);
@@ -233,8 +224,7 @@ impl RecordingClient {
             WriteCallOutcome::Refused(_) => WriteCompletion::Refused,
             WriteCallOutcome::Unknown(_) => WriteCompletion::Unknown,
         };
-        self.recorder
-            .record_write_response((self.clock)(), call, outcome)?;
+        self.recorder.record_write_response((self.clock)(), call, outcome)?;
         Ok(completion)
     }
 
@@ -244,17 +234,12 @@ impl RecordingClient {
         cells: &[RequestedCells],
         with_token: bool,
     ) -> Result<LookupCompletion, RecordEventError> {
-        let token = if with_token {
-            self.encode_token()
-        } else {
-            None
-        };
+        let token = if with_token { self.encode_token() } else { None };
         let event_times = self.random.next_chance(50);
         let lookup = build_lookup(&self.schema, cells, token.as_ref(), event_times);
         let issued_at = (self.clock)();
         let call =
-            self.recorder
-                .record_lookup_call(issued_at, lookup.requested_cells.clone(), token)?;
+            self.recorder.record_lookup_call(issued_at, lookup.requested_cells.clone(), token)?;
         let call_timeout = self.call_timeout;
         let mut client = self.client();
         let call_future = client.lookup(with_deadline(call_timeout, lookup.message.clone()));
@@ -264,8 +249,7 @@ impl RecordingClient {
         if let LookupCallOutcome::Values(values) = &outcome {
             self.merge_token(values.token.as_ref());
         }
-        self.recorder
-            .record_lookup_response((self.clock)(), call, outcome)?;
+        self.recorder.record_lookup_response((self.clock)(), call, outcome)?;
         Ok(completion)
     }
 
@@ -318,8 +302,7 @@ impl RecordingClient {
                 wanted: requested_cells,
                 cells,
             };
-            self.recorder
-                .record_event((self.clock)(), HistoryEvent::FinalRead(read))?;
+            self.recorder.record_event((self.clock)(), HistoryEvent::FinalRead(read))?;
         }
         Ok(())
     }
@@ -351,9 +334,7 @@ fn to_lookup_completion(outcome: &LookupCallOutcome) -> LookupCompletion {
         LookupCallOutcome::Values(values) => {
             let cells = values.rows.iter().flatten();
             let unavailable = cells.filter(|cell| cell.status == ReadCellStatus::Unavailable);
-            LookupCompletion::Answered {
-                unavailable_count: unavailable.count(),
-            }
+            LookupCompletion::Answered { unavailable_count: unavailable.count() }
         }
         LookupCallOutcome::Stale => LookupCompletion::Stale,
         LookupCallOutcome::Failed(reason) => LookupCompletion::Failed(reason.clone()),

@@ -43,27 +43,20 @@ pub fn build_requests(
     rows: Vec<RecordedRowWrite>,
     mut next_id: impl FnMut() -> RequestId,
 ) -> Vec<RecordedWrite> {
-    let (deletions, updates): (Vec<_>, Vec<_>) = rows
-        .into_iter()
-        .partition(|row| row.change == RecordedRowChange::Delete);
+    let (deletions, updates): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|row| row.change == RecordedRowChange::Delete);
     let mut requests = Vec::new();
     if !updates.is_empty() {
         requests.push(build_write(schema, &updates, next_id()));
     }
-    requests.extend(
-        deletions
-            .into_iter()
-            .map(|row| build_delete(schema, row, next_id())),
-    );
+    requests.extend(deletions.into_iter().map(|row| build_delete(schema, row, next_id())));
     requests
 }
 
 fn build_write(schema: &WorkloadSchema, rows: &[RecordedRowWrite], id: RequestId) -> RecordedWrite {
     let (mut ordered_rows, mut first_rows, mut writes) = (Vec::new(), Vec::new(), Vec::new());
     for view in WorkloadView::ALL {
-        let rows_of_view = rows
-            .iter()
-            .filter(|row| row.row.view == schema.view_id(view));
+        let rows_of_view = rows.iter().filter(|row| row.row.view == schema.view_id(view));
         let rows_of_view: Vec<RecordedRowWrite> = rows_of_view.cloned().collect();
         if !rows_of_view.is_empty() {
             first_rows.push(u32::try_from(ordered_rows.len()).expect("a write has few rows"));
@@ -77,18 +70,11 @@ fn build_write(schema: &WorkloadSchema, rows: &[RecordedRowWrite], id: RequestId
         writes,
         ..v1::WriteRequest::default()
     };
-    RecordedWrite {
-        id,
-        rows: ordered_rows,
-        first_rows,
-        message: WriteMessage::Write(message),
-    }
+    RecordedWrite { id, rows: ordered_rows, first_rows, message: WriteMessage::Write(message) }
 }
 
 fn build_delete(schema: &WorkloadSchema, row: RecordedRowWrite, id: RequestId) -> RecordedWrite {
-    let view = WorkloadView::ALL
-        .into_iter()
-        .find(|view| schema.view_id(*view) == row.row.view);
+    let view = WorkloadView::ALL.into_iter().find(|view| schema.view_id(*view) == row.row.view);
     let message = v1::DeleteRequest {
         project: WorkloadSchema::PROJECT.into(),
         what: view.map(|view| DeleteTarget::View(view.name().into())),
@@ -193,11 +179,7 @@ impl RecordedWrite {
                     row.reason
                 ));
             };
-            let first_row = self
-                .first_rows
-                .get(row.write as usize)
-                .copied()
-                .unwrap_or(0);
+            let first_row = self.first_rows.get(row.write as usize).copied().unwrap_or(0);
             let row = first_row + row.row;
             rejected.push(RejectedRow { row, reason });
         }

@@ -82,10 +82,7 @@ impl RegionGateways {
             }
             sleep(RETRY_PAUSE).await;
         }
-        Err(anyhow!(
-            "a lookup of {} rows failed in every attempt: {last_error:?}",
-            keys.len()
-        ))
+        Err(anyhow!("a lookup of {} rows failed in every attempt: {last_error:?}", keys.len()))
     }
 }
 
@@ -116,11 +113,7 @@ pub fn is_invalid_request(status: &Status) -> bool {
 /// The key column for these ids.
 #[must_use]
 pub fn build_key_column(ints: Vec<i64>) -> v1::KeyColumn {
-    v1::KeyColumn {
-        name: "id".into(),
-        ints,
-        ..v1::KeyColumn::default()
-    }
+    v1::KeyColumn { name: "id".into(), ints, ..v1::KeyColumn::default() }
 }
 
 /// Builds rows of a view, given as `(key, value, event time)`. All listed features get the same
@@ -135,9 +128,7 @@ pub fn build_view_rows(view: &str, features: &[&str], rows: &[(i64, i64, i64)]) 
     };
     v1::ViewRows {
         view: view.into(),
-        keys: vec![build_key_column(
-            rows.iter().map(|(key, ..)| *key).collect(),
-        )],
+        keys: vec![build_key_column(rows.iter().map(|(key, ..)| *key).collect())],
         features: features.iter().map(column).collect(),
         event_times_us: rows.iter().map(|(_, _, at)| *at).collect(),
     }
@@ -157,13 +148,8 @@ pub fn decode_values(response: &v1::LookupResponse) -> Option<Vec<Vec<Option<i64
             _ => None,
         }
     };
-    let decode_row = |row: usize| {
-        response
-            .columns
-            .iter()
-            .map(|column| value(column, row))
-            .collect()
-    };
+    let decode_row =
+        |row: usize| response.columns.iter().map(|column| value(column, row)).collect();
     (0..response.row_count as usize).map(decode_row).collect()
 }
 
@@ -173,11 +159,7 @@ mod tests {
 
     #[test]
     fn values_are_decoded_by_row_unless_one_is_unavailable() {
-        let column = |statuses| v1::Column {
-            i64: vec![5, 0],
-            statuses,
-            ..v1::Column::default()
-        };
+        let column = |statuses| v1::Column { i64: vec![5, 0], statuses, ..v1::Column::default() };
         let response = |second: u8| v1::LookupResponse {
             columns: vec![column(0), column(1)],
             statuses: vec![vec![1, second].into()],

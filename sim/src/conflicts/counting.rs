@@ -91,9 +91,7 @@ impl CountingJob {
     /// `(key, value, event time)`.
     fn count_item(&mut self, workload: &ConflictWorkload, item: usize) -> Vec<(i64, i64, i64)> {
         let step_count = workload.config.rows_per_request as i64 / 2;
-        let first_time_us = self
-            .last_event_time_us
-            .max(workload.wall_micros().cast_signed());
+        let first_time_us = self.last_event_time_us.max(workload.wall_micros().cast_signed());
         let count = self.counts[item];
         let step = |step: i64| (item as i64, count + step, first_time_us + step);
         let mut steps: Vec<_> = (1..=step_count).map(step).collect();
@@ -143,9 +141,8 @@ impl CountingJob {
     async fn write_final_counts(&mut self, workload: &ConflictWorkload) -> Result<()> {
         let counts = self.counts.iter().enumerate();
         let event_time_us = self.last_event_time_us + 1;
-        let final_counts: Vec<(i64, i64, i64)> = counts
-            .map(|(item, count)| (item as i64, *count, event_time_us))
-            .collect();
+        let final_counts: Vec<(i64, i64, i64)> =
+            counts.map(|(item, count)| (item as i64, *count, event_time_us)).collect();
         let request = self.build_request(workload, &final_counts);
         for _ in 0..MAX_FINAL_ATTEMPTS {
             if self.send_to_any_region(&request).await? {
@@ -154,9 +151,6 @@ impl CountingJob {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        bail!(
-            "the final counts of region {} were not acknowledged",
-            REGIONS[self.region]
-        )
+        bail!("the final counts of region {} were not acknowledged", REGIONS[self.region])
     }
 }

@@ -143,10 +143,7 @@ impl ExpectedState {
     #[must_use]
     pub fn unresolved_feature_count(&self) -> usize {
         let rows = self.0.lock();
-        rows.iter()
-            .flatten()
-            .filter(|cell| !cell.unresolved.is_empty())
-            .count()
+        rows.iter().flatten().filter(|cell| !cell.unresolved.is_empty()).count()
     }
 }
 
@@ -164,17 +161,11 @@ mod tests {
     use Acknowledgement::{Received, Unknown};
 
     fn write_at(event_time_us: i64) -> FeatureEvent {
-        FeatureEvent {
-            event_time_us,
-            is_write: true,
-        }
+        FeatureEvent { event_time_us, is_write: true }
     }
 
     fn deletion_at(event_time_us: i64) -> FeatureEvent {
-        FeatureEvent {
-            event_time_us,
-            is_write: false,
-        }
+        FeatureEvent { event_time_us, is_write: false }
     }
 
     fn check_values(
@@ -203,25 +194,14 @@ mod tests {
             &[Some(5)],
             &[None, Some(3)],
         );
-        check_values(
-            &[(deletion_at(5), Received), (write_at(3), Received)],
-            &[None],
-            &[Some(3)],
-        );
-        check_values(
-            &[(deletion_at(5), Received), (write_at(6), Received)],
-            &[Some(6)],
-            &[None],
-        );
+        check_values(&[(deletion_at(5), Received), (write_at(3), Received)], &[None], &[Some(3)]);
+        check_values(&[(deletion_at(5), Received), (write_at(6), Received)], &[Some(6)], &[None]);
     }
 
     #[test]
     fn write_without_outcome_stays_possible_until_a_newer_event_is_acknowledged() {
-        let unresolved = [
-            (write_at(3), Received),
-            (write_at(5), Unknown),
-            (deletion_at(4), Unknown),
-        ];
+        let unresolved =
+            [(write_at(3), Received), (write_at(5), Unknown), (deletion_at(4), Unknown)];
         check_values(&unresolved, &[Some(3), Some(5), None], &[Some(4)]);
         let resolved = [&unresolved[..], &[(write_at(6), Received)]].concat();
         check_values(&resolved, &[Some(6)], &[Some(3), Some(5), None]);

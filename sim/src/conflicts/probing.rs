@@ -125,9 +125,7 @@ impl RegionProbe {
 
     async fn look_up(&mut self, token: &[u8]) -> Result<LookupResponse, Status> {
         let (features, keys) = ([FEATURE.to_owned()], [self.key]);
-        self.gateways
-            .look_up(self.read_region, &features, &keys, token)
-            .await
+        self.gateways.look_up(self.read_region, &features, &keys, token).await
     }
 
     async fn read_with_token(
@@ -221,10 +219,7 @@ mod tests {
             acknowledged_write(300, 3, "a"),
         ];
         let find_missing_value = |origin: &str, micros: Option<u64>, read: i64| {
-            let claim = OriginStaleness {
-                origin: origin.into(),
-                micros,
-            };
+            let claim = OriginStaleness { origin: origin.into(), micros };
             let missing =
                 find_missing_write(&acknowledged_writes, &claim, HistoryTime(400), Some(read));
             missing.map(|write| write.value)

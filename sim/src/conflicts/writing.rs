@@ -78,9 +78,8 @@ fn build_random_write(
     if is_deletion {
         // All rows of a deletion have the same event.
         let event = times.next_event(wall_micros, random, false);
-        let events: Vec<(usize, FeatureEvent)> = (0..rows / WRITTEN_ROWS_PER_DELETED_ROW)
-            .map(|_| (random_row(random), event))
-            .collect();
+        let events: Vec<(usize, FeatureEvent)> =
+            (0..rows / WRITTEN_ROWS_PER_DELETED_ROW).map(|_| (random_row(random), event)).collect();
         let keys = events.iter().map(|(row, _)| *row as i64).collect();
         let message = v1::DeleteRequest {
             project: super::PROJECT.into(),
@@ -98,12 +97,7 @@ fn build_random_write(
     }
     let features = random.pick(&[vec![0], vec![1], vec![0, 1]]).clone();
     let events: Vec<(usize, FeatureEvent)> = (0..rows)
-        .map(|_| {
-            (
-                random_row(random),
-                times.next_event(wall_micros, random, true),
-            )
-        })
+        .map(|_| (random_row(random), times.next_event(wall_micros, random, true)))
         .collect();
     let names: Vec<&str> = features.iter().map(|feature| FEATURES[*feature]).collect();
     let rows_to_write: Vec<(i64, i64, i64)> = events
@@ -116,11 +110,7 @@ fn build_random_write(
         request_id: request_id.into(),
         ..v1::WriteRequest::default()
     };
-    ConflictWrite {
-        message: ConflictMessage::Write(message),
-        features,
-        events,
-    }
+    ConflictWrite { message: ConflictMessage::Write(message), features, events }
 }
 
 /// Sends a request until all its rows have an outcome or the attempts are used up, and records the
@@ -150,13 +140,8 @@ async fn send(
             workload.report_violation(format!("the gateway rejected valid rows: {row:?}"));
         }
         let rejected = retryable.iter().map(|rejected| rejected.row);
-        unresolved_rows = response
-            .unknown
-            .iter()
-            .copied()
-            .chain(rejected)
-            .map(|row| row as usize)
-            .collect();
+        unresolved_rows =
+            response.unknown.iter().copied().chain(rejected).map(|row| row as usize).collect();
         if unresolved_rows.is_empty() {
             // A write has rows in almost every shard, so a write gap of one shard is one of its region.
             // A deletion has too few rows for that.
@@ -172,9 +157,7 @@ async fn send(
             true => Acknowledgement::Unknown,
             false => Acknowledgement::Received,
         };
-        workload
-            .expected_state
-            .record_event(*row, &write.features, *event, acknowledgement);
+        workload.expected_state.record_event(*row, &write.features, *event, acknowledgement);
     }
     Ok(())
 }

@@ -74,16 +74,10 @@ pub fn generate(seed: u64, budget: &FaultBudget) -> FaultSchedule {
     };
     let mut now = Duration::ZERO;
     loop {
-        now += Duration::from_micros(
-            generator
-                .random
-                .next_in(budget.fault_interval_micros.clone()),
-        );
-        let outage = Duration::from_micros(
-            generator
-                .random
-                .next_in(budget.fault_duration_micros.clone()),
-        );
+        now +=
+            Duration::from_micros(generator.random.next_in(budget.fault_interval_micros.clone()));
+        let outage =
+            Duration::from_micros(generator.random.next_in(budget.fault_duration_micros.clone()));
         if now + outage > budget.healed_by {
             return FaultSchedule::new(generator.events);
         }
@@ -100,20 +94,10 @@ impl FaultScheduleGenerator<'_> {
         let host = Host(self.random.next_below(self.budget.host_count as u64) as usize);
         let other = Host(self.random.next_below(self.budget.host_count as u64) as usize);
         match self.random.next_below(10) {
-            0..4 => self.take_down(
-                now,
-                end,
-                host,
-                HostFault::Crash(host),
-                HostFault::Restart(host),
-            ),
-            4..6 => self.take_down(
-                now,
-                end,
-                host,
-                HostFault::Pause(host),
-                HostFault::Resume(host),
-            ),
+            0..4 => {
+                self.take_down(now, end, host, HostFault::Crash(host), HostFault::Restart(host))
+            }
+            4..6 => self.take_down(now, end, host, HostFault::Pause(host), HostFault::Resume(host)),
             6 => self.lose_disk(now, end, host),
             _ => self.partition_link(now, end, host.min(other), host.max(other)),
         }
@@ -156,10 +140,7 @@ impl FaultScheduleGenerator<'_> {
     }
 
     fn partition_link(&mut self, now: Duration, end: Duration, one: Host, other: Host) {
-        let is_connected = self
-            .partitioned_until
-            .iter()
-            .all(|(link, _)| *link != (one, other));
+        let is_connected = self.partitioned_until.iter().all(|(link, _)| *link != (one, other));
         if one != other
             && is_connected
             && self.partitioned_until.len() < self.budget.max_partitioned_links
@@ -182,10 +163,7 @@ impl FaultScheduleGenerator<'_> {
         recovery: HostFault,
     ) {
         self.events.push(ScheduledFault { at: now, fault });
-        self.events.push(ScheduledFault {
-            at: end,
-            fault: recovery,
-        });
+        self.events.push(ScheduledFault { at: end, fault: recovery });
     }
 }
 
@@ -259,23 +237,16 @@ mod tests {
                     && lost_disks <= budget.max_lost_disks
             );
         }
-        assert!(
-            down.is_empty() && partitioned.is_empty(),
-            "not healed:\n{schedule}"
-        );
+        assert!(down.is_empty() && partitioned.is_empty(), "not healed:\n{schedule}");
         lost_disks
     }
 
     #[test]
     fn schedules_stay_within_budget_and_end_healed() {
         let budget = budget();
-        let lost_disk_count: usize = (0..200)
-            .map(|seed| replay_within_budget(&generate(seed, &budget), &budget))
-            .sum();
-        assert!(
-            lost_disk_count > 20,
-            "{lost_disk_count} disks were lost in 200 schedules"
-        );
+        let lost_disk_count: usize =
+            (0..200).map(|seed| replay_within_budget(&generate(seed, &budget), &budget)).sum();
+        assert!(lost_disk_count > 20, "{lost_disk_count} disks were lost in 200 schedules");
     }
 
     #[test]
@@ -292,20 +263,15 @@ mod tests {
         for seed in 0..200 {
             let schedule = generate(seed, &budget);
             let events = schedule.events();
-            let loss_index = events
-                .iter()
-                .position(|event| matches!(event.fault, HostFault::LoseDisk(_)));
+            let loss_index =
+                events.iter().position(|event| matches!(event.fault, HostFault::LoseDisk(_)));
             let Some(lost) = loss_index else { continue };
-            let restart = events[lost..]
-                .iter()
-                .find(|event| matches!(event.fault, HostFault::Restart(_)));
+            let restart =
+                events[lost..].iter().find(|event| matches!(event.fault, HostFault::Restart(_)));
             let refilled_at = restart.unwrap().at + budget.refill_time;
             for event in events.iter().filter(|event| event.at > events[lost].at) {
                 let takes_down = matches!(event.fault, HostFault::Crash(_) | HostFault::Pause(_));
-                assert!(
-                    !takes_down || event.at > refilled_at,
-                    "{event} in\n{schedule}"
-                );
+                assert!(!takes_down || event.at > refilled_at, "{event} in\n{schedule}");
             }
         }
     }

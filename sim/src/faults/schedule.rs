@@ -70,9 +70,7 @@ impl FaultSchedule {
     /// The faults later than `from` and no later than `to`.
     pub fn between(&self, from: Duration, to: Duration) -> impl Iterator<Item = HostFault> + '_ {
         let start = self.events.partition_point(|event| event.at <= from);
-        let due = self.events[start..]
-            .iter()
-            .take_while(move |event| event.at <= to);
+        let due = self.events[start..].iter().take_while(move |event| event.at <= to);
         due.map(|event| event.fault)
     }
 }
@@ -99,22 +97,14 @@ impl fmt::Display for HostFault {
 
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}.{:06} {}",
-            self.at.as_secs(),
-            self.at.subsec_micros(),
-            self.fault
-        )
+        write!(f, "{}.{:06} {}", self.at.as_secs(), self.at.subsec_micros(), self.fault)
     }
 }
 
 /// Prints one fault per line: its time in seconds, its name and its hosts.
 impl fmt::Display for FaultSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.events
-            .iter()
-            .try_for_each(|event| writeln!(f, "{event}"))
+        self.events.iter().try_for_each(|event| writeln!(f, "{event}"))
     }
 }
 
@@ -134,10 +124,7 @@ impl FromStr for FaultSchedule {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let parse_line =
             |line: &str| parse(line).ok_or_else(|| ParseScheduleError(line.to_owned()));
-        lines
-            .map(parse_line)
-            .collect::<Result<_, _>>()
-            .map(Self::new)
+        lines.map(parse_line).collect::<Result<_, _>>().map(Self::new)
     }
 }
 
@@ -230,11 +217,7 @@ mod tests {
         let schedule: FaultSchedule = TEXT.parse().unwrap();
         let step = Duration::from_millis(100);
         let due: Vec<HostFault> = (0..100)
-            .flat_map(|tick| {
-                schedule
-                    .between(step * tick, step * (tick + 1))
-                    .collect::<Vec<_>>()
-            })
+            .flat_map(|tick| schedule.between(step * tick, step * (tick + 1)).collect::<Vec<_>>())
             .collect();
         assert_eq!(due.len(), schedule.events().len());
         assert_eq!(due[0], HostFault::Crash(Host(1)));

@@ -70,9 +70,7 @@ impl<'a> Deserialize<'a> for HexBytes {
         let bytes: Option<SmallVec<[u8; 16]>> = digits.chunks(2).map(parse_pair).collect();
         match bytes {
             Some(bytes) => Ok(Self(bytes)),
-            None => Err(D::Error::custom(format_args!(
-                "{text:?} is not hexadecimal bytes"
-            ))),
+            None => Err(D::Error::custom(format_args!("{text:?} is not hexadecimal bytes"))),
         }
     }
 }
@@ -88,10 +86,7 @@ pub struct RowKey {
 impl RowKey {
     #[must_use]
     pub fn new(view: ViewId, key: &EntityKey) -> Self {
-        Self {
-            view,
-            key: HexBytes::from_slice(key.as_bytes()),
-        }
+        Self { view, key: HexBytes::from_slice(key.as_bytes()) }
     }
 }
 
@@ -129,10 +124,7 @@ mod tests {
     fn bytes_serialize_as_hexadecimal_text() {
         let bytes = HexBytes::from_slice(&[0, 127, 255]);
         assert_eq!(serde_json::to_string(&bytes).unwrap(), "\"007fff\"");
-        assert_eq!(
-            serde_json::from_str::<HexBytes>("\"007fff\"").unwrap(),
-            bytes
-        );
+        assert_eq!(serde_json::from_str::<HexBytes>("\"007fff\"").unwrap(), bytes);
         for wrong in ["\"0\"", "\"0g\"", "\"é\"", "\"+1\"", "7"] {
             assert!(serde_json::from_str::<HexBytes>(wrong).is_err(), "{wrong}");
         }

@@ -36,9 +36,7 @@ impl History {
     /// Writes the complete history.
     pub fn write_jsonl(&self, to: &mut impl Write) -> io::Result<()> {
         write_line(self.header(), to)?;
-        self.entries()
-            .iter()
-            .try_for_each(|entry| write_line(entry, to))
+        self.entries().iter().try_for_each(|entry| write_line(entry, to))
     }
 
     /// Reads a complete history.
@@ -63,8 +61,5 @@ fn write_line(value: &impl serde::Serialize, to: &mut impl Write) -> io::Result<
 }
 
 fn parse<T: serde::de::DeserializeOwned>(index: usize, line: &str) -> Result<T, JsonlError> {
-    serde_json::from_str(line).map_err(|source| JsonlError::Line {
-        line: index + 1,
-        source,
-    })
+    serde_json::from_str(line).map_err(|source| JsonlError::Line { line: index + 1, source })
 }

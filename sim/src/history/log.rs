@@ -27,10 +27,7 @@ pub struct HistoryLimits {
 impl Default for HistoryLimits {
     /// A full history uses about 2 GiB of memory.
     fn default() -> Self {
-        Self {
-            events: 4_000_000,
-            cells: 32_000_000,
-        }
+        Self { events: 4_000_000, cells: 32_000_000 }
     }
 }
 
@@ -83,10 +80,7 @@ impl History {
         header: HistoryHeader,
         entries: impl IntoIterator<Item = HistoryLine>,
     ) -> Result<Self, RecordEventError> {
-        let unlimited = HistoryLimits {
-            events: usize::MAX,
-            cells: usize::MAX,
-        };
+        let unlimited = HistoryLimits { events: usize::MAX, cells: usize::MAX };
         let mut history = Self::new(header, unlimited);
         for entry in entries {
             history.push(entry.at, entry.event)?;
@@ -212,12 +206,7 @@ impl Recorder {
             let call = history.next_call();
             history.push(
                 at,
-                HistoryEvent::WriteIssued(WriteCallEvent {
-                    call,
-                    request,
-                    rows,
-                    token,
-                }),
+                HistoryEvent::WriteIssued(WriteCallEvent { call, request, rows, token }),
             )?;
             Ok(call)
         })
@@ -232,10 +221,7 @@ impl Recorder {
     ) -> Result<(), RecordEventError> {
         self.record_event(
             at,
-            HistoryEvent::WriteAnswered(WriteResponseEvent {
-                call,
-                answer: outcome,
-            }),
+            HistoryEvent::WriteAnswered(WriteResponseEvent { call, answer: outcome }),
         )
     }
 
@@ -250,11 +236,7 @@ impl Recorder {
             let call = history.next_call();
             history.push(
                 at,
-                HistoryEvent::LookupIssued(LookupCallEvent {
-                    call,
-                    wanted: cells,
-                    token,
-                }),
+                HistoryEvent::LookupIssued(LookupCallEvent { call, wanted: cells, token }),
             )?;
             Ok(call)
         })
@@ -269,10 +251,7 @@ impl Recorder {
     ) -> Result<(), RecordEventError> {
         self.record_event(
             at,
-            HistoryEvent::LookupAnswered(LookupResponseEvent {
-                call,
-                answer: outcome,
-            }),
+            HistoryEvent::LookupAnswered(LookupResponseEvent { call, answer: outcome }),
         )
     }
 

@@ -76,14 +76,8 @@ pub async fn set_up_and_read_back(
     shared: SharedHistory,
 ) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
-    timeout(
-        RESPONSE_TIMEOUT,
-        shared_history::define_views(&node_address(), &SCHEMA),
-    )
-    .await??;
-    let cluster = machine
-        .cluster()
-        .ok_or("a node answered before it created its cluster")?;
+    timeout(RESPONSE_TIMEOUT, shared_history::define_views(&node_address(), &SCHEMA)).await??;
+    let cluster = machine.cluster().ok_or("a node answered before it created its cluster")?;
     let title = "one simulated node";
     let header = shared_history::build_header(title, seed, cluster, CLOCK_ERROR_MICROS);
     let history = shared.start(header);

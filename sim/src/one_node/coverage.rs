@@ -31,10 +31,7 @@ impl OneNodeCoverage {
         schedule: &FaultSchedule,
         crashes_with_lost_writes: usize,
     ) -> Self {
-        let mut coverage = Self {
-            crashes_with_lost_writes,
-            ..Self::default()
-        };
+        let mut coverage = Self { crashes_with_lost_writes, ..Self::default() };
         let acknowledged_at = count_write_outcomes(history, &mut coverage);
         let mut last_crash = Duration::ZERO;
         for event in schedule.events() {
@@ -73,10 +70,8 @@ fn count_write_outcomes(history: &History, coverage: &mut OneNodeCoverage) -> Ve
             HistoryEvent::WriteAnswered(event) => match event.answer {
                 WriteCallOutcome::Acknowledged(_) => {
                     acknowledged_at.push(Duration::from_micros(entry.at.0));
-                    let earlier_attempts = earlier_attempts_by_call
-                        .get(&event.call)
-                        .copied()
-                        .unwrap_or(0);
+                    let earlier_attempts =
+                        earlier_attempts_by_call.get(&event.call).copied().unwrap_or(0);
                     coverage.acknowledged_retries += usize::from(earlier_attempts > 0);
                 }
                 WriteCallOutcome::Unknown(_) => coverage.unknown_writes += 1,

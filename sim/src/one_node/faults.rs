@@ -29,18 +29,12 @@ pub fn generate(seed: u64, load_duration: Duration, final_crash_delay: Duration)
     let mut events = generate_outages(&mut random, load_duration);
     events.extend(generate_partitions(&mut random, load_duration));
     let fault_at = |at, fault| ScheduledFault { at, fault };
-    events.push(fault_at(
-        load_duration + final_crash_delay,
-        HostFault::Crash(NODE),
-    ));
+    events.push(fault_at(load_duration + final_crash_delay, HostFault::Crash(NODE)));
     let restart = load_duration + final_crash_delay + Duration::from_millis(200);
     events.push(fault_at(restart, HostFault::Restart(NODE)));
     let schedule = FaultSchedule::new(events);
     let power_losses = PowerLoss::generate(&mut random, &schedule);
-    OneNodeFaults {
-        schedule,
-        power_losses,
-    }
+    OneNodeFaults { schedule, power_losses }
 }
 
 fn random_duration(random: &mut Random, range: std::ops::Range<u64>) -> Duration {
@@ -63,10 +57,7 @@ fn generate_outages(random: &mut Random, load_duration: Duration) -> Vec<Schedul
             (HostFault::Pause(NODE), HostFault::Resume(NODE))
         };
         events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault {
-            at: end,
-            fault: recovery,
-        });
+        events.push(ScheduledFault { at: end, fault: recovery });
         now = end;
     }
 }
@@ -85,10 +76,7 @@ fn generate_partitions(random: &mut Random, load_duration: Duration) -> Vec<Sche
         let fault = HostFault::Partition(NODE, client);
         let recovery = HostFault::Repair(NODE, client);
         events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault {
-            at: end,
-            fault: recovery,
-        });
+        events.push(ScheduledFault { at: end, fault: recovery });
         now = end;
     }
 }

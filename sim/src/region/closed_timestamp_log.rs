@@ -14,19 +14,14 @@ pub const CLOSED_TIMESTAMP_MESSAGE: &str = "a closed timestamp advanced";
 pub fn parse_closed_timestamps(
     lines: &[NodeLogLine],
 ) -> impl Iterator<Item = ClosedTimestampEvent> + '_ {
-    let closing_lines = lines
-        .iter()
-        .filter(|line| line.message == CLOSED_TIMESTAMP_MESSAGE);
+    let closing_lines = lines.iter().filter(|line| line.message == CLOSED_TIMESTAMP_MESSAGE);
     closing_lines.map(|line| {
         parse_closed_timestamp(line).expect("the log line of a closed timestamp has all its fields")
     })
 }
 
 fn parse_closed_timestamp(line: &NodeLogLine) -> Option<ClosedTimestampEvent> {
-    let small_number = |name| {
-        line.number_field(name)
-            .and_then(|number| number.try_into().ok())
-    };
+    let small_number = |name| line.number_field(name).and_then(|number| number.try_into().ok());
     let incarnation = line.number_field("incarnation")?.try_into().ok()?;
     Some(ClosedTimestampEvent {
         stream: StreamId {

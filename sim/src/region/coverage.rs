@@ -16,34 +16,14 @@ pub struct RareStateCounts(BTreeMap<&'static str, usize>);
 /// The states that a single log line shows: the state, the message, and the role of the replica if
 /// only that role counts.
 const LOGGED_STATES: [(&str, &str, Option<&str>); 8] = [
-    (
-        TAIL_TRUNCATED,
-        "an uncommitted log tail was truncated",
-        Some("Secondary"),
-    ),
-    (
-        STALE_TAIL,
-        "an uncommitted log tail was truncated",
-        Some("Joining"),
-    ),
-    (
-        SHARD_EMPTIED,
-        "the shard was emptied to install a snapshot",
-        None,
-    ),
+    (TAIL_TRUNCATED, "an uncommitted log tail was truncated", Some("Secondary")),
+    (STALE_TAIL, "an uncommitted log tail was truncated", Some("Joining")),
+    (SHARD_EMPTIED, "the shard was emptied to install a snapshot", None),
     (SNAPSHOT_INSTALLED, "a snapshot is installed", None),
-    (
-        CHANGE_REFUSED,
-        "the change of a shard's configuration was refused",
-        None,
-    ),
+    (CHANGE_REFUSED, "the change of a shard's configuration was refused", None),
     (HEDGE, "a hedged request ended", None),
     (CLOSED_TIMESTAMP, CLOSED_TIMESTAMP_MESSAGE, None),
-    (
-        ROWS_REMOVED,
-        "removed rows that can no longer be read",
-        None,
-    ),
+    (ROWS_REMOVED, "removed rows that can no longer be read", None),
 ];
 
 /// A host crashed without a power loss.
@@ -147,12 +127,8 @@ pub const RAREST_STATES: [&str; 6] = [
 ];
 
 /// The states of [`RAREST_STATES`] that the scripted scenarios always reach.
-pub const REACHED_BY_SCRIPTS: [&str; 4] = [
-    CLOSED_TIMESTAMP_AFTER_PROMOTION,
-    SHARD_EMPTIED,
-    SNAPSHOT_INSTALLED,
-    REFILLED,
-];
+pub const REACHED_BY_SCRIPTS: [&str; 4] =
+    [CLOSED_TIMESTAMP_AFTER_PROMOTION, SHARD_EMPTIED, SNAPSHOT_INSTALLED, REFILLED];
 
 /// The message that a node logs for each configuration of a shard.
 pub const CONFIGURED_MESSAGE: &str = "the shard has a new replica set configuration";
@@ -235,10 +211,7 @@ impl RareStateCounts {
                 let current = newest_by_shard.get(&shard).copied().unwrap_or_default();
                 let is_after_promotion =
                     known.is_some_and(|known| known.0 < current.0 && known.1 != current.1);
-                self.add(
-                    CLOSED_TIMESTAMP_AFTER_PROMOTION,
-                    usize::from(is_after_promotion),
-                );
+                self.add(CLOSED_TIMESTAMP_AFTER_PROMOTION, usize::from(is_after_promotion));
             }
         }
     }
@@ -247,10 +220,7 @@ impl RareStateCounts {
     /// logged the epochs does not matter.
     fn count_configuration_changes(&mut self, lines: &[NodeLogLine]) {
         let mut shards = BTreeMap::<u64, BTreeMap<u64, ConfigurationSummary>>::new();
-        for line in lines
-            .iter()
-            .filter(|line| line.message == CONFIGURED_MESSAGE)
-        {
+        for line in lines.iter().filter(|line| line.message == CONFIGURED_MESSAGE) {
             let number = |name| line.number_field(name).unwrap_or_default();
             let id = |name| line.id_field(name).unwrap_or_default();
             let configured = (id("primary"), id("process_run"), number("in_sync"));
@@ -263,10 +233,7 @@ impl RareStateCounts {
             for (before, after) in successive_epochs {
                 let is_promotion = before.0 != after.0;
                 self.add(PROMOTION, usize::from(is_promotion));
-                self.add(
-                    PRIMARY_RESTART,
-                    usize::from(!is_promotion && before.1 != after.1),
-                );
+                self.add(PRIMARY_RESTART, usize::from(!is_promotion && before.1 != after.1));
                 self.add(GROWTH, usize::from(before.2 < after.2));
                 self.add(SHRINK, usize::from(before.2 > after.2));
             }
@@ -302,10 +269,7 @@ impl RareStateCounts {
     /// The states that were reached in no run.
     #[must_use]
     pub fn missing(&self) -> BTreeSet<&'static str> {
-        ALL_STATES
-            .into_iter()
-            .filter(|state| self.count(state) == 0)
-            .collect()
+        ALL_STATES.into_iter().filter(|state| self.count(state) == 0).collect()
     }
 }
 
@@ -332,9 +296,7 @@ mod tests {
     use std::time::Duration;
 
     fn line(message: &str, fields: &[(&'static str, &str)]) -> NodeLogLine {
-        let fields = fields
-            .iter()
-            .map(|(name, value)| (*name, (*value).to_owned()));
+        let fields = fields.iter().map(|(name, value)| (*name, (*value).to_owned()));
         NodeLogLine {
             at: Duration::ZERO,
             host: "node-1".into(),
@@ -389,10 +351,7 @@ mod tests {
             logged_by("node-1", closed_timestamp()),
         ]);
         assert_eq!(
-            (
-                counts.count(CLOSED_TIMESTAMP),
-                counts.count(CLOSED_TIMESTAMP_AFTER_PROMOTION)
-            ),
+            (counts.count(CLOSED_TIMESTAMP), counts.count(CLOSED_TIMESTAMP_AFTER_PROMOTION)),
             (4, 1)
         );
     }
@@ -405,19 +364,13 @@ mod tests {
             truncation("Some(Joining)"),
             truncation("Some(Secondary)"),
         ]);
-        assert_eq!(
-            (counts.count(TAIL_TRUNCATED), counts.count(STALE_TAIL)),
-            (2, 1)
-        );
+        assert_eq!((counts.count(TAIL_TRUNCATED), counts.count(STALE_TAIL)), (2, 1));
         counts.add(UNSYNCED_WRITES_LOST, 4);
         assert_eq!(
             RareStateCounts::parse(&format!("seed 7\n{counts}")),
             RareStateCounts::parse(&counts.to_string())
         );
-        assert_eq!(
-            RareStateCounts::parse(&counts.to_string()).count(UNSYNCED_WRITES_LOST),
-            4
-        );
+        assert_eq!(RareStateCounts::parse(&counts.to_string()).count(UNSYNCED_WRITES_LOST), 4);
         assert!(counts.missing().contains(SNAPSHOT_INSTALLED));
     }
 }

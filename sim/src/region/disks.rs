@@ -100,11 +100,7 @@ fn read_entries(
             }));
             if header.kind == EntryKind::Rows {
                 events.push(HistoryEvent::Shipped(EntryShippedEvent {
-                    stream: StreamId {
-                        origin: header.origin,
-                        shard,
-                        residency: header.residency,
-                    },
+                    stream: StreamId { origin: header.origin, shard, residency: header.residency },
                     incarnation: header.incarnation,
                     sequence: header.sequence,
                     digest,

@@ -52,9 +52,7 @@ impl ScenarioName {
     /// scenario.
     #[must_use]
     pub fn find_scripted(self) -> Option<ScriptedScenario> {
-        SCRIPTED_SCENARIOS
-            .into_iter()
-            .find(|scenario| scenario.name == self.0)
+        SCRIPTED_SCENARIOS.into_iter().find(|scenario| scenario.name == self.0)
     }
 }
 
@@ -63,9 +61,7 @@ impl FromStr for ScenarioName {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let found = scenario_names().find(|name| *name == text);
-        found
-            .map(Self)
-            .ok_or_else(|| UnknownScenarioError(text.to_owned()))
+        found.map(Self).ok_or_else(|| UnknownScenarioError(text.to_owned()))
     }
 }
 
@@ -93,10 +89,7 @@ pub fn generate(
         Some(ScenarioName(name)) => repeat_random_scenario(&mut random, &times.fault_period, name),
     };
     add_final_crashes(&mut random, times, &mut faults);
-    if scenario_name
-        .and_then(ScenarioName::find_scripted)
-        .is_none()
-    {
+    if scenario_name.and_then(ScenarioName::find_scripted).is_none() {
         add_clock_faults(&mut random, times, &mut faults);
     }
     let schedule = FaultSchedule::new(faults.events);
@@ -179,11 +172,7 @@ fn add_clock_faults(random: &mut Random, times: &FaultTimes, faults: &mut Random
             let tolerated_millis = random.next_in(0..480).cast_signed() - 240;
             let excessive_millis = random.next_in(0..6_000).cast_signed() - 3_000;
             let is_excessive = random.next_chance(20) && now > times.fault_period.start;
-            let millis = if is_excessive {
-                excessive_millis
-            } else {
-                tolerated_millis
-            };
+            let millis = if is_excessive { excessive_millis } else { tolerated_millis };
             faults.add_fault(now, HostFault::SetClock(host, millis));
             now += Duration::from_micros(random.next_in(4_000_000..20_000_000));
         }
@@ -231,36 +220,19 @@ pub(super) mod tests {
                     true
                 }
             };
-            assert!(
-                changed,
-                "{event} changes nothing in\n{}",
-                region_faults.schedule
-            );
+            assert!(changed, "{event} changes nothing in\n{}", region_faults.schedule);
             assert!(event.at <= times().healed_at);
         }
-        assert!(
-            down.is_empty() && partitioned.is_empty(),
-            "{}",
-            region_faults.schedule
-        );
+        assert!(down.is_empty() && partitioned.is_empty(), "{}", region_faults.schedule);
         assert!(clocks.values().all(|millis| *millis == 0));
         for client in 0..NODES {
-            let pauses = region_faults
-                .client_pauses
-                .iter()
-                .filter(|pause| pause.client == client);
+            let pauses = region_faults.client_pauses.iter().filter(|pause| pause.client == client);
             let mut earliest_start = times().fault_period.start;
             for ClientPause { span, .. } in pauses {
-                assert!(
-                    span.start >= earliest_start && span.end > span.start,
-                    "{region_faults:?}"
-                );
+                assert!(span.start >= earliest_start && span.end > span.start, "{region_faults:?}");
                 earliest_start = span.end;
             }
-            assert!(
-                earliest_start <= times().fault_period.end,
-                "{region_faults:?}"
-            );
+            assert!(earliest_start <= times().fault_period.end, "{region_faults:?}");
         }
     }
 
@@ -285,10 +257,7 @@ pub(super) mod tests {
             "lose-store",
             "set-clock",
         ] {
-            assert!(
-                kinds.get(kind).is_some_and(|times| *times > 10),
-                "{kinds:?}"
-            );
+            assert!(kinds.get(kind).is_some_and(|times| *times > 10), "{kinds:?}");
         }
     }
 
@@ -296,10 +265,7 @@ pub(super) mod tests {
     fn each_random_scenario_can_be_repeated_and_ends_healed() {
         for (name, _) in RANDOM_SCENARIOS {
             let only = name.parse::<ScenarioName>().unwrap();
-            assert!(
-                only.find_scripted().is_none(),
-                "{name} is a scripted scenario too"
-            );
+            assert!(only.find_scripted().is_none(), "{name} is a scripted scenario too");
             for seed in 0..20 {
                 let region_faults = generate(seed, &times(), Some(only));
                 check_replay(&region_faults);

@@ -51,12 +51,8 @@ impl FaultTriggers {
         let mut faults: Vec<HostFault> = due.map(|(_, fault)| fault).collect();
         let lines = self.node_log.lines_from(self.read_line_count);
         self.read_line_count += lines.len();
-        self.pending_triggers
-            .retain(|trigger| now <= trigger.active_during.end);
-        for line in lines
-            .iter()
-            .filter(|line| line.message == CONFIGURED_MESSAGE)
-        {
+        self.pending_triggers.retain(|trigger| now <= trigger.active_during.end);
+        for line in lines.iter().filter(|line| line.message == CONFIGURED_MESSAGE) {
             let Some(host) = self.find_unaware_primary(line) else {
                 continue;
             };
@@ -93,13 +89,9 @@ impl FaultTriggers {
     fn isolate(&mut self, host: Host, until: Duration) -> Vec<HostFault> {
         let others = (0..NODES).map(Host).filter(|other| *other != host);
         let others: Vec<Host> = others.collect();
-        let repairs = others
-            .iter()
-            .map(|other| (until, HostFault::Repair(host, *other)));
+        let repairs = others.iter().map(|other| (until, HostFault::Repair(host, *other)));
         self.scheduled_heals.extend(repairs);
-        let partitions = others
-            .into_iter()
-            .map(|other| HostFault::Partition(host, other));
+        let partitions = others.into_iter().map(|other| HostFault::Partition(host, other));
         partitions.collect()
     }
 }

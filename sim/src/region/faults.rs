@@ -102,11 +102,7 @@ impl fmt::Display for RegionFaults {
             let (start, end) = (span.start.as_secs_f64(), span.end.as_secs_f64());
             writeln!(f, "{start:.6} pause client {client} until {end:.6}")?;
         }
-        for FaultTrigger {
-            active_during: armed,
-            duration,
-        } in &self.triggers
-        {
+        for FaultTrigger { active_during: armed, duration } in &self.triggers {
             let (start, end) = (armed.start.as_secs_f64(), armed.end.as_secs_f64());
             writeln!(
                 f,

@@ -55,33 +55,20 @@ pub async fn operate(
     timeout(times.formed_by, forming)
         .await
         .map_err(|_| "the nodes did not form a region in time")??;
-    let cluster = machine
-        .cluster()
-        .ok_or("a node answered before it joined a cluster")?;
+    let cluster = machine.cluster().ok_or("a node answered before it joined a cluster")?;
     let title = "a simulated region";
-    let history = shared.start(shared_history::build_header(
-        title,
-        seed,
-        cluster,
-        CLOCK_ERROR_MICROS,
-    ));
+    let history =
+        shared.start(shared_history::build_header(title, seed, cluster, CLOCK_ERROR_MICROS));
     sleep_until(start + times.healed_at).await;
     wait_until_in_sync(IN_SYNC_TIMEOUT).await?;
     let mut client = connect_client(history, seed, 0, NODES as u64 + 1)?;
     // The checker ignores these rows: it only matters that the gateways accept the writes.
-    let write_workload = WorkloadConfig {
-        key_count: 1,
-        write_percent: 100,
-        ..WORKLOAD
-    };
+    let write_workload = WorkloadConfig { key_count: 1, write_percent: 100, ..WORKLOAD };
     let mut generator = WorkloadGenerator::new(SCHEMA, write_workload, seed, 900);
     for gateway in 0..NODES {
         client.select_gateway(gateway);
         let now = EventTime::saturating(shared_history::wall_micros());
-        let WorkloadOperation::Write {
-            request_id_seed: id,
-            rows,
-        } = generator.next_operation(now)
+        let WorkloadOperation::Write { request_id_seed: id, rows } = generator.next_operation(now)
         else {
             return Err("the workload contains only writes".into());
         };
@@ -104,9 +91,7 @@ pub async fn operate(
     let every_row = WorkloadGenerator::all_rows(&SCHEMA, &WORKLOAD);
     for gateway in 0..NODES {
         client.select_gateway(gateway);
-        client
-            .read_final_state(&every_row, &node::node_name(gateway), RESPONSE_TIMEOUT)
-            .await?;
+        client.read_final_state(&every_row, &node::node_name(gateway), RESPONSE_TIMEOUT).await?;
     }
     // After this time the last writes are on every disk, and every store has logged its commit
     // position.
@@ -131,13 +116,7 @@ pub struct DiskLossContext {
 /// Loses the disk of the machine if the other nodes agree on a leader and have an in-sync replica
 /// of every shard.
 pub async fn lose_disk(context: DiskLossContext) -> Result<(), Box<dyn Error>> {
-    let DiskLossContext {
-        disk_loss,
-        loss_kind,
-        machine,
-        node_log,
-        rare_states: counts,
-    } = context;
+    let DiskLossContext { disk_loss, loss_kind, machine, node_log, rare_states: counts } = context;
     let start = Instant::now();
     sleep_until(start + disk_loss.checked_at).await;
     let host = disk_loss.host.0;
@@ -153,10 +132,7 @@ pub async fn lose_disk(context: DiskLossContext) -> Result<(), Box<dyn Error>> {
     let was_joining = is_joining(host).await;
     let mut counts = counts.borrow_mut();
     counts.add(coverage::DISK_LOST, 1);
-    counts.add(
-        coverage::DISK_REPLACED_IN_SYNC,
-        usize::from(disk_loss.is_replaced_quickly),
-    );
+    counts.add(coverage::DISK_REPLACED_IN_SYNC, usize::from(disk_loss.is_replaced_quickly));
     counts.add(coverage::JOINING_DISK_LOST, usize::from(was_joining));
     Ok(())
 }
@@ -173,10 +149,7 @@ async fn have_others_settled_leader(host: usize) -> bool {
 /// than `node`.
 pub fn has_other_in_sync_replicas(lines: &[NodeLogLine], node: Option<NodeId>) -> bool {
     let mut newest = BTreeMap::<u64, (u64, bool)>::new();
-    for line in lines
-        .iter()
-        .filter(|line| line.message == CONFIGURED_MESSAGE)
-    {
+    for line in lines.iter().filter(|line| line.message == CONFIGURED_MESSAGE) {
         let number = |name| line.number_field(name).unwrap_or_default();
         let is_on_other_node =
             number("in_sync") > 1 || line.id_field("primary").map(NodeId) != node;
@@ -185,9 +158,7 @@ pub fn has_other_in_sync_replicas(lines: &[NodeLogLine], node: Option<NodeId>) -
             *known = (number("epoch"), is_on_other_node);
         }
     }
-    newest
-        .values()
-        .all(|(_, is_on_other_node)| *is_on_other_node)
+    newest.values().all(|(_, is_on_other_node)| *is_on_other_node)
 }
 
 /// Returns whether the host is joining a shard and is not in sync yet.
@@ -215,10 +186,7 @@ async fn do_others_agree_on_leader(host: usize) -> bool {
         let Ok(status) = fetch_status(index).await else {
             return false;
         };
-        let region = status
-            .groups
-            .into_iter()
-            .find(|group| group.group.starts_with("region"));
+        let region = status.groups.into_iter().find(|group| group.group.starts_with("region"));
         leaders.extend(region.map(|group| (group.leader, group.term)));
     }
     let is_other = |leader: &str| other_hosts(host).any(|index| node::node_name(index) == leader);

@@ -52,10 +52,7 @@ impl ObservedShards {
     /// The newest configuration of a shard that any node knows.
     #[must_use]
     pub fn newest_configuration(&self, shard: u64) -> KnownConfiguration {
-        self.newest_configurations
-            .get(&shard)
-            .copied()
-            .unwrap_or_default()
+        self.newest_configurations.get(&shard).copied().unwrap_or_default()
     }
 
     /// The newest configuration of a shard that `host` knows.
@@ -76,10 +73,7 @@ impl ObservedShards {
     /// The number of closed timestamps that `host` logged for a shard.
     #[must_use]
     pub fn closed_timestamp_count(&self, host: Host, shard: u64) -> usize {
-        self.closed_timestamps
-            .get(&(host.0, shard))
-            .copied()
-            .unwrap_or_default()
+        self.closed_timestamps.get(&(host.0, shard)).copied().unwrap_or_default()
     }
 
     fn record_line(&mut self, line: &NodeLogLine, machines: &[SimulatedMachine]) {
@@ -100,8 +94,7 @@ impl ObservedShards {
             *self.closed_timestamps.entry((host, shard)).or_default() += 1;
             return;
         }
-        self.configurations_by_host
-            .insert((host, shard), configuration);
+        self.configurations_by_host.insert((host, shard), configuration);
         let newest = self.newest_configurations.entry(shard).or_default();
         if configuration.epoch > newest.epoch {
             *newest = configuration;
@@ -141,13 +134,7 @@ impl ScenarioDriver {
         disk_loss_kind: DiskLossKind,
         rare_states: Rc<RefCell<RareStateCounts>>,
     ) -> Self {
-        Self {
-            machines,
-            node_log,
-            disk_loss_kind,
-            rare_states,
-            state: Rc::default(),
-        }
+        Self { machines, node_log, disk_loss_kind, rare_states, state: Rc::default() }
     }
 
     /// Returns the faults that were injected since the last call.
@@ -169,8 +156,7 @@ impl ScenarioDriver {
 
     /// Waits until the condition is true.
     pub async fn wait_for(&self, condition: impl Fn(&ObservedShards) -> bool) {
-        self.wait_for_some(|shards| condition(shards).then_some(()))
-            .await;
+        self.wait_for_some(|shards| condition(shards).then_some(())).await;
     }
 
     fn read_new_lines(&self) {
@@ -195,11 +181,7 @@ impl ScenarioDriver {
     /// Injects `recovery` if the fault that it ends is active.
     pub fn revert(&self, recovery: HostFault) {
         let mut state = self.state.borrow_mut();
-        if let Some(index) = state
-            .recoveries
-            .iter()
-            .position(|active| *active == recovery)
-        {
+        if let Some(index) = state.recoveries.iter().position(|active| *active == recovery) {
             state.recoveries.remove(index);
             state.pending_faults.push(recovery);
         }
@@ -215,11 +197,7 @@ impl ScenarioDriver {
     /// Reverts all faults and resumes all clients.
     pub fn revert_all(&self) {
         let mut state = self.state.borrow_mut();
-        let ScenarioDriverState {
-            pending_faults: ordered,
-            recoveries: undoing,
-            ..
-        } = &mut *state;
+        let ScenarioDriverState { pending_faults: ordered, recoveries: undoing, .. } = &mut *state;
         ordered.append(undoing);
         state.paused_clients = [false; NODES];
     }
@@ -264,10 +242,7 @@ impl ScenarioDriver {
     /// Partitions a host from all other nodes.
     pub fn isolate(&self, host: Host) {
         for other in others(host) {
-            self.inject(
-                HostFault::Partition(host, other),
-                HostFault::Repair(host, other),
-            );
+            self.inject(HostFault::Partition(host, other), HostFault::Repair(host, other));
         }
     }
 

@@ -80,11 +80,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 8] = [
 ];
 
 async fn wait_random_millis(random: &mut Random, millis: std::ops::Range<u64>) {
-    sleep(random_duration(
-        random,
-        millis.start * 1_000..millis.end * 1_000,
-    ))
-    .await;
+    sleep(random_duration(random, millis.start * 1_000..millis.end * 1_000)).await;
 }
 
 /// A primary is the only in-sync replica of its shards. It is isolated at the moment when the
@@ -105,9 +101,7 @@ async fn growth_unknown_to_primary(driver: ScenarioDriver, mut random: Random) {
     let Some(primary) = others(joiner).find(|host| *host != leader) else {
         return;
     };
-    driver
-        .wait_for(|shards| is_only_in_sync_replica(shards, primary))
-        .await;
+    driver.wait_for(|shards| is_only_in_sync_replica(shards, primary)).await;
     driver.slow_down(primary, random.next_in(60..250).cast_signed());
     driver.restart(joiner);
     let find_grown_shard = |shards: &ObservedShards| {
@@ -122,9 +116,7 @@ async fn growth_unknown_to_primary(driver: ScenarioDriver, mut random: Random) {
     };
     let shard = driver.wait_for_some(find_grown_shard).await;
     driver.isolate(primary);
-    driver
-        .wait_for(|shards| shards.newest_configuration(shard).primary != Some(primary))
-        .await;
+    driver.wait_for(|shards| shards.newest_configuration(shard).primary != Some(primary)).await;
     wait_random_millis(&mut random, 300..1_000).await;
 }
 
@@ -150,25 +142,18 @@ async fn paused_during_close_round(driver: ScenarioDriver, mut random: Random) {
     let leader = status::wait_for_leader_among((0..NODES).map(Host)).await;
     let primary = others(leader).nth(random.next_below(2) as usize);
     let primary = primary.expect("each host has two others");
-    let shard = driver
-        .wait_for_some(|shards| shards.shards_led_by(primary).next())
-        .await;
+    let shard = driver.wait_for_some(|shards| shards.shards_led_by(primary).next()).await;
     driver.slow_down(primary, random.next_in(38..46).cast_signed());
     driver.pause_all_clients();
     wait_random_millis(&mut random, 500..800).await;
     // A round starts every 250 ms and ends after one round trip.
-    let closed_before = driver
-        .wait_for_some(|shards| Some(shards.closed_timestamp_count(primary, shard)))
-        .await;
-    driver
-        .wait_for(|shards| shards.closed_timestamp_count(primary, shard) > closed_before)
-        .await;
+    let closed_before =
+        driver.wait_for_some(|shards| Some(shards.closed_timestamp_count(primary, shard))).await;
+    driver.wait_for(|shards| shards.closed_timestamp_count(primary, shard) > closed_before).await;
     // The promises of the next round are on their way during its last 38 ms or more.
     wait_random_millis(&mut random, 230..248).await;
     driver.pause(primary);
-    driver
-        .wait_for(|shards| shards.newest_configuration(shard).primary != Some(primary))
-        .await;
+    driver.wait_for(|shards| shards.newest_configuration(shard).primary != Some(primary)).await;
     driver.revert(HostFault::Resume(primary));
     wait_random_millis(&mut random, 100..200).await;
     driver.resume_clients_except(leader);
@@ -215,18 +200,13 @@ async fn voter_rolled_back(driver: ScenarioDriver, mut random: Random) {
 async fn wrong_clocks(driver: ScenarioDriver, mut random: Random) {
     const CLOCK_ERRORS_MILLIS: [i64; 5] = [7_200_000, -7_200_000, 240_000, 9 * 86_400_000, 900];
     let set_clock = |host, millis| {
-        driver.inject(
-            HostFault::SetClock(host, millis),
-            HostFault::SetClock(host, 0),
-        );
+        driver.inject(HostFault::SetClock(host, millis), HostFault::SetClock(host, 0));
     };
     let leader = status::wait_for_leader_among((0..NODES).map(Host)).await;
     for host in [leader].into_iter().chain(others(leader)) {
         let error = random.next_below(CLOCK_ERRORS_MILLIS.len() as u64) as usize;
         set_clock(host, CLOCK_ERRORS_MILLIS[error]);
-        driver
-            .wait_for(|shards| shards.shards_led_by(host).next().is_none())
-            .await;
+        driver.wait_for(|shards| shards.shards_led_by(host).next().is_none()).await;
         wait_random_millis(&mut random, 100..3_000).await;
         driver.revert(HostFault::SetClock(host, 0));
         driver.wait_until_fully_replicated().await;
@@ -262,16 +242,13 @@ async fn stale_tail_promoted(driver: ScenarioDriver, mut random: Random) {
     driver.reconnect(old_primary);
     driver
         .wait_for(|shards| {
-            led_shards
-                .iter()
-                .all(|shard| shards.newest_configuration(*shard).in_sync_replicas == 3)
+            led_shards.iter().all(|shard| shards.newest_configuration(*shard).in_sync_replicas == 3)
         })
         .await;
     wait_random_millis(&mut random, 400..1_000).await;
     let count_led_shards = |shards: &ObservedShards, host: Host| {
         let led = led_shards.iter();
-        led.filter(|shard| shards.newest_configuration(**shard).primary == Some(host))
-            .count()
+        led.filter(|shard| shards.newest_configuration(**shard).primary == Some(host)).count()
     };
     let successor = driver
         .wait_for_some(|shards| {
@@ -279,9 +256,7 @@ async fn stale_tail_promoted(driver: ScenarioDriver, mut random: Random) {
         })
         .await;
     driver.isolate(successor);
-    driver
-        .wait_for(|shards| count_led_shards(shards, successor) == 0)
-        .await;
+    driver.wait_for(|shards| count_led_shards(shards, successor) == 0).await;
     wait_random_millis(&mut random, 500..1_000).await;
     driver.resume_clients_except(successor);
     wait_random_millis(&mut random, 500..1_000).await;
@@ -298,9 +273,8 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
     let primary = status::wait_for_leader_among((0..NODES).map(Host)).await;
     let host = others(primary).nth(random.next_below(2) as usize);
     let host = host.expect("each host has two others");
-    let led_shards: Vec<u64> = driver
-        .wait_for_some(|shards| none_if_empty(shards.shards_led_by(primary).collect()))
-        .await;
+    let led_shards: Vec<u64> =
+        driver.wait_for_some(|shards| none_if_empty(shards.shards_led_by(primary).collect())).await;
     // This is about the highest latency that the Raft group tolerates.
     driver.slow_down(primary, random.next_in(38..46).cast_signed());
     driver.isolate(host);
@@ -309,12 +283,7 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
     driver
         .wait_for(|shards| {
             let mut led = led_shards.iter();
-            led.all(|shard| {
-                shards
-                    .configuration_known_to(primary, *shard)
-                    .in_sync_replicas
-                    == 2
-            })
+            led.all(|shard| shards.configuration_known_to(primary, *shard).in_sync_replicas == 2)
         })
         .await;
     wait_random_millis(&mut random, 150..350).await;

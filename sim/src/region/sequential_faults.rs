@@ -42,40 +42,23 @@ pub fn generate(seed: u64, times: &FaultTimes) -> RegionFaults {
         let (fault, recovery) = match random.next_below(10) {
             0..=5 => (HostFault::Crash(host), HostFault::Restart(host)),
             6 => (HostFault::Pause(host), HostFault::Resume(host)),
-            7 => (
-                HostFault::PartitionOneWay(host, other),
-                HostFault::RepairOneWay(host, other),
-            ),
-            _ => (
-                HostFault::Partition(host, other),
-                HostFault::Repair(host, other),
-            ),
+            7 => (HostFault::PartitionOneWay(host, other), HostFault::RepairOneWay(host, other)),
+            _ => (HostFault::Partition(host, other), HostFault::Repair(host, other)),
         };
         events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault {
-            at: end,
-            fault: recovery,
-        });
+        events.push(ScheduledFault { at: end, fault: recovery });
     }
     for host in (0..NODES).map(Host) {
         let millis = random.next_in(0..480).cast_signed() - 240;
-        let set_clock = |at, millis| ScheduledFault {
-            at,
-            fault: HostFault::SetClock(host, millis),
-        };
+        let set_clock =
+            |at, millis| ScheduledFault { at, fault: HostFault::SetClock(host, millis) };
         events.push(set_clock(Duration::from_millis(1), millis));
         events.push(set_clock(times.fault_period.end, 0));
     }
     let [last, _] = two_random_hosts(&mut random);
     events.extend([
-        ScheduledFault {
-            at: times.final_crashes_at,
-            fault: HostFault::Crash(last),
-        },
-        ScheduledFault {
-            at: times.healed_at,
-            fault: HostFault::Restart(last),
-        },
+        ScheduledFault { at: times.final_crashes_at, fault: HostFault::Crash(last) },
+        ScheduledFault { at: times.healed_at, fault: HostFault::Restart(last) },
     ]);
     RegionFaults {
         schedule: FaultSchedule::new(events),
@@ -176,9 +159,6 @@ mod tests {
         );
         crash_guard.0.borrow_mut().fully_replicated_at = Some(at(300));
         assert!(crash_guard.is_allowed(crash, at(500)) && crash_guard.is_allowed(restart, at(600)));
-        assert!(
-            !crash_guard.is_allowed(crash, at(800)),
-            "the status is outdated"
-        );
+        assert!(!crash_guard.is_allowed(crash, at(800)), "the status is outdated");
     }
 }

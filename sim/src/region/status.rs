@@ -53,10 +53,7 @@ pub async fn wait_until_in_sync(time_limit: Duration) -> Result<(), Box<dyn Erro
 /// Returns whether every gateway currently reports that every shard is fully replicated.
 pub async fn is_fully_replicated() -> bool {
     for index in 0..NODES {
-        if !fetch_status(index)
-            .await
-            .is_ok_and(|status| reports_full_replication(&status))
-        {
+        if !fetch_status(index).await.is_ok_and(|status| reports_full_replication(&status)) {
             return false;
         }
     }
@@ -77,9 +74,7 @@ pub async fn wait_for_leader_among(hosts: impl Iterator<Item = Host> + Clone) ->
             let mut groups = status.groups.into_iter();
             let region = groups.find(|group| group.group.starts_with("region"));
             let leads = |host: &Host| {
-                region
-                    .as_ref()
-                    .is_some_and(|group| group.leader == node::node_name(host.0))
+                region.as_ref().is_some_and(|group| group.leader == node::node_name(host.0))
             };
             if let Some(leader) = hosts.clone().find(leads) {
                 return leader;

@@ -71,10 +71,7 @@ impl Changelog {
     pub fn new() -> Arc<Self> {
         let topics = MemoryTopics::with_batches_of(BATCH_RECORDS);
         topics.create_with_id(TOPIC, PARTITIONS, 1);
-        Arc::new(Self {
-            topics,
-            state: Mutex::default(),
-        })
+        Arc::new(Self { topics, state: Mutex::default() })
     }
 
     pub fn coverage(&self) -> ChangelogCoverage {
@@ -111,8 +108,7 @@ impl Changelog {
                 ..TopicRecord::default()
             };
             let published =
-                self.topics
-                    .publish(TOPIC, SourcePartition(key as u32 % PARTITIONS), record);
+                self.topics.publish(TOPIC, SourcePartition(key as u32 % PARTITIONS), record);
             published.expect("the topic has this partition");
         };
         let mut state = self.state.lock();
@@ -124,9 +120,7 @@ impl Changelog {
         if deletion_count == 0 || key < LIVE_KEYS || random.next_below(2) == 0 {
             state.row_count += 1;
             let (at, number) = (now_millis - random.next_below(20_000), state.row_count);
-            publish(Some(format!(
-                r#"{{"id": {key}, "at": {at}, "number": {number}}}"#
-            )));
+            publish(Some(format!(r#"{{"id": {key}, "at": {at}, "number": {number}}}"#)));
             state.expected[key] = state.expected[key].max(Some((at, number)));
         }
     }
@@ -136,16 +130,10 @@ impl Changelog {
     pub async fn run_reader(self: Arc<Self>, workload: Arc<ConflictWorkload>) -> Result<()> {
         let mut gateways = RegionGateways::connect(&workload)?;
         let keys = Vec::from_iter(0..LIVE_KEYS as i64);
-        for region in (0..REGIONS.len())
-            .cycle()
-            .take_while(|_| !workload.is_load_over())
-        {
+        for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
             let sent_at = shared_history::wall_micros();
             if let Ok(response) = gateways.look_up(region, &[feature()], &keys, &[]).await {
-                let claim = response
-                    .staleness
-                    .iter()
-                    .find(|claim| claim.origin == REGIONS[0]);
+                let claim = response.staleness.iter().find(|claim| claim.origin == REGIONS[0]);
                 let complete_until = claim.and_then(|claim| sent_at.checked_sub(claim.micros?));
                 let mut state = self.state.lock();
                 for (key, values) in decode_values(&response).into_iter().flatten().enumerate() {
@@ -170,11 +158,7 @@ impl Changelog {
     /// Reads all keys in all regions. Fails with the first one that is not as the topic says.
     pub async fn verify(&self, workload: &ConflictWorkload) -> Result<()> {
         let mut gateways = RegionGateways::connect(workload)?;
-        let expected = self
-            .state
-            .lock()
-            .expected
-            .map(|row| row.map(|(_, number)| number));
+        let expected = self.state.lock().expected.map(|row| row.map(|(_, number)| number));
         for (region, name) in REGIONS.iter().enumerate() {
             let rows = gateways
                 .read_with_retries(region, &[feature()], &Vec::from_iter(0..KEYS as i64))
@@ -205,8 +189,5 @@ async fn request_replay(from_micros: u64, random: &mut Random) -> Result<bool> {
         from_us: from_micros.cast_signed(),
         ..OperateSourceRequest::default()
     };
-    Ok(matches!(
-        timeout(REPLAY_TIMEOUT, admin.operate_source(request)).await,
-        Ok(Ok(_))
-    ))
+    Ok(matches!(timeout(REPLAY_TIMEOUT, admin.operate_source(request)).await, Ok(Ok(_))))
 }

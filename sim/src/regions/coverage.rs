@@ -47,16 +47,9 @@ impl MultiRegionCoverage {
         lines: &[NodeLogLine],
     ) -> Self {
         let outcomes = workload.probe_outcomes(HistoryTime(0), HistoryTime(u64::MAX));
-        let count_token_reads = |outcome| {
-            outcomes
-                .iter()
-                .filter(|probe| probe.token_read == Some(outcome))
-                .count()
-        };
-        let claims = outcomes
-            .iter()
-            .filter(|probe| probe.claimed_staleness.is_some())
-            .count();
+        let count_token_reads =
+            |outcome| outcomes.iter().filter(|probe| probe.token_read == Some(outcome)).count();
+        let claims = outcomes.iter().filter(|probe| probe.claimed_staleness.is_some()).count();
         let is_state_change = |line: &&NodeLogLine| line.message == super::LINK_STATE_MESSAGE;
         Self {
             acknowledged_rows: usize::try_from(workload.acknowledged_row_count())

@@ -80,9 +80,8 @@ impl TemporaryFault {
                 .map(|host| (HostFault::Crash(host), HostFault::Restart(host)))
                 .collect(),
             Self::IsolateRegion(region) => {
-                let others = (0..HOST_COUNT)
-                    .map(Host)
-                    .filter(|host| region_of_host(*host) != region);
+                let others =
+                    (0..HOST_COUNT).map(Host).filter(|host| region_of_host(*host) != region);
                 others
                     .flat_map(|other| {
                         hosts_in_region(region).map(move |host| partition_and_repair(host, other))
@@ -94,10 +93,7 @@ impl TemporaryFault {
                 .collect(),
             Self::PartitionOneWay(from, to) => host_pairs(from, to)
                 .map(|(from, to)| {
-                    (
-                        HostFault::PartitionOneWay(from, to),
-                        HostFault::RepairOneWay(from, to),
-                    )
+                    (HostFault::PartitionOneWay(from, to), HostFault::RepairOneWay(from, to))
                 })
                 .collect(),
             Self::SlowNetwork(one, other, millis) => host_pairs(one, other)
@@ -118,12 +114,7 @@ impl TemporaryFault {
                 })
                 .collect(),
             Self::ClockError(region, millis) => hosts_in_region(region)
-                .map(|host| {
-                    (
-                        HostFault::SetClock(host, millis),
-                        HostFault::SetClock(host, 0),
-                    )
-                })
+                .map(|host| (HostFault::SetClock(host, millis), HostFault::SetClock(host, 0)))
                 .collect(),
         }
     }
@@ -136,10 +127,7 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
 }
 
 const fn partition_and_repair(one: Host, other: Host) -> (HostFault, HostFault) {
-    (
-        HostFault::Partition(one, other),
-        HostFault::Repair(one, other),
-    )
+    (HostFault::Partition(one, other), HostFault::Repair(one, other))
 }
 
 /// Generates the schedule of `seed`. All faults begin and end within `period`.
@@ -150,11 +138,8 @@ pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
     let (mut events, mut now) = (Vec::new(), period.start);
     loop {
         now += Duration::from_micros(random.next_in(TIME_BETWEEN_FAULTS));
-        let duration_range = if random.next_chance(LONG_FAULT_PERCENT) {
-            LONG_FAULT
-        } else {
-            SHORT_FAULT
-        };
+        let duration_range =
+            if random.next_chance(LONG_FAULT_PERCENT) { LONG_FAULT } else { SHORT_FAULT };
         let end = now + Duration::from_micros(random.next_in(duration_range));
         let temporary_fault = TemporaryFault::random(&mut random);
         if now >= period.end {
@@ -164,15 +149,10 @@ pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
         if end > period.end || affected.iter().any(|host| next_outage_from[host.0] >= now) {
             continue;
         }
-        affected
-            .iter()
-            .for_each(|host| next_outage_from[host.0] = end);
+        affected.iter().for_each(|host| next_outage_from[host.0] = end);
         for (fault, recovery) in temporary_fault.faults() {
             events.push(ScheduledFault { at: now, fault });
-            events.push(ScheduledFault {
-                at: end,
-                fault: recovery,
-            });
+            events.push(ScheduledFault { at: end, fault: recovery });
         }
     }
 }

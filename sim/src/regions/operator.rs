@@ -98,8 +98,7 @@ impl MultiRegionOperator {
     async fn check_final_state(&self) -> Result<(), BoxError> {
         for (region, name) in REGIONS.iter().enumerate() {
             for error in self.workload.verify_region(region).await? {
-                self.workload
-                    .report_violation(format!("region {name}: {error}"));
+                self.workload.report_violation(format!("region {name}: {error}"));
             }
         }
         let mut last_problem = String::new();
@@ -108,8 +107,7 @@ impl MultiRegionOperator {
                 match check_consistency().await {
                     Ok(ConsistencyCheckOutcome::Equal) => return,
                     Ok(ConsistencyCheckOutcome::Different(shard)) => {
-                        self.workload
-                            .report_violation(format!("replicas differ: {shard}"));
+                        self.workload.report_violation(format!("replicas differ: {shard}"));
                         return;
                     }
                     Ok(ConsistencyCheckOutcome::Incomplete(shard)) => last_problem = shard,
@@ -140,14 +138,8 @@ async fn check_views_defined(host: Host) -> Result<(), BoxError> {
     let names = ["state:a", "counts:n", "probes:value", "changelog:number"].map(str::to_owned);
     let request = LookupRequest {
         project: PROJECT.into(),
-        select: Some(Select::Features(Features {
-            names: names.into(),
-        })),
-        rows: vec![KeyColumn {
-            name: "id".into(),
-            ints: vec![0],
-            ..KeyColumn::default()
-        }],
+        select: Some(Select::Features(Features { names: names.into() })),
+        rows: vec![KeyColumn { name: "id".into(), ints: vec![0], ..KeyColumn::default() }],
         ..LookupRequest::default()
     };
     let mut features =
@@ -213,9 +205,7 @@ fn check_staleness(lag: &LagResponse, max_staleness: Duration) -> Result<(), Box
         let known = origin.staleness_us.map(Duration::from_micros);
         known.is_none_or(|known| known >= max_staleness)
     });
-    stale_origin.map_or(Ok(()), |origin| {
-        Err(format!("the reads are too stale: {origin:?}").into())
-    })
+    stale_origin.map_or(Ok(()), |origin| Err(format!("the reads are too stale: {origin:?}").into()))
 }
 
 /// The result of a consistency check.
@@ -233,9 +223,7 @@ async fn check_consistency() -> Result<ConsistencyCheckOutcome, BoxError> {
     let mut admin =
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);
     let request = VerifyRequest { full: true };
-    let response = timeout(CONSISTENCY_CHECK_TIMEOUT, admin.verify(request))
-        .await??
-        .into_inner();
+    let response = timeout(CONSISTENCY_CHECK_TIMEOUT, admin.verify(request)).await??.into_inner();
     let find_shard = |result: VerifyResult| {
         let mut shards = response.shards.iter();
         shards.find(|shard| shard.result() == result)
@@ -243,15 +231,9 @@ async fn check_consistency() -> Result<ConsistencyCheckOutcome, BoxError> {
     if let Some(shard) = find_shard(VerifyResult::Different) {
         return Ok(ConsistencyCheckOutcome::Different(format!("{shard:?}")));
     }
-    let replicas: usize = response
-        .shards
-        .iter()
-        .map(|shard| shard.replicas.len())
-        .sum();
-    let replicas_per_shard: usize = REGION_SIZES
-        .iter()
-        .map(|(_, copies)| usize::from(*copies))
-        .sum();
+    let replicas: usize = response.shards.iter().map(|shard| shard.replicas.len()).sum();
+    let replicas_per_shard: usize =
+        REGION_SIZES.iter().map(|(_, copies)| usize::from(*copies)).sum();
     let incomplete = find_shard(VerifyResult::Incomplete).map(|shard| format!("{shard:?}"));
     if let Some(shard) = incomplete {
         return Ok(ConsistencyCheckOutcome::Incomplete(shard));

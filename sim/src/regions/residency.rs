@@ -26,10 +26,8 @@ views:
 const OWNER_REGION: usize = 0;
 /// The views, each with the value in all its rows. These values occur nowhere else, so the traffic
 /// can be searched for them.
-const VIEW_MARKERS: [(&str, i64); 2] = [
-    ("local", 0x5ca1_ab1e_0ddb_a115),
-    ("shared", 0x0b57_ac1e_c0a5_7a15),
-];
+const VIEW_MARKERS: [(&str, i64); 2] =
+    [("local", 0x5ca1_ab1e_0ddb_a115), ("shared", 0x0b57_ac1e_c0a5_7a15)];
 const ROWS: u64 = 40;
 const ROWS_PER_WRITE: usize = 5;
 const PAUSE: Duration = Duration::from_millis(150);
@@ -38,10 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Creates an inspector that searches the traffic for the markers.
 #[must_use]
 pub fn traffic_inspector() -> TrafficInspector {
-    let markers: Vec<SearchPattern> = VIEW_MARKERS
-        .iter()
-        .map(|(_, marker)| marker.to_le_bytes())
-        .collect();
+    let markers: Vec<SearchPattern> =
+        VIEW_MARKERS.iter().map(|(_, marker)| marker.to_le_bytes()).collect();
     TrafficInspector::new(&markers)
 }
 
@@ -56,9 +52,7 @@ pub async fn run_client(workload: Arc<ConflictWorkload>) -> anyhow::Result<()> {
         )?);
         if region_of_host(host) == OWNER_REGION {
             // Other clients check that writes succeed.
-            let _ = gateway
-                .write(with_timeout(write_request(&mut random)))
-                .await;
+            let _ = gateway.write(with_timeout(write_request(&mut random))).await;
         } else {
             let response = gateway.lookup(with_timeout(lookup_request())).await;
             if let Some(error) = find_residency_violation(response.map(drop)) {
@@ -77,9 +71,7 @@ fn with_timeout<T>(message: T) -> Request<T> {
 }
 
 fn write_request(random: &mut Random) -> v1::WriteRequest {
-    let ids: Vec<i64> = (0..ROWS_PER_WRITE)
-        .map(|_| random.next_below(ROWS) as i64)
-        .collect();
+    let ids: Vec<i64> = (0..ROWS_PER_WRITE).map(|_| random.next_below(ROWS) as i64).collect();
     let build_rows = |(view, marker): (&str, i64)| {
         let rows: Vec<(i64, i64, i64)> =
             ids.iter().map(|id| (*id, marker, wall_micros())).collect();
@@ -99,9 +91,7 @@ fn wall_micros() -> i64 {
 fn lookup_request() -> v1::LookupRequest {
     v1::LookupRequest {
         project: "residency".into(),
-        select: Some(Select::Features(v1::Features {
-            names: vec!["local:marker".into()],
-        })),
+        select: Some(Select::Features(v1::Features { names: vec!["local:marker".into()] })),
         rows: vec![calls::build_key_column((0..ROWS as i64).collect())],
         ..v1::LookupRequest::default()
     }
@@ -124,9 +114,7 @@ fn find_residency_violation(response: Result<(), Status>) -> Option<String> {
 pub fn find_leaks(inspector: &TrafficInspector) -> Vec<String> {
     let region_of_name = |host: &str| {
         let mut hosts = (0..super::HOST_COUNT).map(Host);
-        hosts
-            .find(|candidate| node::node_name(candidate.0) == host)
-            .map(region_of_host)
+        hosts.find(|candidate| node::node_name(candidate.0) == host).map(region_of_host)
     };
     let connected_regions = |index: usize| {
         let connections = inspector.connections_with_pattern(index).into_iter();
@@ -137,9 +125,8 @@ pub fn find_leaks(inspector: &TrafficInspector) -> Vec<String> {
     if let Some((from, to)) = connected_regions(0).find(|ends| *ends != (owner, owner)) {
         let name = |region: Option<usize>| region.map_or("?", |region| REGIONS[region]);
         let (from, to) = (name(from), name(to));
-        violations.push(format!(
-            "rows that must stay in one region were sent between {from} and {to}"
-        ));
+        violations
+            .push(format!("rows that must stay in one region were sent between {from} and {to}"));
     }
     // If the inspector found no traffic at all, it would not detect a violation either.
     let has_found_traffic =

@@ -78,19 +78,13 @@ impl SeededEntropy {
     /// The random bits of `host` under `seed`.
     #[must_use]
     pub fn new(seed: u64, host: &str) -> Self {
-        Self(Mutex::new(Random::for_purpose(
-            seed,
-            &format!("entropy of {host}"),
-        )))
+        Self(Mutex::new(Random::for_purpose(seed, &format!("entropy of {host}"))))
     }
 }
 
 impl Entropy for SeededEntropy {
     fn bits(&self) -> u128 {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .next_u128()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u128()
     }
 }
 
@@ -105,10 +99,7 @@ impl Network for SimNetwork {
         let any = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), address.port());
         let listener = TcpListener::bind(any).await?;
         let port = listener.local_addr()?.port();
-        Ok(Box::new(SimListener {
-            listener,
-            address: SocketAddr::new(address.ip(), port),
-        }))
+        Ok(Box::new(SimListener { listener, address: SocketAddr::new(address.ip(), port) }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>> {

@@ -75,9 +75,7 @@ struct SimSocket(UdpSocket);
 #[async_trait]
 impl Socket for SimSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        self.0
-            .local_addr()
-            .context("read the local address of a simulated socket")
+        self.0.local_addr().context("read the local address of a simulated socket")
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: Envelope) -> anyhow::Result<SendOutcome> {
@@ -94,11 +92,7 @@ impl Socket for SimSocket {
             let number = u64::from_le_bytes(number);
             let message = MESSAGES.with_borrow_mut(|messages| messages.envelopes.remove(&number));
             if let Some(envelope) = message {
-                return Ok(ReceiveOutcome {
-                    from_addr,
-                    envelope,
-                    num_bytes_received: 8,
-                });
+                return Ok(ReceiveOutcome { from_addr, envelope, num_bytes_received: 8 });
             }
         }
     }

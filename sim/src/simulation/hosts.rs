@@ -30,12 +30,7 @@ impl SimulationConfig {
     #[must_use]
     pub const fn from_seed(seed: u64, max_duration: Duration) -> Self {
         let latency = Duration::from_micros(200)..Duration::from_millis(5);
-        Self {
-            seed,
-            tick: Duration::from_millis(1),
-            latency,
-            max_duration,
-        }
+        Self { seed, tick: Duration::from_millis(1), latency, max_duration }
     }
 }
 
@@ -80,10 +75,7 @@ impl Simulation {
     /// If the thread is not seeded, because the run could then not be reproduced.
     #[must_use]
     pub fn new(config: &SimulationConfig, trace: RunTrace) -> Self {
-        assert!(
-            entropy::is_thread_seeded(),
-            "a simulation needs a thread of run::run_seeded"
-        );
+        assert!(entropy::is_thread_seeded(), "a simulation needs a thread of run::run_seeded");
         // openraft does not use the thread's randomness for election timeouts, so it is seeded
         // separately.
         raft::group::runtime::seed_thread(config.seed);
@@ -119,11 +111,7 @@ impl Simulation {
     where
         F: Future<Output = HostResult> + 'static,
     {
-        assert_eq!(
-            self.host_count,
-            self.names.len(),
-            "hosts are added before clients"
-        );
+        assert_eq!(self.host_count, self.names.len(), "hosts are added before clients");
         self.names.push(name.to_owned());
         self.host_count += 1;
         self.sim.host(name, software);
@@ -166,10 +154,7 @@ impl Simulation {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(source) => {
-                    return Err(SimulationError::Stopped {
-                        at: self.sim.elapsed(),
-                        source,
-                    });
+                    return Err(SimulationError::Stopped { at: self.sim.elapsed(), source });
                 }
             }
             let now = self.sim.elapsed();
@@ -206,18 +191,12 @@ impl Simulation {
                 let (one, other) = (&self.names[one.0][..], &self.names[other.0][..]);
                 self.sim.set_link_latency(one, other, self.latency.start);
                 let max_latency = self.latency.end;
-                self.sim
-                    .set_link_max_message_latency(one, other, max_latency);
+                self.sim.set_link_max_message_latency(one, other, max_latency);
             }
             // The caller of `run` sets the clocks of the hosts.
             HostFault::SetClock(..) => {}
         }
-        for LinkChange {
-            ends,
-            before,
-            after,
-        } in self.links.apply_fault(fault, self.names.len())
-        {
+        for LinkChange { ends, before, after } in self.links.apply_fault(fault, self.names.len()) {
             let (one, other) = (&self.names[ends.0][..], &self.names[ends.1][..]);
             if before != SimulatedLink::default() {
                 // This restores both directions whatever the old state was, and delivers the

@@ -82,15 +82,10 @@ impl LinkTable {
             let ends = (one, other);
             let before = self.last_states.get(&ends).copied().unwrap_or_default();
             let after = self.link_state(one, other);
-            (before != after).then_some(LinkChange {
-                ends,
-                before,
-                after,
-            })
+            (before != after).then_some(LinkChange { ends, before, after })
         });
         let changes: Vec<LinkChange> = changes.collect();
-        self.last_states
-            .extend(changes.iter().map(|change| (change.ends, change.after)));
+        self.last_states.extend(changes.iter().map(|change| (change.ends, change.after)));
         changes
     }
 
@@ -108,10 +103,7 @@ impl LinkTable {
                 LinkPartition::None
             };
         let is_host_paused = self.paused.contains(&one) || self.paused.contains(&other);
-        SimulatedLink {
-            is_paused: is_host_paused && partition != LinkPartition::Both,
-            partition,
-        }
+        SimulatedLink { is_paused: is_host_paused && partition != LinkPartition::Both, partition }
     }
 }
 
@@ -123,28 +115,16 @@ fn ordered_pair(one: Host, other: Host) -> (usize, usize) {
 mod tests {
     use super::*;
 
-    const CONNECTED: SimulatedLink = SimulatedLink {
-        is_paused: false,
-        partition: LinkPartition::None,
-    };
-    const PAUSED: SimulatedLink = SimulatedLink {
-        is_paused: true,
-        ..CONNECTED
-    };
+    const CONNECTED: SimulatedLink =
+        SimulatedLink { is_paused: false, partition: LinkPartition::None };
+    const PAUSED: SimulatedLink = SimulatedLink { is_paused: true, ..CONNECTED };
 
     fn partitioned_link(partition: LinkPartition) -> SimulatedLink {
-        SimulatedLink {
-            partition,
-            ..CONNECTED
-        }
+        SimulatedLink { partition, ..CONNECTED }
     }
 
     fn change(ends: (usize, usize), from: SimulatedLink, to: SimulatedLink) -> LinkChange {
-        LinkChange {
-            ends,
-            before: from,
-            after: to,
-        }
+        LinkChange { ends, before: from, after: to }
     }
 
     #[test]
@@ -155,25 +135,11 @@ mod tests {
         let pause_of = |ends| change(ends, CONNECTED, PAUSED);
         assert_eq!(paused, [pause_of((0, 1)), pause_of((0, 2))]);
         let partitioned = links.apply_fault(HostFault::Partition(other, one), 3);
-        assert_eq!(
-            partitioned,
-            [change(
-                (0, 1),
-                PAUSED,
-                partitioned_link(LinkPartition::Both)
-            )]
-        );
+        assert_eq!(partitioned, [change((0, 1), PAUSED, partitioned_link(LinkPartition::Both))]);
         let resumed = links.apply_fault(HostFault::Resume(one), 3);
         assert_eq!(resumed, [change((0, 2), PAUSED, CONNECTED)]);
         let repaired = links.apply_fault(HostFault::Repair(one, other), 3);
-        assert_eq!(
-            repaired,
-            [change(
-                (0, 1),
-                partitioned_link(LinkPartition::Both),
-                CONNECTED
-            )]
-        );
+        assert_eq!(repaired, [change((0, 1), partitioned_link(LinkPartition::Both), CONNECTED)]);
     }
 
     #[test]
@@ -182,36 +148,19 @@ mod tests {
         let (one, other) = (Host(0), Host(1));
         let one_way = LinkPartition::OneWay(1, 0);
         let partitioned = links.apply_fault(HostFault::PartitionOneWay(other, one), 2);
-        assert_eq!(
-            partitioned,
-            [change((0, 1), CONNECTED, partitioned_link(one_way))]
-        );
+        assert_eq!(partitioned, [change((0, 1), CONNECTED, partitioned_link(one_way))]);
         let paused = links.apply_fault(HostFault::Pause(one), 2);
-        let paused_one_way = SimulatedLink {
-            is_paused: true,
-            partition: one_way,
-        };
-        assert_eq!(
-            paused,
-            [change((0, 1), partitioned_link(one_way), paused_one_way)]
-        );
+        let paused_one_way = SimulatedLink { is_paused: true, partition: one_way };
+        assert_eq!(paused, [change((0, 1), partitioned_link(one_way), paused_one_way)]);
         let partitioned = links.apply_fault(HostFault::PartitionOneWay(one, other), 2);
         assert_eq!(
             partitioned,
-            [change(
-                (0, 1),
-                paused_one_way,
-                partitioned_link(LinkPartition::Both)
-            )]
+            [change((0, 1), paused_one_way, partitioned_link(LinkPartition::Both))]
         );
         let repaired = links.apply_fault(HostFault::RepairOneWay(one, other), 2);
         assert_eq!(
             repaired,
-            [change(
-                (0, 1),
-                partitioned_link(LinkPartition::Both),
-                paused_one_way
-            )]
+            [change((0, 1), partitioned_link(LinkPartition::Both), paused_one_way)]
         );
     }
 }

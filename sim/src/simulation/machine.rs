@@ -136,10 +136,7 @@ impl SimulatedMachine {
         let mut identity = self.identity();
         match loss_kind {
             DiskLossKind::Everything => {
-                *identity = MachineIdentity {
-                    is_wiped: true,
-                    ..MachineIdentity::default()
-                }
+                *identity = MachineIdentity { is_wiped: true, ..MachineIdentity::default() }
             }
             DiskLossKind::Store => identity.store = None,
             DiskLossKind::StoreButNotItsId => {}
@@ -224,9 +221,7 @@ impl StorageProvider for SimulatedMachine {
 
 impl NodeStorage for SimulatedMachine {
     fn node(&self) -> NodeId {
-        self.identity()
-            .node
-            .expect("the storage was opened before its id is read")
+        self.identity().node.expect("the storage was opened before its id is read")
     }
 
     fn store_id_candidates(&self, new_id: StoreId) -> Result<StoreIdCandidates, DataDirError> {

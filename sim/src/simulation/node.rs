@@ -34,10 +34,7 @@ pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
 /// The configuration of a simulated node's store.
 #[must_use]
 pub fn store_config() -> store::StoreConfig {
-    store::StoreConfig {
-        segment_bytes: SEGMENT_BYTES,
-        ..store::StoreConfig::default()
-    }
+    store::StoreConfig { segment_bytes: SEGMENT_BYTES, ..store::StoreConfig::default() }
 }
 
 /// The name of the node with this index. It is also the name of its host.
@@ -61,9 +58,8 @@ pub fn region_node_config(
     node.store.deduplication_window.0 = dedup_window;
     let name = node_name(index);
     let other_nodes = (0..node_count).filter(|other| *other != index);
-    node.cluster.seeds = other_nodes
-        .map(|other| format!("{}:{}", node_name(other), GRPC_PORT + 2))
-        .collect();
+    node.cluster.seeds =
+        other_nodes.map(|other| format!("{}:{}", node_name(other), GRPC_PORT + 2)).collect();
     node.advertise = advertise_host(&name);
     node.node.zone = format!("zone-{}", index + 1);
     node.node.name = name;
@@ -171,9 +167,5 @@ async fn run_until_crash(
         }
         Err(error) => error.into(),
     };
-    if machine.is_failing() {
-        pending().await
-    } else {
-        Err(stop_error)
-    }
+    if machine.is_failing() { pending().await } else { Err(stop_error) }
 }

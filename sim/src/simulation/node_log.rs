@@ -136,9 +136,7 @@ impl Subscriber for NodeLogSubscriber {
         event.record(&mut visitor);
         let mut state = self.0.lock_state();
         let span = state.entered_spans.last().copied().unwrap_or_default();
-        let host = usize::try_from(span)
-            .ok()
-            .and_then(|span| span.checked_sub(1));
+        let host = usize::try_from(span).ok().and_then(|span| span.checked_sub(1));
         let host = host.and_then(|index| state.hosts.get(index).cloned());
         let line = NodeLogLine {
             at,

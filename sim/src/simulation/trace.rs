@@ -41,30 +41,19 @@ impl RunTrace {
     /// Adds an event with its time. This also works outside of a host.
     pub fn add_event_at(&self, at: Duration, event: impl fmt::Display) {
         let line = format!("{} {event}", at.as_micros());
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(line);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(line);
     }
 
     /// The events so far. Each line has the microseconds and then the event.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     #[must_use]
     pub fn hash(&self) -> TraceHash {
         let lines = self.lines();
-        let hash = lines
-            .iter()
-            .fold(0, |hash, line| xxh3_64_with_seed(line.as_bytes(), hash));
-        TraceHash {
-            hash,
-            event_count: lines.len(),
-        }
+        let hash = lines.iter().fold(0, |hash, line| xxh3_64_with_seed(line.as_bytes(), hash));
+        TraceHash { hash, event_count: lines.len() }
     }
 }

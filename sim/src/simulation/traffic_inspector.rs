@@ -43,10 +43,7 @@ impl TrafficInspector {
     /// Returns a network for `host` that inspects all connections of the host.
     #[must_use]
     pub fn network(&self, host: &str) -> Arc<dyn Network> {
-        Arc::new(InspectedNetwork {
-            host: host.to_owned(),
-            inspector: self.clone(),
-        })
+        Arc::new(InspectedNetwork { host: host.to_owned(), inspector: self.clone() })
     }
 
     /// The connections that transferred the pattern at `pattern_index`.
@@ -113,9 +110,7 @@ impl AsyncRead for InspectedConnection {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut inspected.connection).poll_read(context, buffer);
         let received = &buffer.filled()[before..];
-        inspected
-            .inspector
-            .search(&inspected.ends, &mut inspected.received_tail, received);
+        inspected.inspector.search(&inspected.ends, &mut inspected.received_tail, received);
         polled
     }
 }
@@ -130,9 +125,7 @@ impl AsyncWrite for InspectedConnection {
         let polled = Pin::new(&mut inspected.connection).poll_write(context, bytes);
         if let Poll::Ready(Ok(sent)) = polled {
             let sent_bytes = &bytes[..sent];
-            inspected
-                .inspector
-                .search(&inspected.ends, &mut inspected.sent_tail, sent_bytes);
+            inspected.inspector.search(&inspected.ends, &mut inspected.sent_tail, sent_bytes);
         }
         polled
     }

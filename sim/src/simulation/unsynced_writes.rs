@@ -25,14 +25,11 @@ impl UnsyncedWriteMap {
         let files = std::mem::take(&mut *self.files());
         let is_on_disk = |path: &str, offset: u64, bytes: &[u8]| {
             let mut found = vec![0; bytes.len()];
-            let read = disk
-                .open(path)
-                .and_then(|file| file.read_at(offset, &mut found));
+            let read = disk.open(path).and_then(|file| file.read_at(offset, &mut found));
             read.is_ok() && found == bytes
         };
-        let lost_files = files
-            .iter()
-            .filter(|(path, (offset, bytes))| !is_on_disk(path, *offset, bytes));
+        let lost_files =
+            files.iter().filter(|(path, (offset, bytes))| !is_on_disk(path, *offset, bytes));
         lost_files.count()
     }
 }

@@ -81,14 +81,7 @@ impl WorkloadGenerator {
     #[must_use]
     pub fn new(schema: WorkloadSchema, config: WorkloadConfig, seed: u64, client: u64) -> Self {
         let random = Random::for_purpose(seed, &format!("load of client {client}"));
-        Self {
-            schema,
-            config,
-            random,
-            value_count: 0,
-            client,
-            last_event_times: BTreeMap::new(),
-        }
+        Self { schema, config, random, value_count: 0, client, last_event_times: BTreeMap::new() }
     }
 
     /// Generates the next operation; `now` is the wall clock.
@@ -96,21 +89,11 @@ impl WorkloadGenerator {
         if self.random.next_chance(self.config.write_percent) {
             let count = self.random.next_in(1..self.config.max_rows_per_write + 1);
             let rows = (0..count).map(|_| self.random_row(now)).collect();
-            WorkloadOperation::Write {
-                request_id_seed: self.random.next_u128(),
-                rows,
-            }
+            WorkloadOperation::Write { request_id_seed: self.random.next_u128(), rows }
         } else {
             let with_token = self.random.next_chance(self.config.token_percent);
-            let token = if with_token {
-                TokenUse::Client
-            } else {
-                TokenUse::None
-            };
-            WorkloadOperation::Lookup {
-                requested_cells: self.random_cells(),
-                token,
-            }
+            let token = if with_token { TokenUse::Client } else { TokenUse::None };
+            WorkloadOperation::Lookup { requested_cells: self.random_cells(), token }
         }
     }
 
@@ -133,11 +116,7 @@ impl WorkloadGenerator {
         } else {
             self.random_change(view)
         };
-        RecordedRowWrite {
-            row: self.schema.row(view, key_number),
-            event_time,
-            change,
-        }
+        RecordedRowWrite { row: self.schema.row(view, key_number), event_time, change }
     }
 
     /// Most events are new. Some are late, and some have the same time as the previous event of the
@@ -159,11 +138,7 @@ impl WorkloadGenerator {
         match self.random.next_below(100) {
             0..60 => before_now(self.random.next_below(2_000)),
             60..78 => before_now(self.random.next_below(10_000_000)),
-            78..86 => self
-                .last_event_times
-                .get(&(view, key_number))
-                .copied()
-                .unwrap_or(now),
+            78..86 => self.last_event_times.get(&(view, key_number)).copied().unwrap_or(now),
             86..92 => before_now(max_age_micros.saturating_sub(self.random.next_below(5_000_000))),
             92..96 => {
                 before_now(max_age_micros.saturating_add(1 + self.random.next_below(5_000_000)))
@@ -261,9 +236,7 @@ mod tests {
     fn operations(seed: u64, client: u64) -> Vec<WorkloadOperation> {
         let mut generator = WorkloadGenerator::new(SCHEMA, WorkloadConfig::default(), seed, client);
         let now = |step: u64| EventTime::saturating(1_790_000_000_000_000 + step * 1_000);
-        (0..2_000)
-            .map(|step| generator.next_operation(now(step)))
-            .collect()
+        (0..2_000).map(|step| generator.next_operation(now(step))).collect()
     }
 
     #[test]
@@ -289,29 +262,16 @@ mod tests {
         });
         let sets: Vec<_> = updates.collect();
         assert!(sets.len() < rows.len(), "some rows are deleted");
-        assert!(
-            sets.iter()
-                .any(|(_, cells)| cells.iter().any(|(_, value)| value.is_none()))
-        );
-        assert!(
-            sets.iter()
-                .any(|(row, cells)| row.row.view == SCHEMA.state && cells.len() == 1)
-        );
-        assert!(
-            sets.iter()
-                .any(|(row, cells)| row.row.view == SCHEMA.state && cells.len() == 4)
-        );
+        assert!(sets.iter().any(|(_, cells)| cells.iter().any(|(_, value)| value.is_none())));
+        assert!(sets.iter().any(|(row, cells)| row.row.view == SCHEMA.state && cells.len() == 1));
+        assert!(sets.iter().any(|(row, cells)| row.row.view == SCHEMA.state && cells.len() == 4));
         let floats = sets.iter().flat_map(|(row, cells)| {
             let state = row.row.view == SCHEMA.state;
-            cells
-                .iter()
-                .filter(move |(feature, _)| state && feature.0 == 1)
+            cells.iter().filter(move |(feature, _)| state && feature.0 == 1)
         });
         let floats: Vec<f64> = floats
             .filter_map(|(_, value)| {
-                Some(f64::from_le_bytes(
-                    value.as_ref()?.as_slice().try_into().ok()?,
-                ))
+                Some(f64::from_le_bytes(value.as_ref()?.as_slice().try_into().ok()?))
             })
             .collect();
         assert!(floats.iter().any(|float| float.is_nan()));

@@ -56,10 +56,7 @@ impl WorkloadView {
                 ("label", ScalarType::String),
                 ("score", ScalarType::Float64),
             ],
-            Self::Notes => &[
-                ("revision", ScalarType::Int64),
-                ("text", ScalarType::String),
-            ],
+            Self::Notes => &[("revision", ScalarType::Int64), ("text", ScalarType::String)],
         }
     }
 }
@@ -111,10 +108,8 @@ impl WorkloadSchema {
     #[must_use]
     pub fn view_rules(&self) -> Vec<ViewRule> {
         let rule = |view: WorkloadView| {
-            let columns = view
-                .features()
-                .iter()
-                .map(|(_, scalar)| Column::new(FeatureType::Scalar(*scalar)));
+            let columns =
+                view.features().iter().map(|(_, scalar)| Column::new(FeatureType::Scalar(*scalar)));
             let ttl = u64::try_from(self.ttl.as_micros()).unwrap_or(u64::MAX);
             ViewRule {
                 view: self.view_id(view),
@@ -133,8 +128,7 @@ impl WorkloadSchema {
     #[must_use]
     pub fn row(&self, view: WorkloadView, key_number: u64) -> RowKey {
         let mut key = EntityKey::new();
-        key.push_number(key_number as i64)
-            .expect("a nine-byte key is below every key size limit");
+        key.push_number(key_number as i64).expect("a nine-byte key is below every key size limit");
         RowKey::new(self.view_id(view), &key)
     }
 
@@ -155,9 +149,6 @@ impl WorkloadSchema {
     #[must_use]
     pub fn all_cells(&self, view: WorkloadView, key_number: u64) -> RequestedCells {
         let features = (0..view.features().len() as u16).map(FeatureId).collect();
-        RequestedCells {
-            row: self.row(view, key_number),
-            features,
-        }
+        RequestedCells { row: self.row(view, key_number), features }
     }
 }

@@ -24,15 +24,9 @@ fn expect_detection(mutation: HistoryMutation, expected: &[Invariant]) {
         checked_count += 1;
         let report = check_run(&damaged_run);
         let is_detected = expected.iter().any(|invariant| report.violates(*invariant));
-        assert!(
-            is_detected,
-            "seed {seed}: none of {expected:?} was reported\n{report}"
-        );
+        assert!(is_detected, "seed {seed}: none of {expected:?} was reported\n{report}");
     }
-    assert_eq!(
-        checked_count, 20,
-        "too few histories contain a case that this mutation can damage"
-    );
+    assert_eq!(checked_count, 20, "too few histories contain a case that this mutation can damage");
 }
 
 #[test]
@@ -65,50 +59,32 @@ fn reads_in_the_wrong_order_are_detected() {
 
 #[test]
 fn restored_deleted_row_is_detected() {
-    expect_detection(
-        mutations::restore_deleted_row,
-        &[Invariant::NoResurrectedData],
-    );
+    expect_detection(mutations::restore_deleted_row, &[Invariant::NoResurrectedData]);
 }
 
 #[test]
 fn expired_value_that_is_present_is_detected() {
-    expect_detection(
-        mutations::show_an_expired_value,
-        &[Invariant::NoExpiredValues],
-    );
+    expect_detection(mutations::show_an_expired_value, &[Invariant::NoExpiredValues]);
 }
 
 #[test]
 fn too_small_claimed_staleness_is_detected() {
-    expect_detection(
-        mutations::claim_less_staleness,
-        &[Invariant::StalenessIsUpperBound],
-    );
+    expect_detection(mutations::claim_less_staleness, &[Invariant::StalenessIsUpperBound]);
 }
 
 #[test]
 fn failure_reported_as_a_missing_value_is_detected() {
-    expect_detection(
-        mutations::report_failure_as_missing,
-        &[Invariant::OneStatusPerValue],
-    );
+    expect_detection(mutations::report_failure_as_missing, &[Invariant::OneStatusPerValue]);
 }
 
 #[test]
 fn different_response_to_a_retry_is_detected() {
-    expect_detection(
-        mutations::answer_retry_differently,
-        &[Invariant::RetriesGetSameResponse],
-    );
+    expect_detection(mutations::answer_retry_differently, &[Invariant::RetriesGetSameResponse]);
 }
 
 #[test]
 fn replica_with_different_data_is_detected() {
-    expect_detection(
-        mutations::change_value_on_one_replica,
-        &[Invariant::ReplicasConverge],
-    );
+    expect_detection(mutations::change_value_on_one_replica, &[Invariant::ReplicasConverge]);
 }
 
 /// The short form of the next test.

@@ -38,11 +38,7 @@ pub const SCHEMA: WorkloadSchema = WorkloadSchema {
     notes_max_late: None,
 };
 const REGION: RegionId = RegionId(1);
-const STREAM: StreamId = StreamId {
-    origin: REGION,
-    shard: ShardId(0),
-    residency: ResidencyId(0),
-};
+const STREAM: StreamId = StreamId { origin: REGION, shard: ShardId(0), residency: ResidencyId(0) };
 const CLUSTER: ClusterId = ClusterId(5);
 static SCHEMAS: LazyLock<Vec<RowSchema>> = LazyLock::new(|| {
     let schema = |rule: ViewRule| RowSchema::new(rule.view, SchemaVersion(1), rule.columns);
@@ -76,16 +72,8 @@ impl ModelRun {
 
 enum ClientActivity {
     Idle,
-    Writing {
-        call: CallId,
-        request: RequestId,
-        rows: Vec<RecordedRowWrite>,
-    },
-    Reading {
-        call: CallId,
-        requested_cells: Vec<RequestedCells>,
-        token: Option<u64>,
-    },
+    Writing { call: CallId, request: RequestId, rows: Vec<RecordedRowWrite> },
+    Reading { call: CallId, requested_cells: Vec<RequestedCells>, token: Option<u64> },
 }
 
 struct Client {
@@ -116,10 +104,7 @@ pub struct Model {
 
 impl Model {
     pub fn run(seed: u64) -> ModelRun {
-        let workload_config = WorkloadConfig {
-            key_count: 6,
-            ..WorkloadConfig::default()
-        };
+        let workload_config = WorkloadConfig { key_count: 6, ..WorkloadConfig::default() };
         let client = |number| Client {
             workload: WorkloadGenerator::new(SCHEMA, workload_config, seed, number),
             activity: ClientActivity::Idle,
@@ -144,11 +129,7 @@ impl Model {
             model.step();
         }
         model.read_final_state();
-        ModelRun {
-            header: build_header(seed),
-            entries: model.entries,
-            log: model.log,
-        }
+        ModelRun { header: build_header(seed), entries: model.entries, log: model.log }
     }
 
     fn step(&mut self) {
@@ -177,16 +158,10 @@ impl Model {
     fn advance_client(&mut self, client: usize) {
         match std::mem::replace(&mut self.clients[client].activity, ClientActivity::Idle) {
             ClientActivity::Idle => self.start_operation(client),
-            ClientActivity::Writing {
-                call,
-                request,
-                rows,
-            } => self.finish_write(client, call, request, rows),
-            ClientActivity::Reading {
-                call,
-                requested_cells: wanted,
-                token,
-            } => {
+            ClientActivity::Writing { call, request, rows } => {
+                self.finish_write(client, call, request, rows)
+            }
+            ClientActivity::Reading { call, requested_cells: wanted, token } => {
                 let replica = self.random.next_below(REPLICAS as u64) as usize;
                 let answer = self.read(replica, &wanted, token);
                 self.clients[client].activity = match answer {
@@ -202,11 +177,7 @@ impl Model {
                         self.record_lookup_response(client, call, LookupCallOutcome::Stale);
                         ClientActivity::Idle
                     }
-                    None => ClientActivity::Reading {
-                        call,
-                        requested_cells: wanted,
-                        token,
-                    },
+                    None => ClientActivity::Reading { call, requested_cells: wanted, token },
                 };
             }
         }
@@ -220,31 +191,18 @@ impl Model {
             return self.issue_write(client, call, request, rows);
         }
         match self.clients[client].workload.next_operation(now) {
-            WorkloadOperation::Write {
-                request_id_seed: id,
-                rows,
-            } => {
+            WorkloadOperation::Write { request_id_seed: id, rows } => {
                 let request = RequestId::from_parts(now.micros() / 1_000, id);
                 self.issue_write(client, call, request, rows);
             }
-            WorkloadOperation::Lookup {
-                requested_cells,
-                token,
-            } => {
+            WorkloadOperation::Lookup { requested_cells, token } => {
                 let token =
                     (token == TokenUse::Client).then_some(self.clients[client].last_seen_sequence);
                 let bytes = token.filter(|sequence| *sequence > 0).map(encode_token);
-                let event = LookupCallEvent {
-                    call,
-                    wanted: requested_cells.clone(),
-                    token: bytes,
-                };
+                let event = LookupCallEvent { call, wanted: requested_cells.clone(), token: bytes };
                 self.record(HistoryEvent::LookupIssued(event));
-                self.clients[client].activity = ClientActivity::Reading {
-                    call,
-                    requested_cells,
-                    token,
-                };
+                self.clients[client].activity =
+                    ClientActivity::Reading { call, requested_cells, token };
             }
         }
     }
@@ -256,18 +214,9 @@ impl Model {
         request: RequestId,
         rows: Vec<RecordedRowWrite>,
     ) {
-        let event = WriteCallEvent {
-            call,
-            request,
-            rows: rows.clone(),
-            token: None,
-        };
+        let event = WriteCallEvent { call, request, rows: rows.clone(), token: None };
         self.record(HistoryEvent::WriteIssued(event));
-        self.clients[client].activity = ClientActivity::Writing {
-            call,
-            request,
-            rows,
-        };
+        self.clients[client].activity = ClientActivity::Writing { call, request, rows };
     }
 
     fn finish_write(
@@ -307,10 +256,7 @@ impl Model {
         if is_retried {
             self.clients[client].request_to_retry = Some((request, rows));
         }
-        self.record(HistoryEvent::WriteAnswered(WriteResponseEvent {
-            call,
-            answer: outcome,
-        }));
+        self.record(HistoryEvent::WriteAnswered(WriteResponseEvent { call, answer: outcome }));
     }
 
     /// Appends a request to the log, unless the log contains it already. Returns its sequence.
@@ -322,23 +268,11 @@ impl Model {
             self.clock = Hlc(self.clock.0 + 1)
                 .max(Hlc::from_millis((WALL_AT_START + self.now_micros) / 1_000));
             let (event_time, write_time) = (row.event_time, self.clock);
-            (
-                row.clone(),
-                CellVersion {
-                    event_time,
-                    write_time,
-                    origin: REGION,
-                },
-            )
+            (row.clone(), CellVersion { event_time, write_time, origin: REGION })
         });
         let rows = versioned_rows.collect();
-        self.log.push(ModelLogEntry {
-            request,
-            rows,
-            committed_at_micros: self.now_micros,
-        });
-        self.sequences_by_request
-            .insert(request, self.log.len() as u64);
+        self.log.push(ModelLogEntry { request, rows, committed_at_micros: self.now_micros });
+        self.sequences_by_request.insert(request, self.log.len() as u64);
         self.log.len() as u64
     }
 
@@ -385,19 +319,13 @@ impl Model {
             region: REGION,
             replica: format!("replica {replica}"),
             stale: is_behind,
-            staleness: vec![OriginStaleness {
-                origin: REGION,
-                micros,
-            }],
+            staleness: vec![OriginStaleness { origin: REGION, micros }],
             token: (applied_count > 0).then(|| encode_token(applied_count as u64)),
         })
     }
 
     fn record_lookup_response(&mut self, client: usize, call: CallId, outcome: LookupCallOutcome) {
-        if let LookupCallOutcome::Values(LookupValues {
-            token: Some(token), ..
-        }) = &outcome
-        {
+        if let LookupCallOutcome::Values(LookupValues { token: Some(token), .. }) = &outcome {
             let token = ConsistencyToken::decode(token.as_slice(), CLUSTER)
                 .expect("the model encoded the token");
             for (_, position) in token.streams() {
@@ -406,10 +334,7 @@ impl Model {
             }
         }
         self.now_micros += self.random.next_below(2_000);
-        self.record(HistoryEvent::LookupAnswered(LookupResponseEvent {
-            call,
-            answer: outcome,
-        }));
+        self.record(HistoryEvent::LookupAnswered(LookupResponseEvent { call, answer: outcome }));
     }
 
     fn read_final_state(&mut self) {
@@ -431,10 +356,7 @@ impl Model {
     }
 
     fn record(&mut self, event: HistoryEvent) {
-        self.entries.push(HistoryLine {
-            at: HistoryTime(self.now_micros),
-            event,
-        });
+        self.entries.push(HistoryLine { at: HistoryTime(self.now_micros), event });
     }
 }
 
@@ -453,10 +375,7 @@ fn build_header(seed: u64) -> HistoryHeader {
 
 fn encode_token(sequence: u64) -> HexBytes {
     let mut token = ConsistencyToken::default();
-    let position = StreamPosition {
-        incarnation: Incarnation(1),
-        sequence: Sequence(sequence),
-    };
+    let position = StreamPosition { incarnation: Incarnation(1), sequence: Sequence(sequence) };
     token.advance(STREAM, position, Hlc(sequence));
     HexBytes::from_slice(&token.encode(CLUSTER))
 }
@@ -468,10 +387,7 @@ pub fn apply_entry(entry: &ModelLogEntry, state: &mut BTreeMap<RowKey, Row>) {
             .find(|schema| schema.view() == row.row.view)
             .expect("the workload writes only its two views");
         let previous = state.remove(&row.row).unwrap_or_default();
-        state.insert(
-            row.row.clone(),
-            merge(previous, build_row(row, *version), schema),
-        );
+        state.insert(row.row.clone(), merge(previous, build_row(row, *version), schema));
     }
 }
 
@@ -512,11 +428,7 @@ fn read_cell(
     now_micros: u64,
 ) -> ReadCell {
     let Some(Cell::Latest { version, content }) = row.and_then(|row| row.cell(feature)) else {
-        return ReadCell {
-            status: ReadCellStatus::NotFound,
-            value: None,
-            event_time: None,
-        };
+        return ReadCell { status: ReadCellStatus::NotFound, value: None, event_time: None };
     };
     let event_time = Some(version.event_time);
     let is_expired = ttl_micros.is_some_and(|ttl| version.event_time.micros() + ttl < now_micros);
@@ -525,9 +437,5 @@ fn read_cell(
         CellValue::Null => (ReadCellStatus::NullValue, None),
         CellValue::Value(value) => (ReadCellStatus::Present, Some(HexBytes::from_slice(value))),
     };
-    ReadCell {
-        status,
-        value,
-        event_time,
-    }
+    ReadCell { status, value, event_time }
 }

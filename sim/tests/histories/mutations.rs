@@ -54,16 +54,14 @@ impl IndexedLookup<'_> {
     fn values_with_position(
         &self,
     ) -> impl Iterator<Item = (&RowKey, FeatureId, &ReadCell, (usize, usize))> {
-        self.requested_cells
-            .iter()
-            .zip(&self.values.rows)
-            .enumerate()
-            .flat_map(|(row, (requested_cells, cells))| {
+        self.requested_cells.iter().zip(&self.values.rows).enumerate().flat_map(
+            |(row, (requested_cells, cells))| {
                 let pairs = requested_cells.features.iter().zip(cells).enumerate();
                 pairs.map(move |(column, (feature, cell))| {
                     (&requested_cells.row, *feature, cell, (row, column))
                 })
-            })
+            },
+        )
     }
 }
 
@@ -100,19 +98,12 @@ fn find_acknowledged_requests(run: &ModelRun) -> BTreeSet<proto::request::Reques
 
 pub fn drop_an_acknowledged_write(run: &ModelRun) -> Option<ModelRun> {
     let acknowledged = find_acknowledged_requests(run);
-    let candidates = run
-        .log
-        .iter()
-        .enumerate()
-        .filter(|(_, entry)| acknowledged.contains(&entry.request));
+    let candidates =
+        run.log.iter().enumerate().filter(|(_, entry)| acknowledged.contains(&entry.request));
     // The last writes are the ones that final reads show most often.
     for (index, _) in candidates.rev().take(40) {
         let mut state = BTreeMap::new();
-        let other_entries = run
-            .log
-            .iter()
-            .enumerate()
-            .filter(|(other, _)| *other != index);
+        let other_entries = run.log.iter().enumerate().filter(|(other, _)| *other != index);
         other_entries.for_each(|(_, entry)| apply_entry(entry, &mut state));
         let mut damaged = run.clone();
         let mut is_visible = false;
@@ -125,13 +116,9 @@ pub fn drop_an_acknowledged_write(run: &ModelRun) -> Option<ModelRun> {
                 read_cells(state.get(&read.wanted.row), &read.wanted, now_micros);
             // The write is missing for certain only if an older event time is returned. With equal
             // event times, the history does not always show the order of the write times.
-            is_visible |= read
-                .cells
-                .iter()
-                .zip(&cells_without_write)
-                .any(|(before, after)| {
-                    before.event_time > after.event_time && before.event_time.is_some()
-                });
+            is_visible |= read.cells.iter().zip(&cells_without_write).any(|(before, after)| {
+                before.event_time > after.event_time && before.event_time.is_some()
+            });
             read.cells = cells_without_write;
         }
         if is_visible {
@@ -175,16 +162,14 @@ pub fn swap_two_reads(run: &ModelRun) -> Option<ModelRun> {
             if second.values.stale {
                 return None;
             }
-            first
-                .values_with_position()
-                .find_map(|(row, feature, earlier_cell, position)| {
-                    let (.., later_cell, later_position) = second
-                        .values_with_position()
-                        .find(|other| (other.0, other.1) == (row, feature))?;
-                    let is_newer = earlier_cell.event_time.is_some()
-                        && later_cell.event_time > earlier_cell.event_time;
-                    is_newer.then_some((second.index, position, later_position))
-                })
+            first.values_with_position().find_map(|(row, feature, earlier_cell, position)| {
+                let (.., later_cell, later_position) = second
+                    .values_with_position()
+                    .find(|other| (other.0, other.1) == (row, feature))?;
+                let is_newer = earlier_cell.event_time.is_some()
+                    && later_cell.event_time > earlier_cell.event_time;
+                is_newer.then_some((second.index, position, later_position))
+            })
         });
         if let Some((second, (row, column), (other_row, other_column))) = pair {
             let mut damaged = run.clone();
@@ -203,20 +188,14 @@ pub fn swap_two_reads(run: &ModelRun) -> Option<ModelRun> {
 pub fn restore_deleted_row(run: &ModelRun) -> Option<ModelRun> {
     let acknowledged = find_acknowledged_requests(run);
     let rows = || {
-        let entries = run
-            .log
-            .iter()
-            .filter(|entry| acknowledged.contains(&entry.request));
+        let entries = run.log.iter().filter(|entry| acknowledged.contains(&entry.request));
         entries.flat_map(|entry| &entry.rows).map(|(row, _)| row)
     };
     let mut damaged = run.clone();
-    let reads = damaged
-        .entries
-        .iter_mut()
-        .filter_map(|entry| match &mut entry.event {
-            HistoryEvent::FinalRead(read) if read.wanted.row.view == SCHEMA.notes => Some(read),
-            _ => None,
-        });
+    let reads = damaged.entries.iter_mut().filter_map(|entry| match &mut entry.event {
+        HistoryEvent::FinalRead(read) if read.wanted.row.view == SCHEMA.notes => Some(read),
+        _ => None,
+    });
     for read in reads {
         let writes_of_row = || rows().filter(|row| row.row == read.wanted.row);
         let last_event_time = writes_of_row().map(|row| row.event_time).max();
@@ -236,11 +215,7 @@ pub fn restore_deleted_row(run: &ModelRun) -> Option<ModelRun> {
                 older_value.filter(|_| is_deleted && cell.status == ReadCellStatus::NotFound)
             {
                 let (value, event_time) = (Some(value), Some(time));
-                *cell = ReadCell {
-                    status: ReadCellStatus::Present,
-                    value,
-                    event_time,
-                };
+                *cell = ReadCell { status: ReadCellStatus::Present, value, event_time };
                 return Some(damaged);
             }
         }
@@ -252,28 +227,23 @@ pub fn show_an_expired_value(run: &ModelRun) -> Option<ModelRun> {
     let ttl = SCHEMA.ttl.as_micros() as u64;
     for lookup in find_lookups(run) {
         for (key, feature, cell, (row, column)) in lookup.values_with_position() {
-            let Some(time) = cell
-                .event_time
-                .filter(|_| cell.status == ReadCellStatus::OutsideMaxAge)
+            let Some(time) =
+                cell.event_time.filter(|_| cell.status == ReadCellStatus::OutsideMaxAge)
             else {
                 continue;
             };
             let is_certainly_expired =
                 time.micros() + ttl + CLOCK_ERROR_MICROS < WALL_AT_START + lookup.issued_at_micros;
             let written_value =
-                run.log
-                    .iter()
-                    .flat_map(|entry| &entry.rows)
-                    .find_map(|(write, _)| {
-                        let RecordedRowChange::Set(cells) = &write.change else {
-                            return None;
-                        };
-                        let is_same_write = write.row == *key && write.event_time == time;
-                        let (_, value) = cells
-                            .iter()
-                            .find(|(id, _)| is_same_write && *id == feature)?;
-                        value.clone()
-                    });
+                run.log.iter().flat_map(|entry| &entry.rows).find_map(|(write, _)| {
+                    let RecordedRowChange::Set(cells) = &write.change else {
+                        return None;
+                    };
+                    let is_same_write = write.row == *key && write.event_time == time;
+                    let (_, value) =
+                        cells.iter().find(|(id, _)| is_same_write && *id == feature)?;
+                    value.clone()
+                });
             if let Some(value) = written_value.filter(|_| is_certainly_expired) {
                 let mut damaged = run.clone();
                 let cell = &mut lookup_values_mut(&mut damaged, lookup.index).rows[row][column];
@@ -292,9 +262,7 @@ fn build_never_deleted(run: &ModelRun) -> impl Fn(&RowKey) -> bool {
         HistoryEvent::WriteIssued(write) => Some(&write.rows),
         _ => None,
     });
-    let deleted = writes
-        .flatten()
-        .filter(|row| row.change == RecordedRowChange::Delete);
+    let deleted = writes.flatten().filter(|row| row.change == RecordedRowChange::Delete);
     let deleted: BTreeSet<RowKey> = deleted.map(|row| row.row.clone()).collect();
     move |row| !deleted.contains(row)
 }
@@ -352,9 +320,8 @@ pub fn report_failure_as_missing(run: &ModelRun) -> Option<ModelRun> {
             continue;
         }
         // An earlier response with the same token contained the value, so it certainly exists.
-        let earlier_lookups = lookups[..index]
-            .iter()
-            .filter(|other| other.values.token.as_ref() == lookup.token);
+        let earlier_lookups =
+            lookups[..index].iter().filter(|other| other.values.token.as_ref() == lookup.token);
         let known_cells: BTreeSet<_> = earlier_lookups
             .flat_map(IndexedLookup::values_with_position)
             .filter(|(_, _, cell, _)| cell.status == ReadCellStatus::Present)
@@ -365,11 +332,8 @@ pub fn report_failure_as_missing(run: &ModelRun) -> Option<ModelRun> {
         });
         if let Some((.., (row, column))) = known_cell {
             let mut damaged = run.clone();
-            let missing = ReadCell {
-                status: ReadCellStatus::NotFound,
-                value: None,
-                event_time: None,
-            };
+            let missing =
+                ReadCell { status: ReadCellStatus::NotFound, value: None, event_time: None };
             lookup_values_mut(&mut damaged, lookup.index).rows[row][column] = missing;
             return Some(damaged);
         }
@@ -390,10 +354,9 @@ pub fn answer_retry_differently(run: &ModelRun) -> Option<ModelRun> {
                 answer: WriteCallOutcome::Acknowledged(acknowledgement),
             }) if !answered_requests.insert(requests_by_call[call]) => {
                 let mut different_acknowledgement = acknowledgement.clone();
-                different_acknowledgement.rejected.push(RejectedRow {
-                    row: 0,
-                    reason: ErrorReason::TooLarge,
-                });
+                different_acknowledgement
+                    .rejected
+                    .push(RejectedRow { row: 0, reason: ErrorReason::TooLarge });
                 let outcome = WriteCallOutcome::Acknowledged(different_acknowledgement);
                 let mut damaged = run.clone();
                 damaged.entries[index].event = HistoryEvent::WriteAnswered(WriteResponseEvent {
@@ -410,17 +373,12 @@ pub fn answer_retry_differently(run: &ModelRun) -> Option<ModelRun> {
 
 pub fn change_value_on_one_replica(run: &ModelRun) -> Option<ModelRun> {
     let mut damaged = run.clone();
-    let present_cell = damaged
-        .entries
-        .iter_mut()
-        .rev()
-        .find_map(|entry| match &mut entry.event {
-            HistoryEvent::FinalRead(read) => read
-                .cells
-                .iter_mut()
-                .find(|cell| cell.status == ReadCellStatus::Present),
-            _ => None,
-        });
+    let present_cell = damaged.entries.iter_mut().rev().find_map(|entry| match &mut entry.event {
+        HistoryEvent::FinalRead(read) => {
+            read.cells.iter_mut().find(|cell| cell.status == ReadCellStatus::Present)
+        }
+        _ => None,
+    });
     let cell = present_cell?;
     cell.value = Some(unwritten_value(cell));
     Some(damaged)

@@ -143,9 +143,7 @@ impl DiskFile for CachedFile {
             self.inner.read_at(0, &mut content)?;
             files.insert(self.path.clone(), content);
         }
-        let file = files
-            .get_mut(&self.path)
-            .expect("the entry was just inserted");
+        let file = files.get_mut(&self.path).expect("the entry was just inserted");
         let end = offset as usize + bytes.len();
         file.resize(file.len().max(end), 0);
         file[offset as usize..end].copy_from_slice(bytes);
@@ -154,10 +152,6 @@ impl DiskFile for CachedFile {
 
     fn sync(&self) -> io::Result<()> {
         self.cache.sync_count.fetch_add(1, Ordering::Relaxed);
-        if self.cache.files().contains_key(&self.path) {
-            Ok(())
-        } else {
-            self.inner.sync()
-        }
+        if self.cache.files().contains_key(&self.path) { Ok(()) } else { self.inner.sync() }
     }
 }

@@ -24,9 +24,8 @@ fn assert_no_violation(outcome: &OneNodeOutcome) {
         return;
     }
     let folder = std::env::temp_dir().join("atoll-histories");
-    let history_path = outcome
-        .write_history(&folder, "one-node")
-        .map(|path| path.display().to_string());
+    let history_path =
+        outcome.write_history(&folder, "one-node").map(|path| path.display().to_string());
     panic!(
         "seed {} violates guarantees; its history is in {history_path:?}\n{}{}",
         outcome.seed, outcome.schedule, outcome.report
@@ -36,16 +35,11 @@ fn assert_no_violation(outcome: &OneNodeOutcome) {
 #[test]
 fn equal_seeds_have_equal_traces() {
     for seed in [1, 2] {
-        let (first, second) = (
-            run(&OneNodeScenario::from_seed(seed)),
-            run(&OneNodeScenario::from_seed(seed)),
-        );
+        let (first, second) =
+            (run(&OneNodeScenario::from_seed(seed)), run(&OneNodeScenario::from_seed(seed)));
         let mut entries = first.history.entries().iter().zip(second.history.entries());
         let difference = entries.find(|(first, second)| first != second);
-        assert_eq!(
-            first.hash, second.hash,
-            "seed {seed} differs at {difference:#?}"
-        );
+        assert_eq!(first.hash, second.hash, "seed {seed} differs at {difference:#?}");
     }
 }
 
@@ -81,19 +75,13 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
     } = coverage;
     for (state, count) in [
         ("crash", crashes),
-        (
-            "crash after acknowledgements",
-            crashes_after_acknowledgements,
-        ),
+        ("crash after acknowledgements", crashes_after_acknowledgements),
         ("crash that lost unsynced writes", crashes_with_loss),
         ("pause or partition", pauses_and_partitions),
         ("write with an unknown outcome", unknown_writes),
         ("write acknowledged on a retry", acknowledged_retries),
     ] {
-        assert!(
-            count as u64 >= seeds / 4,
-            "{count} × {state} in {seeds} seeds"
-        );
+        assert!(count as u64 >= seeds / 4, "{count} × {state} in {seeds} seeds");
     }
 }
 
@@ -105,9 +93,6 @@ fn checker_detects_a_disk_that_loses_synced_data() {
             ..OneNodeScenario::from_seed(seed)
         };
         let report = run(&scenario).report;
-        assert!(
-            report.violates(Invariant::NoLostWrites),
-            "seed {seed}: {report}"
-        );
+        assert!(report.violates(Invariant::NoLostWrites), "seed {seed}: {report}");
     }
 }

@@ -34,11 +34,7 @@ const INJECTED_BUGS: [(&str, &str, u64); 10] = [
     ("restarted_log_is_trusted", "volume-rolled-back", 6),
     ("segments_are_not_listed", "newest-segments-deleted", 6),
     ("restarted_voter_is_trusted", "voter-rolled-back", 3),
-    (
-        "second_process_is_accepted",
-        "second-process-from-a-copy",
-        2,
-    ),
+    ("second_process_is_accepted", "second-process-from-a-copy", 2),
 ];
 
 /// The number of seeds per scripted scenario that run without an injected bug.
@@ -49,19 +45,13 @@ fn equal_seeds_have_equal_traces() {
     let scenario_name = "promise-of-old-epoch".parse();
     let scripted_scenario =
         RegionScenario::with_scenario(1, scenario_name.expect("a scripted scenario has this name"));
-    for scenario in [
-        RegionScenario::from_seed(1),
-        RegionScenario::from_seed(5),
-        scripted_scenario,
-    ] {
+    for scenario in [RegionScenario::from_seed(1), RegionScenario::from_seed(5), scripted_scenario]
+    {
         let run = || region::run(&scenario).unwrap_or_else(|error| panic!("{error}"));
         let (first, second) = (run(), run());
         let mut entries = first.history.entries().iter().zip(second.history.entries());
         let difference = entries.find(|(first, second)| first != second);
-        assert_eq!(
-            first.hash, second.hash,
-            "{scenario:?} differs at {difference:#?}"
-        );
+        assert_eq!(first.hash, second.hash, "{scenario:?} differs at {difference:#?}");
     }
 }
 
@@ -109,9 +99,7 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
     println!("{seeds} seeds\n{counts}");
     let missing = counts.missing();
     assert!(
-        missing
-            .iter()
-            .all(|state| coverage::RAREST_STATES.contains(state)),
+        missing.iter().all(|state| coverage::RAREST_STATES.contains(state)),
         "{seeds} seeds did not reach {missing:?}:\n{counts}"
     );
     let lost_disks = counts.count(coverage::DISK_LOST) as u64;
@@ -133,9 +121,7 @@ fn no_scripted_scenario_violates_a_guarantee_and_all_together_reach_their_rare_s
     }
     println!("{counts}");
     let missing = counts.missing();
-    let unreached = coverage::REACHED_BY_SCRIPTS
-        .iter()
-        .find(|state| missing.contains(*state));
+    let unreached = coverage::REACHED_BY_SCRIPTS.iter().find(|state| missing.contains(*state));
     assert_eq!(unreached, None, "{counts}");
 }
 

@@ -22,9 +22,7 @@ pub fn start_sim(
 
 /// Waits for a process, which must succeed, and returns its standard output.
 pub fn wait_for_output(child: Child) -> String {
-    let output = child
-        .wait_with_output()
-        .expect("a started process can be waited for");
+    let output = child.wait_with_output().expect("a started process can be waited for");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}\n{error}");
@@ -35,7 +33,5 @@ pub fn wait_for_output(child: Child) -> String {
 pub fn failure_dir() -> String {
     let folder = std::env::temp_dir().join("atoll-histories");
     let folder = folder.to_str();
-    folder
-        .expect("the temporary directory has a UTF-8 path")
-        .to_owned()
+    folder.expect("the temporary directory has a UTF-8 path").to_owned()
 }

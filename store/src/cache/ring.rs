@@ -112,9 +112,8 @@ impl Ring {
     pub(super) fn prefetch_record(&self, hash: u64, length: usize) {
         let id = RecordId { hash, address: 0 };
         let entries = self.table[self.bucket(id)].iter();
-        let entry = entries.fold(0, |found, entry| {
-            found | (entry * u64::from(*entry as u16 == id.tag()))
-        });
+        let entry =
+            entries.fold(0, |found, entry| found | (entry * u64::from(*entry as u16 == id.tag())));
         let start = self.offset(entry >> TAG_BITS);
         let length = (HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES);
         for offset in (start..start + length).step_by(CACHE_LINE_BYTES) {
@@ -251,11 +250,7 @@ impl Ring {
         ways.find_map(|(way, entry)| {
             let position = entry >> TAG_BITS;
             let is_match = has_tag(*entry) && self.id_at(position).hash == id.hash;
-            is_match.then_some(Way {
-                bucket,
-                way,
-                position,
-            })
+            is_match.then_some(Way { bucket, way, position })
         })
     }
 
@@ -277,10 +272,7 @@ impl Ring {
 
     fn id_at(&self, position: u64) -> RecordId {
         let start = self.offset(position);
-        RecordId {
-            hash: self.read_u64(start),
-            address: self.read_u64(start + 8),
-        }
+        RecordId { hash: self.read_u64(start), address: self.read_u64(start + 8) }
     }
 
     /// The size of the record at this position, from the record's own header.

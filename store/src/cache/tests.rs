@@ -14,10 +14,7 @@ fn record(row: u64, at: u64, units: usize) -> Vec<u8> {
 
 fn id(row: u64, at: u64) -> RecordId {
     let hash = row.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    RecordId {
-        hash: hash ^ hash >> 29,
-        address: at,
-    }
+    RecordId { hash: hash ^ hash >> 29, address: at }
 }
 
 fn read(cache: &RowCache, id: RecordId) -> Option<Vec<u8>> {
@@ -122,10 +119,7 @@ fn frequently_read_row_survives_thousands_of_evictions() {
 fn full_bucket_keeps_the_row_that_was_read() {
     let cache = RowCache::new(256 << 10);
     // These hashes differ only in their tags.
-    let id = |row: u64| RecordId {
-        hash: (row + 1) << 48,
-        address: 1,
-    };
+    let id = |row: u64| RecordId { hash: (row + 1) << 48, address: 1 };
     cache.on_write(id(0), &record(0, 1, 10));
     assert!(read(&cache, id(0)).is_some());
     (1..20).for_each(|row| cache.on_write(id(row), &record(row, 1, 10)));

@@ -73,9 +73,7 @@ impl FaultDisk {
             micros_per_operation: 0,
             elapsed_micros: 0,
         };
-        Self {
-            state: Arc::new(Mutex::new(state)),
-        }
+        Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// The number of changing operations so far, failed ones included. It is also the number of the
@@ -117,9 +115,7 @@ impl FaultDisk {
         // Half of all crashes lose each change with the same probability; the others lose nearly
         // all or nearly none.
         let survivors_of_16 = [8, 8, 1, 15, 0, 16][(split_mix(random) % 6) as usize];
-        state
-            .tree
-            .apply_power_loss(|| split_mix(random) % 16 < survivors_of_16);
+        state.tree.apply_power_loss(|| split_mix(random) % 16 < survivors_of_16);
         state.restart_process();
     }
 
@@ -154,11 +150,7 @@ impl FaultDisk {
     pub fn flip_bit(&self, path: &str, byte: u64, bit: u32) {
         let mut state = self.state.lock();
         let inode = state.tree.names[path];
-        let inode = state
-            .tree
-            .inodes
-            .get_mut(&inode)
-            .expect("every name belongs to a file");
+        let inode = state.tree.inodes.get_mut(&inode).expect("every name belongs to a file");
         let byte = usize::try_from(byte).expect("files fit into memory");
         *inode.current.get_mut(byte).expect("the file has that byte") ^= 1 << bit;
         if let Some(durable) = inode.durable.get_mut(byte) {
@@ -193,20 +185,11 @@ impl FaultDisk {
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.state.lock();
         let length = |inode| state.tree.inodes[inode].current.len() as u64;
-        state
-            .tree
-            .names
-            .iter()
-            .map(|(name, inode)| (name.clone(), length(inode)))
-            .collect()
+        state.tree.names.iter().map(|(name, inode)| (name.clone(), length(inode))).collect()
     }
 
     fn new_handle(&self, inode: u64, process_run: u64) -> Arc<dyn DiskFile> {
-        Arc::new(FaultFile {
-            state: Arc::downgrade(&self.state),
-            inode,
-            process_run,
-        })
+        Arc::new(FaultFile { state: Arc::downgrade(&self.state), inode, process_run })
     }
 }
 
@@ -244,11 +227,7 @@ impl State {
         if !self.has_power {
             return Err(power_loss_error());
         }
-        if self.read_faults.remove(&number).is_some() {
-            Err(io_error())
-        } else {
-            Ok(())
-        }
+        if self.read_faults.remove(&number).is_some() { Err(io_error()) } else { Ok(()) }
     }
 
     /// Carries out a change of names or a sync. If power is lost during it, it has happened
@@ -270,11 +249,7 @@ impl State {
 
     fn check_space(&self, more_bytes: u64) -> io::Result<()> {
         let fits = more_bytes == 0 || self.tree.used_bytes() + more_bytes <= self.capacity_bytes;
-        if fits {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::StorageFull.into())
-        }
+        if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 }
 
@@ -317,31 +292,18 @@ impl Disk for FaultDisk {
             (_, Some((parent, last))) if parent == path => Some(last.to_owned()),
             _ => None,
         };
-        Ok(state
-            .tree
-            .names
-            .keys()
-            .filter_map(name_in_directory)
-            .collect())
+        Ok(state.tree.names.keys().filter_map(name_in_directory).collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let rename = |state: &mut State| {
-            state
-                .tree
-                .rename(from, to)
-                .ok_or(io::ErrorKind::NotFound.into())
-        };
+        let rename =
+            |state: &mut State| state.tree.rename(from, to).ok_or(io::ErrorKind::NotFound.into());
         self.state.lock().apply_atomically(rename)
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
-        let delete = |state: &mut State| {
-            state
-                .tree
-                .delete(path)
-                .ok_or(io::ErrorKind::NotFound.into())
-        };
+        let delete =
+            |state: &mut State| state.tree.delete(path).ok_or(io::ErrorKind::NotFound.into());
         self.state.lock().apply_atomically(delete)
     }
 
@@ -355,10 +317,7 @@ impl Disk for FaultDisk {
     fn capacity(&self) -> io::Result<DiskCapacity> {
         let state = self.state.lock();
         let free_bytes = state.capacity_bytes.saturating_sub(state.tree.used_bytes());
-        Ok(DiskCapacity {
-            total_bytes: state.capacity_bytes,
-            free_bytes,
-        })
+        Ok(DiskCapacity { total_bytes: state.capacity_bytes, free_bytes })
     }
 }
 

@@ -52,10 +52,7 @@ pub(super) struct FileTree {
 
 impl MemoryFileContent {
     fn zeros(length: usize) -> Self {
-        Self {
-            bytes: Vec::new(),
-            length,
-        }
+        Self { bytes: Vec::new(), length }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -109,8 +106,7 @@ impl Inode {
         let end = offset + bytes.len();
         if self.current.len() < end {
             // The zeros between the old end and the write are new too.
-            self.dirty
-                .extend(self.current.len() / SECTOR..end.div_ceil(SECTOR));
+            self.dirty.extend(self.current.len() / SECTOR..end.div_ceil(SECTOR));
             self.current.resize(end);
         }
         self.current.write(offset, bytes);
@@ -152,15 +148,11 @@ impl Inode {
 
     fn copy_sector(&mut self, sector: usize) {
         let start = sector * SECTOR;
-        let end = (start + SECTOR)
-            .min(self.current.len())
-            .min(self.durable.len());
+        let end = (start + SECTOR).min(self.current.len()).min(self.durable.len());
         if start < end {
             let mut bytes = [0; SECTOR];
             let bytes = &mut bytes[..end - start];
-            self.current
-                .read(start, bytes)
-                .expect("the range lies within both contents");
+            self.current.read(start, bytes).expect("the range lies within both contents");
             self.durable.write(start, bytes);
         }
     }
@@ -172,16 +164,14 @@ impl FileTree {
         self.next_inode += 1;
         self.inodes.insert(inode, Inode::zeros(length));
         self.names.insert(path.to_owned(), inode);
-        self.changes
-            .push(NameChange::Create(path.to_owned(), inode));
+        self.changes.push(NameChange::Create(path.to_owned(), inode));
         inode
     }
 
     pub(super) fn rename(&mut self, from: &str, to: &str) -> Option<()> {
         let inode = self.names.remove(from)?;
         self.names.insert(to.to_owned(), inode);
-        self.changes
-            .push(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
+        self.changes.push(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
         Some(())
     }
 
@@ -219,12 +209,8 @@ impl FileTree {
 
     /// Removes contents that have no name, neither now nor after a power loss.
     fn remove_unnamed(&mut self) {
-        let named: BTreeSet<u64> = self
-            .names
-            .values()
-            .chain(self.durable_names.values())
-            .copied()
-            .collect();
+        let named: BTreeSet<u64> =
+            self.names.values().chain(self.durable_names.values()).copied().collect();
         self.inodes.retain(|inode, _| named.contains(inode));
     }
 
@@ -245,10 +231,7 @@ impl FileTree {
 
     /// The bytes that count against the capacity.
     pub(super) fn used_bytes(&self) -> u64 {
-        self.names
-            .values()
-            .map(|inode| self.inodes[inode].current.len() as u64)
-            .sum()
+        self.names.values().map(|inode| self.inodes[inode].current.len() as u64).sum()
     }
 }
 
@@ -300,13 +283,7 @@ mod tests {
         inode.write(512, &[1; 512]);
         inode.write(4_096, &[0; 4_096]);
         inode.sync();
-        assert_eq!(
-            (inode.current.len(), inode.durable.len()),
-            (16 << 20, 16 << 20)
-        );
-        assert_eq!(
-            (inode.current.bytes.len(), inode.durable.bytes.len()),
-            (1_024, 1_024)
-        );
+        assert_eq!((inode.current.len(), inode.durable.len()), (16 << 20, 16 << 20));
+        assert_eq!((inode.current.bytes.len(), inode.durable.bytes.len()), (1_024, 1_024));
     }
 }

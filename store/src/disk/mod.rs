@@ -113,13 +113,8 @@ pub trait DiskFile: Send + Sync {
 #[must_use]
 pub fn is_resource_exhausted(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    ) || matches!(
-        Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE)
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Reads a small file completely; `None` if it does not exist.
@@ -164,11 +159,8 @@ fn read_adjacent(reads: &mut [BatchRead]) {
         return;
     }
     let start = reads[0].offset;
-    let end = reads
-        .iter()
-        .map(|read| read.offset + read.buffer.len() as u64)
-        .max()
-        .unwrap_or(start);
+    let end =
+        reads.iter().map(|read| read.offset + read.buffer.len() as u64).max().unwrap_or(start);
     let mut span = vec![0; usize::try_from(end - start).expect("a batch's reads fit into memory")];
     let combined = reads[0].file.read_at(start, &mut span);
     for read in reads {
@@ -179,8 +171,7 @@ fn read_adjacent(reads: &mut [BatchRead]) {
         }
         let start_in_span = usize::try_from(read.offset - start).expect("within the span");
         let length = read.buffer.len();
-        read.buffer
-            .copy_from_slice(&span[start_in_span..start_in_span + length]);
+        read.buffer.copy_from_slice(&span[start_in_span..start_in_span + length]);
         read.result = Ok(());
     }
 }

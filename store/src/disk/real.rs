@@ -75,27 +75,18 @@ impl Disk for RealDisk {
 
     fn create(&self, path: &str, size_bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path(path);
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(&path)?;
+        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
         if let Err(error) = fill_with_zeros(&file, size_bytes) {
             // An incomplete file would use space on a disk that is full.
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        self.counters
-            .written
-            .fetch_add(size_bytes, Ordering::Relaxed);
+        self.counters.written.fetch_add(size_bytes, Ordering::Relaxed);
         Ok(self.new_file(file))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(self.path(path))?;
+        let file = fs::OpenOptions::new().read(true).write(true).open(self.path(path))?;
         Ok(self.new_file(file))
     }
 
@@ -171,9 +162,7 @@ impl DiskFile for RealFile {
             };
             io::IoSlice::advance_slices(&mut remaining, written);
             offset += written as u64;
-            self.counters
-                .written
-                .fetch_add(written as u64, Ordering::Relaxed);
+            self.counters.written.fetch_add(written as u64, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -201,12 +190,7 @@ fn read_without_waiting(file: &fs::File, offset: u64, buffer: &mut [u8]) -> io::
     let mut filled = 0;
     while filled < buffer.len() {
         let slice = io::IoSliceMut::new(&mut buffer[filled..]);
-        match preadv2(
-            file,
-            &mut [slice],
-            offset + filled as u64,
-            ReadWriteFlags::NOWAIT,
-        ) {
+        match preadv2(file, &mut [slice], offset + filled as u64, ReadWriteFlags::NOWAIT) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(count) => filled += count,
             Err(rustix::io::Errno::INTR) => {}
@@ -293,10 +277,7 @@ mod tests {
         disk.sync_dir("x/y").unwrap();
         assert_eq!(disk.list("x/y").unwrap(), ["c", "d"]);
         assert_eq!(disk.list("none").unwrap(), Vec::<String>::new());
-        assert!(
-            disk.create("x/y/c", 0).is_err(),
-            "an existing file is never overwritten"
-        );
+        assert!(disk.create("x/y/c", 0).is_err(), "an existing file is never overwritten");
         assert!(disk.capacity().unwrap().total_bytes > 0);
     }
 
@@ -317,13 +298,7 @@ mod tests {
             buffer: vec![0; 4],
             result: Ok(()),
         };
-        let mut reads = [
-            read(1, 900_000),
-            read(0, 0),
-            read(1, 100),
-            read(1, 104),
-            read(0, 9),
-        ];
+        let mut reads = [read(1, 900_000), read(0, 0), read(1, 100), read(1, 104), read(0, 9)];
         disk.read_batch(&mut reads);
         let found: Vec<_> = reads
             .iter()
@@ -342,9 +317,6 @@ mod tests {
             (104, true, "\0\0\0\0"),
             (900_000, true, "afar"),
         ];
-        assert_eq!(
-            found,
-            expected.map(|(at, ok, text)| (at, ok, text.to_owned()))
-        );
+        assert_eq!(found, expected.map(|(at, ok, text)| (at, ok, text.to_owned())));
     }
 }

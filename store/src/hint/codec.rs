@@ -60,37 +60,21 @@ pub(crate) fn encode(
         (section_entries, entries) = entries.split_at(section.entry_count as usize);
         (section_rows, rows) = rows.split_at(section.row_count as usize);
         section.offset = out.len() as u64;
-        section_entries
-            .iter()
-            .for_each(|entry| encode_entry(entry, &mut out));
+        section_entries.iter().for_each(|entry| encode_entry(entry, &mut out));
         let rows_start = out.len();
-        section_rows
-            .iter()
-            .for_each(|row| encode_row(row, &mut out));
+        section_rows.iter().for_each(|row| encode_row(row, &mut out));
         section.entries_crc = crc32c::crc32c(&out[section.offset as usize..rows_start]);
         section.rows_crc = crc32c::crc32c(&out[rows_start..]);
     }
     let mut head = Vec::with_capacity(HEADER_BYTES + listing);
     encode_head(
         summary,
-        [
-            sections.len(),
-            views.len(),
-            content.truncations.len(),
-            out.len(),
-        ],
+        [sections.len(), views.len(), content.truncations.len(), out.len()],
         &mut head,
     );
-    sections
-        .iter()
-        .for_each(|section| encode_section(section, &mut head));
-    views
-        .iter()
-        .for_each(|view| head.extend(view.0.to_le_bytes()));
-    content
-        .truncations
-        .iter()
-        .for_each(|truncation| encode_truncation(truncation, &mut head));
+    sections.iter().for_each(|section| encode_section(section, &mut head));
+    views.iter().for_each(|view| head.extend(view.0.to_le_bytes()));
+    content.truncations.iter().for_each(|truncation| encode_truncation(truncation, &mut head));
     let crc = head_crc(&head);
     head[CRC_OFFSET..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     out[..head.len()].copy_from_slice(&head);
@@ -131,14 +115,8 @@ fn sections_of(content: &HintContent) -> Vec<HintShardSection> {
         section.smallest_position = section.smallest_position.min(position);
         section.largest_position = section.largest_position.max(position);
     };
-    content
-        .entries
-        .iter()
-        .for_each(|entry| add(entry.shard, entry.position, 1, 0));
-    content
-        .rows
-        .iter()
-        .for_each(|row| add(row.shard, row.position, 0, 1));
+    content.entries.iter().for_each(|entry| add(entry.shard, entry.position, 1, 0));
+    content.rows.iter().for_each(|row| add(row.shard, row.position, 0, 1));
     sections.into_values().collect()
 }
 
@@ -156,12 +134,8 @@ fn encode_head(summary: &SegmentSummary, counts: [usize; 4], out: &mut Vec<u8>) 
         summary.created_after_group,
         summary.largest_hlc.0,
     ];
-    numbers
-        .iter()
-        .for_each(|number| out.extend(number.to_le_bytes()));
-    [shards, views, truncations, 0]
-        .iter()
-        .for_each(|count| out.extend(count.to_le_bytes()));
+    numbers.iter().for_each(|number| out.extend(number.to_le_bytes()));
+    [shards, views, truncations, 0].iter().for_each(|count| out.extend(count.to_le_bytes()));
     out.extend(summary.row_bytes.to_le_bytes());
     out.extend(total.to_le_bytes());
     out.extend([0; 4]);
@@ -208,20 +182,13 @@ pub(super) fn decode_listing(
     bytes: &[u8],
 ) -> Result<HintFileListing, DecodeError> {
     let mut reader = ByteReader::new(bytes, "hint listing");
-    let sections = (0..head.shard_count)
-        .map(|_| decode_section(&mut reader))
-        .collect::<Result<_, _>>()?;
-    let views = (0..head.view_count)
-        .map(|_| reader.u32().map(ViewId))
-        .collect::<Result<_, _>>()?;
+    let sections =
+        (0..head.shard_count).map(|_| decode_section(&mut reader)).collect::<Result<_, _>>()?;
+    let views = (0..head.view_count).map(|_| reader.u32().map(ViewId)).collect::<Result<_, _>>()?;
     let truncations = (0..head.truncation_count)
         .map(|_| decode_truncation(&mut reader))
         .collect::<Result<_, _>>()?;
-    Ok(HintFileListing {
-        sections,
-        views,
-        truncations,
-    })
+    Ok(HintFileListing { sections, views, truncations })
 }
 
 fn encode_section(section: &HintShardSection, out: &mut Vec<u8>) {
@@ -261,11 +228,7 @@ fn encode_truncation(truncation: &HintTruncation, out: &mut Vec<u8>) {
 fn decode_truncation(reader: &mut ByteReader<'_>) -> Result<HintTruncation, DecodeError> {
     let shard = ShardId(reader.u16()?);
     reader.take(6)?;
-    Ok(HintTruncation {
-        shard,
-        after: Position(reader.u64()?),
-        offset: reader.u64()?,
-    })
+    Ok(HintTruncation { shard, after: Position(reader.u64()?), offset: reader.u64()? })
 }
 
 fn encode_entry(entry: &HintEntry, out: &mut Vec<u8>) {
@@ -327,20 +290,10 @@ pub(super) fn decode_row(
     shard: ShardId,
     reader: &mut ByteReader<'_>,
 ) -> Result<HintRow, DecodeError> {
-    let (hash, location, view_and_event_time) = (
-        reader.u64()?,
-        RecordLocation(reader.u64()?),
-        ViewAndEventTime(reader.u64()?),
-    );
+    let (hash, location, view_and_event_time) =
+        (reader.u64()?, RecordLocation(reader.u64()?), ViewAndEventTime(reader.u64()?));
     let mut position = [0; 8];
     position[..6].copy_from_slice(reader.take(6)?);
     let position = Position(u64::from_le_bytes(position));
-    Ok(HintRow {
-        shard,
-        hash,
-        location,
-        view_and_event_time,
-        position,
-        key_check: reader.u16()?,
-    })
+    Ok(HintRow { shard, hash, location, view_and_event_time, position, key_check: reader.u16()? })
 }

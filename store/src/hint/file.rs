@@ -96,9 +96,7 @@ impl HintFile {
 
     /// The section of `shard`, if the segment contains data of it.
     pub(crate) fn section(&self, shard: ShardId) -> Option<&HintShardSection> {
-        let found = self
-            .sections
-            .binary_search_by_key(&shard, |section| section.shard);
+        let found = self.sections.binary_search_by_key(&shard, |section| section.shard);
         found.ok().map(|index| &self.sections[index])
     }
 
@@ -124,11 +122,7 @@ impl HintFile {
         views: &RwLock<ViewTable>,
     ) -> io::Result<Vec<HintRow>> {
         let offset = rows_offset(section);
-        let bytes = self.read(
-            offset,
-            section.row_count as usize * ROW_BYTES,
-            section.rows_crc,
-        )?;
+        let bytes = self.read(offset, section.row_count as usize * ROW_BYTES, section.rows_crc)?;
         // Every lookup needs this lock, so it is taken only after the disk was read.
         let views = &mut *views.write();
         let mut reader = ByteReader::new(&bytes, "hint rows");
@@ -137,11 +131,7 @@ impl HintFile {
             let view = self.convert_view_number(row.view_and_event_time.view(), views)?;
             let view_and_event_time =
                 ViewAndEventTime::new(row.view_and_event_time.event_time(), view);
-            Ok(HintRow {
-                location: row.location.with_slot(slot),
-                view_and_event_time,
-                ..row
-            })
+            Ok(HintRow { location: row.location.with_slot(slot), view_and_event_time, ..row })
         });
         rows.collect::<Result<_, _>>().map_err(invalid_data)
     }
@@ -156,11 +146,7 @@ impl HintFile {
                 section.entries_crc,
             );
             let rows = entries.and_then(|_| {
-                self.read(
-                    rows_offset,
-                    section.row_count as usize * ROW_BYTES,
-                    section.rows_crc,
-                )
+                self.read(rows_offset, section.row_count as usize * ROW_BYTES, section.rows_crc)
             });
             match rows {
                 Ok(_) => {}
@@ -201,10 +187,7 @@ impl HintFile {
         if crc32c::crc32c(&bytes) == crc {
             return Ok(bytes);
         }
-        Err(invalid_data(DecodeError {
-            format: "hint file",
-            fault: "a checksum differs",
-        }))
+        Err(invalid_data(DecodeError { format: "hint file", fault: "a checksum differs" }))
     }
 }
 

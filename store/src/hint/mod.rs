@@ -134,27 +134,15 @@ impl HintRow {
 impl HintContent {
     /// Sorts the content in the order of hint files, and keeps only the newest row of each key.
     pub(crate) fn sort_and_deduplicate(&mut self) {
-        self.entries
-            .sort_by_key(|entry| (entry.shard, entry.position));
+        self.entries.sort_by_key(|entry| (entry.shard, entry.position));
         let newest_first = |row: &HintRow| {
             // One entry may write a key twice: the later record counts.
             let newest = std::cmp::Reverse((row.position, row.location.offset()));
-            (
-                row.shard,
-                row.hash,
-                row.key_check,
-                row.view_and_event_time.view(),
-                newest,
-            )
+            (row.shard, row.hash, row.key_check, row.view_and_event_time.view(), newest)
         };
         self.rows.sort_unstable_by_key(newest_first);
         self.rows.dedup_by_key(|row| {
-            (
-                row.shard,
-                row.hash,
-                row.key_check,
-                row.view_and_event_time.view(),
-            )
+            (row.shard, row.hash, row.key_check, row.view_and_event_time.view())
         });
     }
 }

@@ -56,9 +56,7 @@ fn write_and_open(content: &HintContent, views: &[ViewId]) -> (FaultDisk, Option
         largest_hlc: Hlc(77),
         row_bytes: 640,
     };
-    encode(&summary, content, views)
-        .write(opened.writer.directory(), SegmentId(5))
-        .unwrap();
+    encode(&summary, content, views).write(opened.writer.directory(), SegmentId(5)).unwrap();
     let found = HintFile::open(&disk, "s/0000000000000005.hint").unwrap();
     if let Some(found) = &found {
         assert_eq!(found.summary, summary);
@@ -105,10 +103,7 @@ proptest! {
 
 #[test]
 fn deduplication_keeps_the_newest_row_of_each_key() {
-    let other_key = HintRow {
-        key_check: 9,
-        ..row(1, 7, 3, 0)
-    };
+    let other_key = HintRow { key_check: 9, ..row(1, 7, 3, 0) };
     let mut content = HintContent {
         rows: vec![row(1, 7, 2, 0), row(1, 7, 5, 0), other_key, row(1, 7, 4, 1)],
         ..HintContent::default()
@@ -130,17 +125,11 @@ fn any_flipped_bit_in_a_hint_file_is_detected() {
     let (disk, file) = write_and_open(&content, &[ViewId(3)]);
     drop(file);
     let path = "s/0000000000000005.hint";
-    let size = disk
-        .files()
-        .iter()
-        .find(|(name, _)| name == path)
-        .unwrap()
-        .1;
+    let size = disk.files().iter().find(|(name, _)| name == path).unwrap().1;
     for byte in 0..size {
         disk.flip_bit(path, byte, (byte % 8) as u32);
-        let is_valid = HintFile::open(&disk, path)
-            .unwrap()
-            .is_some_and(|file| file.is_valid().unwrap());
+        let is_valid =
+            HintFile::open(&disk, path).unwrap().is_some_and(|file| file.is_valid().unwrap());
         assert!(!is_valid, "byte {byte}");
         disk.flip_bit(path, byte, (byte % 8) as u32);
     }
@@ -151,11 +140,7 @@ fn invalid_hint_file_with_correct_checksums_never_panics() {
     let mut content = HintContent {
         rows: vec![row(1, 7, 2, 0), row(2, 9, 3, 1)],
         entries: vec![entry(1, 2), entry(2, 3)],
-        truncations: vec![HintTruncation {
-            shard: ShardId(1),
-            after: Position(1),
-            offset: 7,
-        }],
+        truncations: vec![HintTruncation { shard: ShardId(1), after: Position(1), offset: 7 }],
     };
     content.sort_and_deduplicate();
     let (disk, file) = write_and_open(&content, &[ViewId(3), ViewId(4)]);

@@ -63,10 +63,7 @@ impl Default for RowIndex {
 
 impl Table {
     fn new(depth: u32) -> Self {
-        Self {
-            depth,
-            entries: HashTable::new(),
-        }
+        Self { depth, entries: HashTable::new() }
     }
 }
 
@@ -128,9 +125,7 @@ impl RowIndex {
     ) -> Option<IndexEntry> {
         let table_index = self.find_table(entry.hash);
         let table = &mut self.tables[table_index].entries;
-        let old = table.find_mut(entry.hash, |other| {
-            other.hash == entry.hash && is_same(other)
-        });
+        let old = table.find_mut(entry.hash, |other| other.hash == entry.hash && is_same(other));
         if let Some(old) = old {
             self.usage.subtract(old);
             self.usage.add(&entry);
@@ -179,9 +174,9 @@ impl RowIndex {
     /// Removes the row at `location`. Returns whether there was one.
     pub(crate) fn remove(&mut self, hash: u64, location: RecordLocation) -> bool {
         let table_index = self.find_table(hash);
-        let found = self.tables[table_index].entries.find_entry(hash, |entry| {
-            entry.hash == hash && entry.location == location
-        });
+        let found = self.tables[table_index]
+            .entries
+            .find_entry(hash, |entry| entry.hash == hash && entry.location == location);
         let Ok((entry, _)) = found.map(OccupiedEntry::remove) else {
             return false;
         };
@@ -202,12 +197,7 @@ impl RowIndex {
     /// Whether the index has a row at this location.
     pub(crate) fn has_row_at(&self, hash: u64, location: RecordLocation) -> bool {
         let table = &self.tables[self.find_table(hash)];
-        table
-            .entries
-            .find(hash, |entry| {
-                entry.hash == hash && entry.location == location
-            })
-            .is_some()
+        table.entries.find(hash, |entry| entry.hash == hash && entry.location == location).is_some()
     }
 
     /// The rows of the table that `cursor` points at, in no particular order, and the cursor of the
@@ -218,16 +208,9 @@ impl RowIndex {
         let from_cursor = |entry: &&IndexEntry| index_order(entry.hash) >= cursor.0;
         let entries = table.entries.iter().filter(from_cursor).copied().collect();
         let span = 64 - table.depth;
-        let next = if span == 64 {
-            None
-        } else {
-            ((cursor.0 >> span) + 1).checked_shl(span)
-        };
+        let next = if span == 64 { None } else { ((cursor.0 >> span) + 1).checked_shl(span) };
         // After the last table the next cursor overflows.
-        (
-            entries,
-            next.filter(|next| *next > cursor.0).map(IndexCursor),
-        )
+        (entries, next.filter(|next| *next > cursor.0).map(IndexCursor))
     }
 
     fn find_table(&self, hash: u64) -> usize {
@@ -235,20 +218,12 @@ impl RowIndex {
     }
 
     fn prefix_of(&self, order: u64) -> usize {
-        if self.depth == 0 {
-            0
-        } else {
-            (order >> (64 - self.depth)) as usize
-        }
+        if self.depth == 0 { 0 } else { (order >> (64 - self.depth)) as usize }
     }
 
     fn split(&mut self, table_index: usize) {
         if self.tables[table_index].depth == self.depth {
-            self.directory = self
-                .directory
-                .iter()
-                .flat_map(|table| [*table, *table])
-                .collect();
+            self.directory = self.directory.iter().flat_map(|table| [*table, *table]).collect();
             self.depth += 1;
         }
         let depth = self.tables[table_index].depth + 1;
@@ -258,11 +233,7 @@ impl RowIndex {
         self.entry_bytes -= full.entries.allocation_size();
         for entry in full.entries {
             let is_upper = index_order(entry.hash) >> (64 - depth) & 1 == 1;
-            let target_table = if is_upper {
-                upper_table as usize
-            } else {
-                table_index
-            };
+            let target_table = if is_upper { upper_table as usize } else { table_index };
             self.insert_into(target_table, entry);
         }
         // The upper half of the table's directory entries now points at the new table.

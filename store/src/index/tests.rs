@@ -88,23 +88,11 @@ fn every_row_is_found_and_walked_once_after_tables_split() {
         index.insert(entry(mix(n), n));
     }
     assert!(index.tables.len() >= 9, "{} tables", index.tables.len());
-    assert!(
-        index
-            .tables
-            .iter()
-            .all(|table| table.entries.len() <= TABLE_ENTRIES)
-    );
+    assert!(index.tables.iter().all(|table| table.entries.len() <= TABLE_ENTRIES));
     assert!((0..60_000).all(|n| index.find(mix(n)).as_slice() == [entry(mix(n), n)]));
     let walked = walk_all(&index);
     assert_eq!(walked.len(), 60_000);
-    assert_eq!(
-        walked
-            .iter()
-            .map(|entry| entry.hash)
-            .collect::<BTreeSet<_>>()
-            .len(),
-        60_000
-    );
+    assert_eq!(walked.iter().map(|entry| entry.hash).collect::<BTreeSet<_>>().len(), 60_000);
     let tables = index.tables.iter();
     let allocated: usize = tables.map(|table| table.entries.allocation_size()).sum();
     assert_eq!(index.entry_bytes, allocated);
@@ -122,10 +110,7 @@ fn walk_visits_every_existing_row_while_inserts_split_tables() {
     while let Some(current) = cursor {
         let (entries, next_cursor) = index.walk(current);
         seen.extend(
-            entries
-                .iter()
-                .map(|entry| entry.location.0)
-                .filter(|location| *location < 20_000),
+            entries.iter().map(|entry| entry.location.0).filter(|location| *location < 20_000),
         );
         cursor = next_cursor;
         for _ in 0..20_000 {

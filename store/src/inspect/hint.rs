@@ -78,11 +78,7 @@ fn inspect_section(
     let views = views.into_inner().views_by_number();
     let offsets = (rows_offset(section)..).step_by(ROW_BYTES);
     for (row, offset) in rows.iter().zip(offsets) {
-        visit(FileElement::valid(
-            offset,
-            ROW_BYTES as u64,
-            row_element(row, &views),
-        ));
+        visit(FileElement::valid(offset, ROW_BYTES as u64, row_element(row, &views)));
     }
     Ok(())
 }
@@ -103,11 +99,7 @@ fn entry_element<'a>(offset: u64, entry: &HintEntry) -> FileElement<'a> {
     match entry.header() {
         Some(header) => {
             let (at, length) = (entry.offset, entry.length);
-            let entry = HintEntryReport {
-                header,
-                offset: at,
-                length,
-            };
+            let entry = HintEntryReport { header, offset: at, length };
             FileElement::valid(offset, bytes, FileElementKind::HintEntry(entry))
         }
         None => FileElement::invalid(offset, bytes, "it lists an entry of an unknown kind"),
@@ -117,9 +109,7 @@ fn entry_element<'a>(offset: u64, entry: &HintEntry) -> FileElement<'a> {
 fn row_element<'a>(row: &HintRow, views: &[ViewId]) -> FileElementKind<'a> {
     FileElementKind::HintRow(HintRowReport {
         shard: row.shard,
-        view: views
-            .get(usize::from(row.view_and_event_time.view().0))
-            .copied(),
+        view: views.get(usize::from(row.view_and_event_time.view().0)).copied(),
         hash: row.hash,
         position: row.position,
         event_time: row.view_and_event_time.event_time(),

@@ -122,9 +122,8 @@ fn find_only_entry(
     view: Option<ViewNumber>,
     hash: u64,
 ) -> Option<Option<IndexEntry>> {
-    let mut entries = index
-        .iter_hash(hash)
-        .filter(|entry| Some(entry.view_and_event_time.view()) == view);
+    let mut entries =
+        index.iter_hash(hash).filter(|entry| Some(entry.view_and_event_time.view()) == view);
     let entry = entries.next().copied();
     entries.next().is_none().then_some(entry)
 }
@@ -170,9 +169,7 @@ impl Store {
                 return None;
             }
             let view = self.views.read().find_number(chunk[0].0);
-            chunk
-                .iter()
-                .for_each(|(_, hash)| shard_rows.index.prefetch(*hash));
+            chunk.iter().for_each(|(_, hash)| shard_rows.index.prefetch(*hash));
             for (_, hash) in chunk {
                 let to_record_id = |entry: IndexEntry| {
                     let segment = self.segments.segment_id(entry.location.slot());
@@ -336,11 +333,8 @@ impl Store {
                 let request = &requests[row.request_index];
                 let tracked = segments.get(row.location.slot());
                 // Cached records were verified before.
-                let bytes = cache.read(RecordId::new(
-                    request.hash,
-                    tracked.segment.id,
-                    row.location,
-                ));
+                let bytes =
+                    cache.read(RecordId::new(request.hash, tracked.segment.id, row.location));
                 let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
                 if let Some(record) = record.filter(|record| is_requested(record, request, views)) {
                     sink.add_record(row.request_index, &record);
@@ -374,11 +368,7 @@ impl Store {
         let shard_table = self.shards.read();
         for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
             let shard = shard_table.get(usize::from(same_shard[0].0.0));
-            shards.extend(
-                shard
-                    .and_then(Clone::clone)
-                    .map(|shard| (shard, same_shard)),
-            );
+            shards.extend(shard.and_then(Clone::clone).map(|shard| (shard, same_shard)));
         }
         drop(shard_table);
         let mut indexed_rows = Vec::with_capacity(requests.len());
@@ -408,10 +398,9 @@ impl Store {
                     let mut locations = find_locations(&rows.index, request.hash, target);
                     match (locations.next(), locations.next()) {
                         (None, _) => {}
-                        (Some(location), None) => indexed_rows.push(IndexedRow {
-                            request_index,
-                            location,
-                        }),
+                        (Some(location), None) => {
+                            indexed_rows.push(IndexedRow { request_index, location })
+                        }
                         (Some(first), Some(second)) => {
                             let all = [first, second].into_iter().chain(locations);
                             let candidates =

@@ -70,11 +70,8 @@ impl StagingBuffer {
 
 impl RowSink for StagingBuffer {
     fn start_batch(&mut self, request_count: usize) {
-        let missing_row = StagedRow {
-            state: RowState::Missing,
-            position: Position(0),
-            record: 0..0,
-        };
+        let missing_row =
+            StagedRow { state: RowState::Missing, position: Position(0), record: 0..0 };
         self.rows.clear();
         self.rows.resize(request_count, missing_row);
         self.records.clear();
@@ -89,11 +86,7 @@ impl RowSink for StagingBuffer {
         let start = self.records.len();
         self.records.extend_from_slice(record.bytes());
         self.rows[request_index] = StagedRow {
-            state: if record.kind().is_tombstone() {
-                RowState::Deleted
-            } else {
-                RowState::Found
-            },
+            state: if record.kind().is_tombstone() { RowState::Deleted } else { RowState::Found },
             position: record.position(),
             record: start..self.records.len(),
         };

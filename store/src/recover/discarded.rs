@@ -46,10 +46,7 @@ pub(super) fn discard_segments(
     }
     let rename_segments = || -> io::Result<()> {
         for (id, reason) in segments {
-            let (from, to) = (
-                directory.path(*id, "base"),
-                directory.path(*id, reason.extension()),
-            );
+            let (from, to) = (directory.path(*id, "base"), directory.path(*id, reason.extension()));
             directory.manifest.remove(*id)?;
             directory.disk().rename(&from, &to)?;
             delete_if_exists(directory, &hint_path(directory, *id))?;
@@ -62,11 +59,8 @@ pub(super) fn discard_segments(
 
 fn delete_oldest(directory: &SegmentDirectory) -> io::Result<()> {
     let names = directory.disk().list(&directory.settings().directory)?;
-    let is_discarded = |extension: &str| {
-        DiscardReason::ALL
-            .iter()
-            .any(|reason| reason.extension() == extension)
-    };
+    let is_discarded =
+        |extension: &str| DiscardReason::ALL.iter().any(|reason| reason.extension() == extension);
     let mut discarded: Vec<_> = names
         .iter()
         .filter_map(|name| parse_file_name(name))

@@ -49,10 +49,7 @@ impl HintFileMap {
     /// The extent of a segment according to its hint file, if it has a valid one.
     pub(super) fn extent_of(&self, segment: &Segment) -> Option<SegmentExtent> {
         let summary = self.0.get(&segment.id)?.summary;
-        Some(SegmentExtent {
-            end: summary.end,
-            last_group: summary.last_group,
-        })
+        Some(SegmentExtent { end: summary.end, last_group: summary.last_group })
     }
 
     fn get(&self, segment: SegmentId) -> Option<Arc<HintFile>> {
@@ -64,10 +61,7 @@ impl HintFileMap {
 pub(super) fn open_hints(disk: &dyn Disk, directory: &str) -> Result<HintFileMap, StoreOpenError> {
     let with_context = StoreOpenError::with_context;
     let mut hints = BTreeMap::new();
-    for name in disk
-        .list(directory)
-        .map_err(with_context("listing the store"))?
-    {
+    for name in disk.list(directory).map_err(with_context("listing the store"))? {
         let Some((id, "hint")) = parse_file_name(&name) else {
             continue;
         };
@@ -76,10 +70,7 @@ pub(super) fn open_hints(disk: &dyn Disk, directory: &str) -> Result<HintFileMap
         let Some(hint) = hint.filter(|hint| hint.summary.segment == id.0) else {
             continue;
         };
-        if hint
-            .is_valid()
-            .map_err(with_context("reading a hint file"))?
-        {
+        if hint.is_valid().map_err(with_context("reading a hint file"))? {
             hints.insert(id, Arc::new(hint));
         }
     }
@@ -94,9 +85,7 @@ pub(super) fn add_log_segments(
 ) -> Vec<Arc<TrackedSegment>> {
     let add = |(segment, extent): &(Arc<Segment>, SegmentExtent)| {
         let hint = hints.get(segment.id);
-        let has_truncations = hint
-            .as_ref()
-            .is_some_and(|hint| !hint.truncations.is_empty());
+        let has_truncations = hint.as_ref().is_some_and(|hint| !hint.truncations.is_empty());
         let lifecycle = SegmentLifecycle {
             end: Some(extent.end),
             last_group: extent.last_group,
@@ -104,9 +93,7 @@ pub(super) fn add_log_segments(
             hint,
             ..SegmentLifecycle::default()
         };
-        store
-            .segments
-            .add(|slot| TrackedSegment::new(slot, Arc::clone(segment), false, lifecycle))
+        store.segments.add(|slot| TrackedSegment::new(slot, Arc::clone(segment), false, lifecycle))
     };
     segments.iter().map(add).collect()
 }
@@ -119,14 +106,10 @@ pub(super) fn open_base_segments(
 ) -> Result<BaseSegmentScan, StoreOpenError> {
     let with_context = StoreOpenError::with_context;
     let disk = store.directory.disk();
-    let names = disk
-        .list(&store.settings.directory)
-        .map_err(with_context("listing the store"))?;
+    let names = disk.list(&store.settings.directory).map_err(with_context("listing the store"))?;
     let mut scan = BaseSegmentScan::default();
-    for (id, extension) in names
-        .iter()
-        .filter_map(|name| parse_file_name(name))
-        .filter(|(_, kind)| *kind == "base")
+    for (id, extension) in
+        names.iter().filter_map(|name| parse_file_name(name)).filter(|(_, kind)| *kind == "base")
     {
         let path = store.directory.path(id, extension);
         let segment = Segment::open(disk.as_ref(), path.clone())?.filter(|found| found.id == id);
@@ -178,19 +161,14 @@ fn open_without_header(
     scan: &mut BaseSegmentScan,
 ) -> Result<Option<Segment>, StoreOpenError> {
     let with_context = StoreOpenError::with_context;
-    scan.corrupt_ranges.push(CorruptRange {
-        segment: id,
-        from: 0,
-        to: FILE_HEADER_BYTES,
-    });
+    scan.corrupt_ranges.push(CorruptRange { segment: id, from: 0, to: FILE_HEADER_BYTES });
     let file = store.directory.disk().open(&path);
     let file = file.map_err(with_context("opening a segment"))?;
     let size_bytes = file.size_bytes();
     let size_bytes = size_bytes.map_err(with_context("measuring a segment"))?;
     let hint = hints.get(id).filter(|hint| hint.summary.end <= size_bytes);
-    let created_after_group = hint
-        .as_ref()
-        .map_or(u64::MAX, |hint| hint.summary.created_after_group);
+    let created_after_group =
+        hint.as_ref().map_or(u64::MAX, |hint| hint.summary.created_after_group);
     let header = SegmentHeader::for_base_segment(id, created_after_group, store.directory.owner());
     let segment = Segment::with_file(header, path, size_bytes, file);
     if hint.is_some() {
@@ -200,14 +178,9 @@ fn open_without_header(
     }
     let affected_shards =
         shards_in(store, Arc::new(segment)).map_err(with_context("reading a base segment"))?;
-    let loss = |shard| CorruptionLoss {
-        shard,
-        through_group: u64::MAX,
-    };
+    let loss = |shard| CorruptionLoss { shard, through_group: u64::MAX };
     match affected_shards {
-        Some(affected) => scan
-            .losses
-            .extend(affected.into_iter().map(|shard| loss(Some(shard)))),
+        Some(affected) => scan.losses.extend(affected.into_iter().map(|shard| loss(Some(shard)))),
         None => scan.losses.push(loss(None)),
     }
     scan.discarded.push((id, DiscardReason::Corrupt));
@@ -248,11 +221,8 @@ fn read_base_segment(
             ScannedGroup::Group(_, group) => {
                 rows.extend(base_rows(store, tracked, &group).into_iter().flatten());
             }
-            ScannedGroup::Damaged(_, group) => lost_shards.push(
-                BaseGroupPrefix::decode(group.prefix())
-                    .ok()
-                    .map(|prefix| prefix.shard),
-            ),
+            ScannedGroup::Damaged(_, group) => lost_shards
+                .push(BaseGroupPrefix::decode(group.prefix()).ok().map(|prefix| prefix.shard)),
         },
     )?;
     if corrupt_ranges.len() > lost_shards.len() {
@@ -260,16 +230,12 @@ fn read_base_segment(
     }
     let through_group = tracked.segment.header.created_after_group;
     scan.losses
-        .extend(lost_shards.into_iter().map(|shard| CorruptionLoss {
-            shard,
-            through_group,
-        }));
-    scan.corrupt_ranges
-        .extend(corrupt_ranges.iter().map(|&(from, to)| CorruptRange {
-            segment: tracked.segment.id,
-            from,
-            to,
-        }));
+        .extend(lost_shards.into_iter().map(|shard| CorruptionLoss { shard, through_group }));
+    scan.corrupt_ranges.extend(corrupt_ranges.iter().map(|&(from, to)| CorruptRange {
+        segment: tracked.segment.id,
+        from,
+        to,
+    }));
     let mut lifecycle_guard = tracked.lifecycle.lock();
     lifecycle_guard.unwritten_hint.rows = rows;
     lifecycle_guard.unwritten_hint.sort_and_deduplicate();
@@ -311,12 +277,8 @@ pub(super) fn delete_orphans(store: &Store) -> Result<(), StoreOpenError> {
     let names = disk
         .list(&store.settings.directory)
         .map_err(StoreOpenError::with_context("listing the store"))?;
-    let segments: BTreeSet<_> = store
-        .segments
-        .all()
-        .iter()
-        .map(|tracked| tracked.segment.id)
-        .collect();
+    let segments: BTreeSet<_> =
+        store.segments.all().iter().map(|tracked| tracked.segment.id).collect();
     let attachment_ids: BTreeSet<_> = store
         .all_shards()
         .iter()
@@ -331,8 +293,7 @@ pub(super) fn delete_orphans(store: &Store) -> Result<(), StoreOpenError> {
         };
         if is_orphan {
             let path = format!("{}/{name}", store.settings.directory);
-            disk.delete(&path)
-                .map_err(StoreOpenError::with_context("deleting a file"))?;
+            disk.delete(&path).map_err(StoreOpenError::with_context("deleting a file"))?;
         }
     }
     Ok(())

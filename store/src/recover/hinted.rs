@@ -47,9 +47,7 @@ impl ReplayedStoreLog {
                 continue;
             };
             let content = attachment.read(&store.directory);
-            match content.map_err(StoreOpenError::with_context(
-                "reading a snapshot attachment",
-            ))? {
+            match content.map_err(StoreOpenError::with_context("reading a snapshot attachment"))? {
                 Some(content) => attachments.push((*id, content)),
                 None => replayed.quarantine(),
             }
@@ -87,10 +85,7 @@ fn collect_committed(
                 replayed.quarantine();
             }
         }
-        committed.push(CommittedEntry {
-            header,
-            start_extras,
-        });
+        committed.push(CommittedEntry { header, start_extras });
     }
     Ok(())
 }
@@ -115,10 +110,7 @@ impl ReplayedShard {
     fn apply_committed(&mut self, mut from_hints: Vec<CommittedEntry>) {
         let largest = from_hints.iter().map(|entry| entry.header.position).max();
         self.commit = self.commit.max(largest.unwrap_or_default());
-        let replayed = self
-            .entries
-            .iter()
-            .filter(|entry| entry.header.position <= self.commit);
+        let replayed = self.entries.iter().filter(|entry| entry.header.position <= self.commit);
         let mut entries: Vec<CommittedEntry> = replayed
             .map(|entry| CommittedEntry {
                 header: entry.header,

@@ -67,11 +67,7 @@ pub(super) fn resolve_identity(
             });
         }
     };
-    Ok(StoreIdentity {
-        id,
-        is_new,
-        lost_store_id: stored_id.filter(|_| is_new),
-    })
+    Ok(StoreIdentity { id, is_new, lost_store_id: stored_id.filter(|_| is_new) })
 }
 
 /// Reads the id from the file. A corrupt file counts as missing, because the segments contain the
@@ -104,12 +100,7 @@ fn encode_id(id: StoreId) -> String {
 
 fn decode_id(bytes: &[u8]) -> Option<StoreId> {
     let found = std::str::from_utf8(bytes).ok()?;
-    let id = found
-        .strip_prefix(ID_PREFIX)?
-        .split(' ')
-        .next()?
-        .parse()
-        .ok()?;
+    let id = found.strip_prefix(ID_PREFIX)?.split(' ').next()?.parse().ok()?;
     (found == encode_id(id)).then_some(id)
 }
 
@@ -120,10 +111,7 @@ mod tests {
     const FRESH: StoreId = StoreId(9);
 
     fn candidates(legacy_id: Option<u64>) -> StoreIdCandidates {
-        StoreIdCandidates {
-            fresh: FRESH,
-            legacy_id: legacy_id.map(StoreId),
-        }
+        StoreIdCandidates { fresh: FRESH, legacy_id: legacy_id.map(StoreId) }
     }
 
     /// The resulting id, and the id of the store that lost its log.
@@ -141,21 +129,13 @@ mod tests {
     #[test]
     fn store_keeps_its_id_as_long_as_it_has_its_log() {
         assert_eq!(check(Some(7), &[7, 7], None), Some((7, None)));
-        assert_eq!(
-            check(None, &[7, 0], None),
-            Some((7, None)),
-            "the file was lost"
-        );
+        assert_eq!(check(None, &[7, 0], None), Some((7, None)), "the file was lost");
         assert_eq!(check(Some(7), &[0, 0], Some(5)), Some((7, None)));
     }
 
     #[test]
     fn store_without_a_log_gets_a_new_id() {
-        assert_eq!(
-            check(None, &[], None),
-            Some((9, None)),
-            "an empty directory"
-        );
+        assert_eq!(check(None, &[], None), Some((9, None)), "an empty directory");
         assert_eq!(check(Some(7), &[], None), Some((9, Some(7))));
         assert_eq!(
             check(None, &[], Some(5)),

@@ -37,10 +37,8 @@ pub(super) fn load_indexes(
 fn take_committed_rows(store: &Store, replayed: &mut ReplayedShard) -> Vec<HintRow> {
     let mut rows = Vec::new();
     for entry in replayed.take_committed() {
-        let entry_rows: Vec<HintRow> = committed_rows(store, &entry)
-            .iter()
-            .map(|row| row.row)
-            .collect();
+        let entry_rows: Vec<HintRow> =
+            committed_rows(store, &entry).iter().map(|row| row.row).collect();
         let mut lifecycle = entry.segment.lifecycle.lock();
         lifecycle.unwritten_hint.entries.push(entry.to_hint_entry());
         lifecycle.unwritten_hint.rows.extend(&entry_rows);
@@ -65,10 +63,7 @@ fn stored_rows(
                 .rows
                 .iter()
                 .filter(|row| tracked.is_base && row.shard == shard);
-            (
-                lifecycle.hint.clone(),
-                rows_of_shard.copied().collect::<Vec<_>>(),
-            )
+            (lifecycle.hint.clone(), rows_of_shard.copied().collect::<Vec<_>>())
         };
         let last_group = if tracked.is_base {
             tracked.segment.header.created_after_group
@@ -96,19 +91,11 @@ fn build_index(store: &Store, mut rows: Vec<HintRow>, replayed: &ReplayedShard) 
     // about to be deleted.
     rows_with_segments.sort_by_key(|(row, segment)| {
         let newest = Reverse((row.position, *segment, row.location.offset()));
-        (
-            row.hash,
-            row.view_and_event_time.view(),
-            row.key_check,
-            newest,
-        )
+        (row.hash, row.view_and_event_time.view(), row.key_check, newest)
     });
     rows_with_segments
         .dedup_by_key(|(row, _)| (row.hash, row.view_and_event_time.view(), row.key_check));
-    let mut loaded = ShardRows {
-        state: replayed.state.clone(),
-        ..ShardRows::default()
-    };
+    let mut loaded = ShardRows { state: replayed.state.clone(), ..ShardRows::default() };
     let mut previous = None;
     for (row, _) in rows_with_segments {
         let expiry_watermark = store

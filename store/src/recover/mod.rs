@@ -81,10 +81,7 @@ impl Store {
         disk: Arc<dyn Disk>,
         settings: StoreConfig,
     ) -> Result<(Arc<Self>, StoreWriter, RecoveredStore), StoreOpenError> {
-        let candidates = StoreIdCandidates {
-            fresh: StoreId(1),
-            legacy_id: None,
-        };
+        let candidates = StoreIdCandidates { fresh: StoreId(1), legacy_id: None };
         Self::open_with_id(disk, settings, candidates)
     }
 
@@ -116,9 +113,7 @@ impl Store {
             ));
         }
         disk.create_dir(&settings.directory)
-            .map_err(StoreOpenError::with_context(
-                "creating the store's directory",
-            ))?;
+            .map_err(StoreOpenError::with_context("creating the store's directory"))?;
         format::check_format(disk.as_ref(), &settings.directory)?;
         let store_id = identity::read_id(disk.as_ref(), &settings.directory)?;
         let hints = files::open_hints(disk.as_ref(), &settings.directory)?;
@@ -130,23 +125,16 @@ impl Store {
             &has_valid_entries,
             &mut |scanned| {
                 groups.push(match scanned {
-                    ScannedGroup::Group(segment, group) => LogGroup {
-                        segment: segment.id,
-                        group,
-                        is_valid: true,
-                    },
-                    ScannedGroup::Damaged(segment, group) => LogGroup {
-                        segment: segment.id,
-                        group,
-                        is_valid: false,
-                    },
+                    ScannedGroup::Group(segment, group) => {
+                        LogGroup { segment: segment.id, group, is_valid: true }
+                    }
+                    ScannedGroup::Damaged(segment, group) => {
+                        LogGroup { segment: segment.id, group, is_valid: false }
+                    }
                 });
             },
         )?;
-        let owners = opened
-            .segments
-            .iter()
-            .map(|(segment, _)| segment.header.owner);
+        let owners = opened.segments.iter().map(|(segment, _)| segment.header.owner);
         let owners: Vec<u64> = owners.collect();
         let identity =
             identity::resolve_identity(&settings.directory, store_id, &owners, candidates)?;
@@ -155,10 +143,7 @@ impl Store {
         // Base segments contain the rows that compaction, repairs and snapshots copied.
         let mut base_scan = files::open_base_segments(&store, &hints, &identity)?;
         if !identity.is_new && store.has_missing_segments() {
-            base_scan.losses.push(files::CorruptionLoss {
-                shard: None,
-                through_group: u64::MAX,
-            });
+            base_scan.losses.push(files::CorruptionLoss { shard: None, through_group: u64::MAX });
         }
         let log_segments = files::add_log_segments(&store, &opened.segments, &hints);
         let mut replayed = replay::replay(&store, &log_segments, &groups, &opened.corrupt_ranges);
@@ -171,10 +156,7 @@ impl Store {
 
         let (write_states, mut recovered_shards) = replayed.into_recovered(&store);
         for (shard, content) in attachments {
-            recovered_shards
-                .entry(shard)
-                .or_default()
-                .snapshot_attachment = Some(content);
+            recovered_shards.entry(shard).or_default().snapshot_attachment = Some(content);
         }
         requests::collect_requests(&store, &mut recovered_shards)?;
         store.refresh_disk_space();
@@ -186,11 +168,8 @@ impl Store {
             writer.start_durable_segment()?;
             discarded::discard_segments(&store.directory, &base_scan.discarded)?;
         }
-        let corrupt_ranges = opened
-            .corrupt_ranges
-            .into_iter()
-            .chain(base_scan.corrupt_ranges)
-            .collect();
+        let corrupt_ranges =
+            opened.corrupt_ranges.into_iter().chain(base_scan.corrupt_ranges).collect();
         Ok((
             store,
             writer,

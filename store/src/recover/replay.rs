@@ -90,19 +90,11 @@ pub(super) fn replay(
                 replayed_log.shards.entry(section.shard).or_default();
             }
             for truncation in &hint.truncations {
-                replayed_log
-                    .shards
-                    .entry(truncation.shard)
-                    .or_default()
-                    .truncate(truncation.after);
+                replayed_log.shards.entry(truncation.shard).or_default().truncate(truncation.after);
             }
             continue;
         }
-        for fragment in fragments
-            .remove(&tracked.segment.id)
-            .unwrap_or_default()
-            .values()
-        {
+        for fragment in fragments.remove(&tracked.segment.id).unwrap_or_default().values() {
             match fragment {
                 LogFragment::Group(group) | LogFragment::Corrupt(group) => {
                     replayed_log.replay_group(store, tracked, group);
@@ -124,17 +116,9 @@ fn group_by_segment<'a>(
         let segment_fragments = fragments.entry(range.segment).or_default();
         segment_fragments.insert(range.from, LogFragment::Lost);
     }
-    for LogGroup {
-        segment,
-        group,
-        is_valid,
-    } in groups
-    {
-        let fragment = if *is_valid {
-            LogFragment::Group(group)
-        } else {
-            LogFragment::Corrupt(group)
-        };
+    for LogGroup { segment, group, is_valid } in groups {
+        let fragment =
+            if *is_valid { LogFragment::Group(group) } else { LogFragment::Corrupt(group) };
         // The range of a corrupt group is listed as lost too. The group replaces it, because its
         // valid entries can be replayed.
         let segment_fragments = fragments.entry(*segment).or_default();
@@ -175,9 +159,7 @@ impl ReplayedStoreLog {
                     self.replay_state(store, &header, view.extras(), group_number);
                 }
                 _ => {
-                    let indexed = view
-                        .records()
-                        .filter(|(_, record)| record.kind().is_indexed());
+                    let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
                     let (entry_hashes, rest) = hashes.split_at(indexed.count().min(hashes.len()));
                     hashes = rest;
                     let rows = UncommittedEntry::pair_rows(&view, entry_hashes);
@@ -216,14 +198,11 @@ impl ReplayedStoreLog {
         self.shards.entry(header.shard).or_default().truncate(after);
         let mut lifecycle = tracked.lifecycle.lock();
         lifecycle.has_truncations = true;
-        lifecycle
-            .unwritten_hint
-            .truncations
-            .push(crate::hint::HintTruncation {
-                shard: header.shard,
-                after,
-                offset,
-            });
+        lifecycle.unwritten_hint.truncations.push(crate::hint::HintTruncation {
+            shard: header.shard,
+            after,
+            offset,
+        });
     }
 
     fn replay_state(&mut self, store: &Store, header: &EntryHeader, extras: &[u8], group: u64) {
@@ -237,10 +216,9 @@ impl ReplayedStoreLog {
                     views.raise_expiry_watermark(view, watermark);
                 }
             }
-            Err(_) => self.losses.push(CorruptionLoss {
-                shard: Some(header.shard),
-                through_group: group,
-            }),
+            Err(_) => {
+                self.losses.push(CorruptionLoss { shard: Some(header.shard), through_group: group })
+            }
         }
     }
 
@@ -260,10 +238,7 @@ impl ReplayedStoreLog {
         if replayed.suspicion == LossSuspicion::Unchecked {
             replayed.suspicion = LossSuspicion::Continued;
         }
-        replayed.state.last = LogPosition {
-            epoch: header.epoch,
-            position: header.position,
-        };
+        replayed.state.last = LogPosition { epoch: header.epoch, position: header.position };
         replayed.entries.push_back(entry);
     }
 
@@ -287,45 +262,27 @@ impl ReplayedStoreLog {
     pub(super) fn into_recovered(
         self,
         store: &Store,
-    ) -> (
-        BTreeMap<ShardId, ShardWriteState>,
-        BTreeMap<ShardId, super::RecoveredShard>,
-    ) {
+    ) -> (BTreeMap<ShardId, ShardWriteState>, BTreeMap<ShardId, super::RecoveredShard>) {
         let mut write_states = BTreeMap::new();
         let mut shards = BTreeMap::<ShardId, super::RecoveredShard>::new();
         for (id, replayed) in self.shards {
             let recovered = shards.entry(id).or_default();
-            let mut write_state = ShardWriteState {
-                last: replayed.state.commit,
-                ..ShardWriteState::default()
-            };
+            let mut write_state =
+                ShardWriteState { last: replayed.state.commit, ..ShardWriteState::default() };
             for entry in replayed.entries {
                 entry.segment.lifecycle.lock().uncommitted_entries += 1;
-                write_state.last = LogPosition {
-                    epoch: entry.header.epoch,
-                    position: entry.header.position,
-                };
-                store
-                    .tail
-                    .lock()
-                    .push(id, entry.header.position, entry.bytes.clone());
+                write_state.last =
+                    LogPosition { epoch: entry.header.epoch, position: entry.header.position };
+                store.tail.lock().push(id, entry.header.position, entry.bytes.clone());
                 recovered.tail.push(entry.bytes.clone());
                 let (position, hlc) = (entry.header.position, entry.header.hlc);
                 let (request, part) = (entry.header.request, entry.header.part);
                 if request != RequestId::NONE {
-                    recovered.requests.push(RecentRequest {
-                        position,
-                        hlc,
-                        request,
-                        part,
-                    });
+                    recovered.requests.push(RecentRequest { position, hlc, request, part });
                 }
                 write_state.uncommitted.push(entry);
             }
-            recovered.state = ShardState {
-                last: write_state.last,
-                ..replayed.state
-            };
+            recovered.state = ShardState { last: write_state.last, ..replayed.state };
             write_states.insert(id, write_state);
         }
         (write_states, shards)
@@ -334,11 +291,7 @@ impl ReplayedStoreLog {
 
 impl ReplayedShard {
     fn truncate(&mut self, after: Position) {
-        while self
-            .entries
-            .back()
-            .is_some_and(|entry| entry.header.position > after)
-        {
+        while self.entries.back().is_some_and(|entry| entry.header.position > after) {
             self.entries.pop_back();
         }
         if self.state.last.position > after {

@@ -16,18 +16,10 @@ pub(super) fn collect_requests(
     // The log may be ahead of the clock, if the clock was wrong when it was written.
     let newest = store.largest_hlc().min(store.settings.opened_at);
     let oldest = window_start(newest, store.settings.deduplication_window);
-    for tracked in store
-        .segments
-        .all()
-        .iter()
-        .filter(|tracked| !tracked.is_base)
-    {
+    for tracked in store.segments.all().iter().filter(|tracked| !tracked.is_base) {
         let (hint, content) = {
             let lifecycle = tracked.lifecycle.lock();
-            (
-                lifecycle.hint.clone(),
-                lifecycle.unwritten_hint.entries.clone(),
-            )
+            (lifecycle.hint.clone(), lifecycle.unwritten_hint.entries.clone())
         };
         for entry in &content {
             add_if_recent(entry, oldest, shards);
@@ -36,9 +28,7 @@ pub(super) fn collect_requests(
             continue;
         };
         for section in hint.sections.iter().filter(|part| part.entry_count > 0) {
-            let first_group = shards
-                .get(&section.shard)
-                .map_or(0, |shard| shard.state.reset_group);
+            let first_group = shards.get(&section.shard).map_or(0, |shard| shard.state.reset_group);
             if hint.summary.last_group < first_group {
                 continue;
             }

@@ -118,10 +118,7 @@ impl SegmentDirectory {
     /// Takes a spare file, or creates one if there is none. Returns its path and its size. If the
     /// disk is full, the file is small, but has at least `min_bytes`.
     pub(super) fn take_spare(&self, min_bytes: u64) -> io::Result<(String, u64)> {
-        let (size, small_size) = (
-            self.settings.segment_bytes,
-            self.settings.small_segment_bytes,
-        );
+        let (size, small_size) = (self.settings.segment_bytes, self.settings.small_segment_bytes);
         if let Some(spare) = self.spares.lock().pop() {
             return Ok((spare, size));
         }

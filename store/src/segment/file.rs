@@ -151,13 +151,7 @@ impl fmt::Debug for Segment {
 impl Segment {
     /// A new segment whose file does not exist yet. [`Self::set_file`] adds the file.
     pub(super) fn new_unwritten(header: SegmentHeader, path: String, size_bytes: u64) -> Self {
-        Self {
-            id: header.id,
-            header,
-            path,
-            size_bytes,
-            file: OnceLock::new(),
-        }
+        Self { id: header.id, header, path, size_bytes, file: OnceLock::new() }
     }
 
     pub(crate) fn with_file(
@@ -166,22 +160,13 @@ impl Segment {
         size_bytes: u64,
         file: Arc<dyn DiskFile>,
     ) -> Self {
-        Self {
-            id: header.id,
-            header,
-            path,
-            size_bytes,
-            file: OnceLock::from(file),
-        }
+        Self { id: header.id, header, path, size_bytes, file: OnceLock::from(file) }
     }
 
     /// Opens a completely written file. `None` if its header is not valid.
     pub fn open(disk: &dyn Disk, path: String) -> Result<Option<Self>, LogOpenError> {
         let file = disk.open(&path);
-        Self::from_file(
-            path,
-            file.map_err(LogOpenError::with_context("opening a segment"))?,
-        )
+        Self::from_file(path, file.map_err(LogOpenError::with_context("opening a segment"))?)
     }
 
     /// As [`Self::open`], for a file that is already open.
@@ -190,24 +175,18 @@ impl Segment {
         file: Arc<dyn DiskFile>,
     ) -> Result<Option<Self>, LogOpenError> {
         let with_context = LogOpenError::with_context;
-        let size_bytes = file
-            .size_bytes()
-            .map_err(with_context("measuring a segment"))?;
+        let size_bytes = file.size_bytes().map_err(with_context("measuring a segment"))?;
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         if size_bytes < FILE_HEADER_BYTES {
             return Ok(None);
         }
-        file.read_at(0, &mut bytes)
-            .map_err(with_context("reading a segment's header"))?;
+        file.read_at(0, &mut bytes).map_err(with_context("reading a segment's header"))?;
         let header = SegmentHeader::decode(&bytes, &path)?;
         Ok(header.map(|header| Self::with_file(header, path, size_bytes, file)))
     }
 
     pub(super) fn set_file(&self, file: Arc<dyn DiskFile>) {
-        self.file
-            .set(file)
-            .ok()
-            .expect("a segment gets its file once");
+        self.file.set(file).ok().expect("a segment gets its file once");
     }
 
     /// Writes the header again after corruption destroyed it. The header is durable on return.
@@ -229,9 +208,7 @@ impl Segment {
 
     /// The file. It exists once the writer has started the segment.
     pub fn file(&self) -> io::Result<&Arc<dyn DiskFile>> {
-        self.file
-            .get()
-            .ok_or_else(|| io::Error::other("the segment has not been written yet"))
+        self.file.get().ok_or_else(|| io::Error::other("the segment has not been written yet"))
     }
 }
 
@@ -255,11 +232,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(
-                SegmentHeader::decode(&flipped, "x").unwrap(),
-                None,
-                "bit {bit}"
-            );
+            assert_eq!(SegmentHeader::decode(&flipped, "x").unwrap(), None, "bit {bit}");
         }
     }
 
@@ -278,9 +251,7 @@ mod tests {
         bytes[4] = 2;
         let crc = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&crc.to_le_bytes());
-        let error = SegmentHeader::decode(&bytes, "store/1.log")
-            .unwrap_err()
-            .to_string();
+        let error = SegmentHeader::decode(&bytes, "store/1.log").unwrap_err().to_string();
         assert_eq!(
             error,
             "store/1.log has format version 2, this program reads up to 1; start the newer version"

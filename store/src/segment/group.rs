@@ -85,12 +85,8 @@ impl WriteGroupHeader {
         let segment = SegmentId(reader.u64().ok()?);
         let number = reader.u64().ok()?;
         let synced_through = reader.u64().ok()?;
-        let [payload_bytes, entry_count, prefix_bytes, crc] = [
-            reader.u32().ok()?,
-            reader.u32().ok()?,
-            reader.u32().ok()?,
-            reader.u32().ok()?,
-        ];
+        let [payload_bytes, entry_count, prefix_bytes, crc] =
+            [reader.u32().ok()?, reader.u32().ok()?, reader.u32().ok()?, reader.u32().ok()?];
         let payload_crc = (flags & FLAG_PAYLOAD_CRC != 0).then_some(crc);
         let header = Self {
             segment,
@@ -108,11 +104,7 @@ impl WriteGroupHeader {
 
     fn encode(&self, prefix: &[u8]) -> [u8; GROUP_HEADER_BYTES] {
         let mut out = [0; GROUP_HEADER_BYTES];
-        let flags = if self.payload_crc.is_some() {
-            FLAG_PAYLOAD_CRC
-        } else {
-            0
-        };
+        let flags = if self.payload_crc.is_some() { FLAG_PAYLOAD_CRC } else { 0 };
         out[..4].copy_from_slice(&MAGIC);
         out[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         out[6..8].copy_from_slice(&flags.to_le_bytes());
@@ -151,8 +143,7 @@ impl WriteGroup {
     #[must_use]
     pub fn payload_bytes(&self) -> Bytes {
         let start = self.header.payload_offset_in_group();
-        self.bytes
-            .slice(start..start + self.header.payload_bytes as usize)
+        self.bytes.slice(start..start + self.header.payload_bytes as usize)
     }
 
     /// The offset of the payload in the file.
@@ -170,9 +161,7 @@ impl WriteGroup {
     /// Whether the payload matches the checksum in the header. `true` if the header has none.
     #[must_use]
     pub fn has_valid_payload(&self) -> bool {
-        self.header
-            .payload_crc
-            .is_none_or(|crc| crc == crc32c::crc32c(self.payload()))
+        self.header.payload_crc.is_none_or(|crc| crc == crc32c::crc32c(self.payload()))
     }
 }
 
@@ -187,11 +176,7 @@ pub(super) fn encode(
     with_crc: bool,
 ) -> Vec<u8> {
     let payload_bytes: usize = payload.iter().map(|part| part.len()).sum();
-    let crc = || {
-        payload
-            .iter()
-            .fold(0, |crc, part| crc32c::crc32c_append(crc, part))
-    };
+    let crc = || payload.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
     let header = WriteGroupHeader {
         segment,
         number,

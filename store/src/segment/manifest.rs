@@ -69,11 +69,7 @@ fn checksum_name(segments: &BTreeSet<SegmentId>, changing: SegmentId) -> String 
 
 impl Manifest {
     pub(super) fn new(disk: Arc<dyn Disk>, directory: &str) -> Self {
-        Self {
-            disk,
-            folder: directory.to_owned(),
-            losses: Mutex::default(),
-        }
+        Self { disk, folder: directory.to_owned(), losses: Mutex::default() }
     }
 
     /// The listed segments.
@@ -87,11 +83,7 @@ impl Manifest {
         let listed = ids.filter_map(parse_id).collect();
         let has_version_file = names.iter().any(|name| name == VERSION_FILE);
         names.retain(|name| name.starts_with(CHECKSUM_PREFIX));
-        Ok(ManifestFiles {
-            listed,
-            checksums: names,
-            has_version_file,
-        })
+        Ok(ManifestFiles { listed, checksums: names, has_version_file })
     }
 
     /// Records which segments are missing, and lists those that exist and are not listed yet.
@@ -115,8 +107,7 @@ impl Manifest {
             self.disk.create(path, 0)?;
             // A checksum is durable by now.
             if !self.read_files()?.has_version_file {
-                self.disk
-                    .create(&format!("{}/{VERSION_FILE}", self.folder), 0)?;
+                self.disk.create(&format!("{}/{VERSION_FILE}", self.folder), 0)?;
             }
             Ok(())
         };

@@ -71,9 +71,7 @@ impl SegmentLogWriter {
         let with_context = LogOpenError::with_context;
         disk.create_dir(&settings.directory)
             .map_err(with_context("creating the log's directory"))?;
-        let names = disk
-            .list(&settings.directory)
-            .map_err(with_context("listing segments"))?;
+        let names = disk.list(&settings.directory).map_err(with_context("listing segments"))?;
         let listed = Manifest::new(Arc::clone(&disk), &settings.directory).read();
         let listed = listed.map_err(with_context("reading the manifest"))?;
         let files = names.iter().filter_map(|name| parse_file_name(name));
@@ -81,12 +79,8 @@ impl SegmentLogWriter {
         let next_id = ids.map(|id| id.0.saturating_add(1)).max();
         let base_segments = files.filter(|(_, extension)| *extension == "base");
         let spares = collect_spares(disk.as_ref(), &settings, &names)?;
-        let directory = Arc::new(SegmentDirectory::new(
-            disk,
-            settings,
-            next_id.unwrap_or(1),
-            spares,
-        ));
+        let directory =
+            Arc::new(SegmentDirectory::new(disk, settings, next_id.unwrap_or(1), spares));
         let mut corrupt_ranges = Vec::new();
         let files = open_files(&directory, &names, &mut corrupt_ranges)?;
 
@@ -102,18 +96,11 @@ impl SegmentLogWriter {
                     // A process that died may have left the data only in the page cache.
                     let synced = segment.file().and_then(|file| file.sync());
                     synced.map_err(with_context("syncing a segment"))?;
-                    let lost = |&(from, to)| CorruptRange {
-                        segment: segment.id,
-                        from,
-                        to,
-                    };
+                    let lost = |&(from, to)| CorruptRange { segment: segment.id, from, to };
                     corrupt_ranges.extend(scanned.corrupt.iter().map(lost));
                     has_torn_tail |= scanned.has_torn_tail;
                     let last_group = scanned.last_group.unwrap_or(segment.header.first_group - 1);
-                    SegmentExtent {
-                        end: scanned.end,
-                        last_group,
-                    }
+                    SegmentExtent { end: scanned.end, last_group }
                 }
             };
             segments.push((Arc::clone(segment), segment_extent));
@@ -122,23 +109,11 @@ impl SegmentLogWriter {
         let existing = log_ids.chain(base_segments.map(|(id, _)| id)).collect();
         let reconciled = directory.manifest.reconcile(&existing);
         reconciled.map_err(with_context("updating the manifest"))?;
-        let last = segments
-            .last()
-            .map(|(segment, extent)| (segment.id, *extent));
-        let (previous, last) = last.unwrap_or((
-            SegmentId(0),
-            SegmentExtent {
-                end: 0,
-                last_group: 0,
-            },
-        ));
+        let last = segments.last().map(|(segment, extent)| (segment.id, *extent));
+        let (previous, last) =
+            last.unwrap_or((SegmentId(0), SegmentExtent { end: 0, last_group: 0 }));
         let writer = SegmentLogWriter::new(directory, previous, last.end, last.last_group + 1);
-        Ok(OpenedLog {
-            writer,
-            segments,
-            corrupt_ranges,
-            has_torn_tail,
-        })
+        Ok(OpenedLog { writer, segments, corrupt_ranges, has_torn_tail })
     }
 }
 
@@ -156,8 +131,7 @@ fn collect_spares(
         if size == settings.segment_bytes && spares.len() < settings.spare_count {
             spares.push(path);
         } else {
-            disk.delete(&path)
-                .map_err(LogOpenError::with_context("deleting a spare file"))?;
+            disk.delete(&path).map_err(LogOpenError::with_context("deleting a spare file"))?;
         }
     }
     Ok(spares)
@@ -215,13 +189,8 @@ fn open_without_header(
     has_successor: bool,
 ) -> Result<Option<Segment>, LogOpenError> {
     let with_context = LogOpenError::with_context;
-    let file = directory
-        .disk
-        .open(&path)
-        .map_err(with_context("opening a segment"))?;
-    let size_bytes = file
-        .size_bytes()
-        .map_err(with_context("measuring a segment"))?;
+    let file = directory.disk.open(&path).map_err(with_context("opening a segment"))?;
+    let size_bytes = file.size_bytes().map_err(with_context("measuring a segment"))?;
     let header = SegmentHeader {
         kind: SegmentKind::Log,
         id,
@@ -237,15 +206,9 @@ fn open_without_header(
     let Some(first_group) = groups.iter().map(|group| group.number).min() else {
         return Ok(None);
     };
-    let was_synced = has_successor
-        || groups
-            .iter()
-            .any(|group| group.synced_through >= first_group);
-    let header = SegmentHeader {
-        first_group,
-        created_after_group: first_group - 1,
-        ..header
-    };
+    let was_synced =
+        has_successor || groups.iter().any(|group| group.synced_through >= first_group);
+    let header = SegmentHeader { first_group, created_after_group: first_group - 1, ..header };
     Ok(was_synced.then(|| Segment::with_file(header, path, size_bytes, file)))
 }
 

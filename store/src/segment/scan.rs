@@ -46,16 +46,9 @@ pub fn read_group(segment: &Segment, offset: u64) -> io::Result<Option<WriteGrou
         return Ok(None);
     }
     bytes.resize(length, 0);
-    file.read_at(
-        offset + GROUP_HEADER_BYTES as u64,
-        &mut bytes[GROUP_HEADER_BYTES..],
-    )?;
+    file.read_at(offset + GROUP_HEADER_BYTES as u64, &mut bytes[GROUP_HEADER_BYTES..])?;
     let header = WriteGroupHeader::decode(&bytes, segment.id);
-    Ok(header.map(|header| WriteGroup {
-        header,
-        offset,
-        bytes: Bytes::from(bytes),
-    }))
+    Ok(header.map(|header| WriteGroup { header, offset, bytes: Bytes::from(bytes) }))
 }
 
 /// Reads all groups of a file that was completely written and synced, so that none of them can be
@@ -89,16 +82,9 @@ pub(super) fn scan(
     is_valid: &dyn Fn(&WriteGroup) -> bool,
     visit: &mut dyn FnMut(ScannedGroup<'_>),
 ) -> io::Result<SegmentScan> {
-    let mut segment_scan = SegmentScan {
-        end: FILE_HEADER_BYTES,
-        ..SegmentScan::default()
-    };
+    let mut segment_scan = SegmentScan { end: FILE_HEADER_BYTES, ..SegmentScan::default() };
     let mut next_group = segment.header.first_group;
-    let limit = if let SegmentEnd::At(limit) = end {
-        limit
-    } else {
-        segment.size_bytes()
-    };
+    let limit = if let SegmentEnd::At(limit) = end { limit } else { segment.size_bytes() };
     while segment_scan.end < limit {
         let group = read_group(segment, segment_scan.end)?
             .filter(|group| group.header.number >= next_group);
@@ -125,14 +111,7 @@ pub(super) fn scan(
                     segment_scan.has_torn_tail = has_traces;
                     break;
                 }
-                skip_corruption(
-                    segment,
-                    invalid,
-                    later.first(),
-                    limit,
-                    &mut segment_scan,
-                    visit,
-                );
+                skip_corruption(segment, invalid, later.first(), limit, &mut segment_scan, visit);
                 next_group = next_group.max(segment_scan.last_group.map_or(0, |last| last + 1));
             }
         }
@@ -205,11 +184,7 @@ pub(super) fn later_headers(
         }
         if let Some(header) = WriteGroupHeader::decode(&bytes[at..], segment.id) {
             let (number, synced_through) = (header.number, header.synced_through);
-            later.push(LaterHeader {
-                offset: start + at as u64,
-                number,
-                synced_through,
-            });
+            later.push(LaterHeader { offset: start + at as u64, number, synced_through });
         }
     }
     Ok(later)

@@ -27,17 +27,9 @@ impl SealedSegmentWriter {
     pub fn create(directory: Arc<SegmentDirectory>, created_after_group: u64) -> io::Result<Self> {
         let id = directory.next_id();
         let header = SegmentHeader::for_base_segment(id, created_after_group, directory.owner());
-        let file = directory
-            .disk
-            .create(&directory.path(id, UNPUBLISHED_EXTENSION), 0)?;
+        let file = directory.disk.create(&directory.path(id, UNPUBLISHED_EXTENSION), 0)?;
         file.write_at(0, &header.encode())?;
-        Ok(Self {
-            directory,
-            header,
-            file,
-            end: FILE_HEADER_BYTES,
-            next_group: 1,
-        })
+        Ok(Self { directory, header, file, end: FILE_HEADER_BYTES, next_group: 1 })
     }
 
     #[must_use]
@@ -54,15 +46,8 @@ impl SealedSegmentWriter {
     /// Writes a group. Returns the position of its payload in the file.
     pub fn append(&mut self, prefix: &[u8], payload: &[&[u8]], entries: u32) -> io::Result<u64> {
         let with_crc = self.directory.settings.payload_crc;
-        let bytes = group::encode(
-            self.header.id,
-            self.next_group,
-            0,
-            prefix,
-            payload,
-            entries,
-            with_crc,
-        );
+        let bytes =
+            group::encode(self.header.id, self.next_group, 0, prefix, payload, entries, with_crc);
         self.file.write_at(self.end, &bytes)?;
         let payload_offset =
             self.end + (group::GROUP_HEADER_BYTES + proto::codec::align16(prefix.len())) as u64;
@@ -77,21 +62,12 @@ impl SealedSegmentWriter {
         self.file.sync()?;
         let id = self.header.id;
         let path = self.directory.path(id, extension);
-        self.directory
-            .disk
-            .rename(&self.directory.path(id, UNPUBLISHED_EXTENSION), &path)?;
-        Ok(Arc::new(Segment::with_file(
-            self.header,
-            path,
-            self.end,
-            self.file,
-        )))
+        self.directory.disk.rename(&self.directory.path(id, UNPUBLISHED_EXTENSION), &path)?;
+        Ok(Arc::new(Segment::with_file(self.header, path, self.end, self.file)))
     }
 
     /// Deletes the unpublished file.
     pub fn abandon(self) -> io::Result<()> {
-        self.directory
-            .disk
-            .delete(&self.directory.path(self.header.id, UNPUBLISHED_EXTENSION))
+        self.directory.disk.delete(&self.directory.path(self.header.id, UNPUBLISHED_EXTENSION))
     }
 }

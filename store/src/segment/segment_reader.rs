@@ -48,10 +48,7 @@ impl SegmentFileReader {
             ..SegmentHeader::for_base_segment(first.segment, 0, 0)
         };
         let segment = Segment::with_file(header, path.to_owned(), size_bytes, file);
-        Ok(Some(Self {
-            header: None,
-            segment: Arc::new(segment),
-        }))
+        Ok(Some(Self { header: None, segment: Arc::new(segment) }))
     }
 
     /// The fragments of the file, in order. `end` is the end of its groups, if known: everything
@@ -76,14 +73,10 @@ impl SegmentFileReader {
         let scanned_segment = scan::scan(&self.segment, end, &|_| true, &mut add_fragment)?;
         // An invalid group's range is listed here too. The group is kept, since it tells more.
         for (from, to) in scanned_segment.corrupt {
-            fragments
-                .entry(from)
-                .or_insert(SegmentFragment::Lost(from, to));
+            fragments.entry(from).or_insert(SegmentFragment::Lost(from, to));
         }
         if let Some(end) = end_beyond_file {
-            fragments
-                .entry(size)
-                .or_insert(SegmentFragment::Lost(size, end));
+            fragments.entry(size).or_insert(SegmentFragment::Lost(size, end));
         }
         Ok(fragments.into_values().collect())
     }

@@ -129,9 +129,7 @@ impl SegmentLogWriter {
     #[must_use]
     pub fn would_start_segment(&self, prefix_bytes: usize, payload_bytes: usize) -> bool {
         let bytes = group::encoded_bytes(prefix_bytes, payload_bytes);
-        self.current
-            .as_ref()
-            .is_none_or(|segment| self.end + bytes > segment.size_bytes())
+        self.current.as_ref().is_none_or(|segment| self.end + bytes > segment.size_bytes())
     }
 
     /// Appends a group to the queue. Its payload is the concatenation of the parts.
@@ -148,18 +146,13 @@ impl SegmentLogWriter {
         let bytes = group::encoded_bytes(prefix.len(), payload_bytes);
         let segment_bytes = self.directory.settings.segment_bytes;
         if bytes + FILE_HEADER_BYTES > segment_bytes {
-            return Err(GroupAppendError::TooLarge {
-                bytes,
-                segment_bytes,
-            });
+            return Err(GroupAppendError::TooLarge { bytes, segment_bytes });
         }
         if self.would_start_segment(prefix.len(), payload_bytes) {
             self.start_segment_for(bytes)?;
         }
         let segment = Arc::clone(
-            self.current
-                .as_ref()
-                .expect("a segment was started above if there was none"),
+            self.current.as_ref().expect("a segment was started above if there was none"),
         );
         let (offset, number) = (self.end, self.next_group);
         let with_crc = self.directory.settings.payload_crc;
@@ -183,12 +176,7 @@ impl SegmentLogWriter {
                 groups: vec![encoded],
             }),
         }
-        Ok(WriteGroupLocation {
-            segment,
-            offset,
-            payload_offset,
-            number,
-        })
+        Ok(WriteGroupLocation { segment, offset, payload_offset, number })
     }
 
     /// Starts a new segment, regardless of the space in the current one. The new file is a spare,
@@ -219,11 +207,7 @@ impl SegmentLogWriter {
         let path = self.directory.path(id, "log");
         let segment = Arc::new(Segment::new_unwritten(header, path, size_bytes));
         let previous = self.current.replace(Arc::clone(&segment));
-        self.queued_ops.push(WriteOp::Start {
-            segment,
-            spare,
-            previous,
-        });
+        self.queued_ops.push(WriteOp::Start { segment, spare, previous });
         self.previous = id;
         self.end = FILE_HEADER_BYTES;
         Ok(())
@@ -311,10 +295,7 @@ impl SegmentWriteBatch {
     /// Makes the written groups durable.
     pub fn sync(mut self) -> Result<SyncReceipt, SegmentWriteError> {
         self.check_not_poisoned()?;
-        debug_assert!(
-            self.ops.is_empty(),
-            "a batch is written before it is synced"
-        );
+        debug_assert!(self.ops.is_empty(), "a batch is written before it is synced");
         if let Some(last) = self.last_segment.clone() {
             self.poison_on_error("syncing a segment", sync(&last))?;
         }
@@ -325,18 +306,12 @@ impl SegmentWriteBatch {
             self.poison_on_error("updating the manifest", updated)?;
         }
         self.is_finished = true;
-        Ok(SyncReceipt {
-            last_group: self.last_group,
-        })
+        Ok(SyncReceipt { last_group: self.last_group })
     }
 
     fn execute(&self, op: WriteOp) -> Result<(), SegmentWriteError> {
         match op {
-            WriteOp::Start {
-                segment,
-                spare,
-                previous,
-            } => {
+            WriteOp::Start { segment, spare, previous } => {
                 // The new header records where the old segment ends, so that segment must be
                 // durable first.
                 if let Some(previous) = previous {
@@ -347,14 +322,8 @@ impl SegmentWriteBatch {
                     self.create_segment_file(&segment, &spare),
                 )
             }
-            WriteOp::Write {
-                segment,
-                offset,
-                groups,
-            } => {
-                let written = segment
-                    .file()
-                    .and_then(|file| file.write_pieces_at(offset, &groups));
+            WriteOp::Write { segment, offset, groups } => {
+                let written = segment.file().and_then(|file| file.write_pieces_at(offset, &groups));
                 self.poison_on_error("writing a group", written)
             }
         }

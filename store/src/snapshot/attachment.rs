@@ -29,10 +29,7 @@ impl SnapshotAttachment {
         file.write_at(0, &bytes)?;
         file.sync()?;
         directory.sync()?;
-        Ok(Self {
-            file: id.0,
-            crc: crc32c::crc32c(&bytes),
-        })
+        Ok(Self { file: id.0, crc: crc32c::crc32c(&bytes) })
     }
 
     /// Reads the content. `None` if the file is lost or corrupt.

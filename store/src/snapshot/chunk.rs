@@ -92,9 +92,7 @@ impl<'a> SnapshotRows<'a> {
             let hash = u64::from_le_bytes(*hashes.next()?.first_chunk()?);
             let record =
                 RecordView::parse(records).and_then(|record| record.verify().map(|()| record));
-            records = record
-                .as_ref()
-                .map_or(&[], |record| &records[record.bytes().len()..]);
+            records = record.as_ref().map_or(&[], |record| &records[record.bytes().len()..]);
             Some(record.map(|record| (hash, record)))
         })
     }
@@ -134,9 +132,7 @@ pub(super) fn encode_rows(hashes: &[u64], records: &[u8]) -> Bytes {
     let mut out = vec![0; HEADER_BYTES];
     out.extend((hashes.len() as u32).to_le_bytes());
     out.extend([0; 12]);
-    hashes
-        .iter()
-        .for_each(|hash| out.extend(hash.to_le_bytes()));
+    hashes.iter().for_each(|hash| out.extend(hash.to_le_bytes()));
     out.resize(align16(out.len()), 0);
     out.extend_from_slice(records);
     finish_chunk(2, out)
@@ -144,14 +140,8 @@ pub(super) fn encode_rows(hashes: &[u64], records: &[u8]) -> Bytes {
 
 pub(super) fn encode_trailer(trailer: &SnapshotTrailer) -> Bytes {
     let mut out = vec![0; HEADER_BYTES];
-    let numbers = [
-        trailer.row_count,
-        trailer.scan_end.0,
-        trailer.tombstone_watermark.0,
-    ];
-    numbers
-        .iter()
-        .for_each(|number| out.extend(number.to_le_bytes()));
+    let numbers = [trailer.row_count, trailer.scan_end.0, trailer.tombstone_watermark.0];
+    numbers.iter().for_each(|number| out.extend(number.to_le_bytes()));
     out.extend(trailer.checksum.to_le_bytes());
     finish_chunk(3, out)
 }
@@ -184,10 +174,7 @@ fn parse_rows(payload: &[u8]) -> Result<SnapshotRows<'_>, DecodeError> {
     reader.take(12)?;
     let hashes = reader.take(count * 8)?;
     reader.take(align16(count * 8) - count * 8)?;
-    Ok(SnapshotRows {
-        hashes,
-        records: reader.rest(),
-    })
+    Ok(SnapshotRows { hashes, records: reader.rest() })
 }
 
 fn parse_trailer(payload: &[u8]) -> Result<SnapshotTrailer, DecodeError> {
@@ -240,11 +227,7 @@ mod tests {
             tombstone_watermark: Hlc(3),
             checksum: 4,
         };
-        let chunks = [
-            state,
-            encode_rows(&[1, 2, 3], &[0; 48]),
-            encode_trailer(&last),
-        ];
+        let chunks = [state, encode_rows(&[1, 2, 3], &[0; 48]), encode_trailer(&last)];
         for (kind, chunk) in (1..).zip(chunks) {
             proptest!(|(at: Index, byte: u8, end: Index)| {
                 let mut damaged = chunk.to_vec();

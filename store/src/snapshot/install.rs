@@ -85,10 +85,7 @@ impl StoreWriter {
         &mut self,
         shard: ShardId,
     ) -> Result<SnapshotInstaller, SnapshotInstallError> {
-        let replaced = self
-            .store
-            .shard_state(shard)
-            .and_then(|state| state.snapshot_attachment);
+        let replaced = self.store.shard_state(shard).and_then(|state| state.snapshot_attachment);
         self.reset_shard(shard, ShardHealth::Installing)?;
         let state = self.store.shard_state(shard).unwrap_or_default();
         Ok(SnapshotInstaller {
@@ -114,9 +111,7 @@ impl StoreWriter {
             return Err(SnapshotInstallError::Sequence("the trailer is missing"));
         };
         if installer.attachment.is_none() {
-            return Err(SnapshotInstallError::Sequence(
-                "the rows were not made durable",
-            ));
+            return Err(SnapshotInstallError::Sequence("the rows were not made durable"));
         }
         let shard = installer.shard;
         let indexed_shard = self.store.shard_or_new(shard);
@@ -134,11 +129,7 @@ impl StoreWriter {
         self.shards.entry(shard).or_default().last = state.commit;
         indexed_shard.rows.write().state = state.clone();
         self.store.advance_largest_hlc(state.largest_hlc);
-        Ok(InstalledSnapshot {
-            state,
-            scan_end: trailer.scan_end,
-            group: location.number,
-        })
+        Ok(InstalledSnapshot { state, scan_end: trailer.scan_end, group: location.number })
     }
 }
 
@@ -165,9 +156,7 @@ impl SnapshotInstaller {
     pub fn receive_chunk(&mut self, bytes: &[u8]) -> Result<(), SnapshotInstallError> {
         let chunk = SnapshotChunk::parse(bytes)?;
         if self.trailer.is_some() {
-            return Err(SnapshotInstallError::Sequence(
-                "a chunk follows the trailer",
-            ));
+            return Err(SnapshotInstallError::Sequence("a chunk follows the trailer"));
         }
         match chunk {
             SnapshotChunk::Header { shard, state } => {
@@ -241,10 +230,7 @@ impl SnapshotInstaller {
         if let Some(replaced) = self.replaced_attachment.take() {
             replaced.delete(&self.store.directory)?;
         }
-        self.attachment = Some(SnapshotAttachment::write(
-            &self.store.directory,
-            attachment,
-        )?);
+        self.attachment = Some(SnapshotAttachment::write(&self.store.directory, attachment)?);
         Ok(())
     }
 
@@ -270,9 +256,7 @@ impl SnapshotInstaller {
         let state = &rows.state;
         let is_current =
             state.health == ShardHealth::Installing && state.reset_group == self.reset_group;
-        is_current
-            .then_some(())
-            .ok_or(SnapshotInstallError::Superseded)
+        is_current.then_some(()).ok_or(SnapshotInstallError::Superseded)
     }
 
     fn fill_index(
@@ -284,10 +268,7 @@ impl SnapshotInstaller {
             let mut guard = indexed_shard.rows.write();
             let bytes_before = guard.index.bytes() as u64;
             for RelocatedRow { row, .. } in chunk {
-                let row = HintRow {
-                    location: row.location.with_slot(tracked.slot),
-                    ..*row
-                };
+                let row = HintRow { location: row.location.with_slot(tracked.slot), ..*row };
                 let others = guard.index.find(row.hash);
                 if others
                     .iter()
@@ -298,8 +279,7 @@ impl SnapshotInstaller {
                 self.store.segments.move_row(None, Some(row.location));
                 guard.index.insert(row.entry());
             }
-            self.store
-                .update_index_bytes(bytes_before, guard.index.bytes() as u64);
+            self.store.update_index_bytes(bytes_before, guard.index.bytes() as u64);
         }
     }
 }

@@ -50,16 +50,12 @@ enum Stage {
 impl Store {
     /// Starts a snapshot of `shard`.
     pub fn snapshot(self: &Arc<Self>, shard: ShardId) -> Result<SnapshotReader, SnapshotScanError> {
-        let state = self
-            .shard_state(shard)
-            .filter(|state| state.health == ShardHealth::Complete);
+        let state = self.shard_state(shard).filter(|state| state.health == ShardHealth::Complete);
         // Refuse even to start: the receiver would drop the data that it still has.
         if self.corrupt_rows.lock().contains_shard(shard) {
             return Err(SnapshotScanError::Damaged(shard));
         }
-        let reset_group = state
-            .ok_or(SnapshotScanError::Incomplete(shard))?
-            .reset_group;
+        let reset_group = state.ok_or(SnapshotScanError::Incomplete(shard))?.reset_group;
         Ok(SnapshotReader {
             store: Arc::clone(self),
             shard,
@@ -85,13 +81,7 @@ impl SnapshotReader {
             Stage::Header => {
                 self.stage = Stage::Rows(IndexCursor::default());
                 let state = self.store.shard_state(self.shard).unwrap_or_default();
-                chunk::encode_header(
-                    self.shard,
-                    &ShardState {
-                        snapshot_attachment: None,
-                        ..state
-                    },
-                )
+                chunk::encode_header(self.shard, &ShardState { snapshot_attachment: None, ..state })
             }
             Stage::Rows(_) | Stage::LastRows => match self.next_rows(bytes)? {
                 Some(rows) => rows,
@@ -117,15 +107,8 @@ impl SnapshotReader {
                 continue;
             };
             let mut record = vec![0; location.length()];
-            tracked
-                .segment
-                .file()?
-                .read_at(location.offset(), &mut record)?;
-            if self
-                .store
-                .verify_record(self.shard, hash, &tracked, location, &record)
-                .is_none()
-            {
+            tracked.segment.file()?.read_at(location.offset(), &mut record)?;
+            if self.store.verify_record(self.shard, hash, &tracked, location, &record).is_none() {
                 return Err(SnapshotScanError::Damaged(self.shard));
             }
             hashes.push(hash);
@@ -141,10 +124,8 @@ impl SnapshotReader {
         let Stage::Rows(cursor) = self.stage else {
             return Ok(false);
         };
-        let shard = self
-            .store
-            .shard(self.shard)
-            .ok_or(SnapshotScanError::Incomplete(self.shard))?;
+        let shard =
+            self.store.shard(self.shard).ok_or(SnapshotScanError::Incomplete(self.shard))?;
         let rows = shard.rows.read();
         if rows.state.reset_group != self.reset_group || !rows.is_usable() {
             return Err(SnapshotScanError::Incomplete(self.shard));
@@ -152,11 +133,7 @@ impl SnapshotReader {
         let (mut entries, next) = rows.index.walk(cursor);
         entries.sort_by_key(|entry| (entry.location.slot(), entry.location.offset()));
         let pinned = entries.iter().map(|entry| {
-            (
-                entry.hash,
-                self.store.segments.get(entry.location.slot()),
-                entry.location,
-            )
+            (entry.hash, self.store.segments.get(entry.location.slot()), entry.location)
         });
         self.pinned_rows.extend(pinned);
         self.stage = next.map_or(Stage::LastRows, Stage::Rows);

@@ -45,9 +45,7 @@ impl ShardState {
                 watermark.closed.0,
                 watermark.transport_position,
             ];
-            numbers
-                .iter()
-                .for_each(|number| out.extend(number.to_le_bytes()));
+            numbers.iter().for_each(|number| out.extend(number.to_le_bytes()));
         }
         out.extend((self.stream_starts.len() as u32).to_le_bytes());
         for (stream, extras) in &self.stream_starts {
@@ -64,12 +62,8 @@ impl ShardState {
 
     /// Reads a state of the given version.
     pub(crate) fn decode(reader: &mut ByteReader<'_>, version: u16) -> Result<Self, DecodeError> {
-        let mut end = || {
-            Ok(LogPosition {
-                epoch: Epoch(reader.u32()?),
-                position: Position(reader.u64()?),
-            })
-        };
+        let mut end =
+            || Ok(LogPosition { epoch: Epoch(reader.u32()?), position: Position(reader.u64()?) });
         let (last, commit) = (end()?, end()?);
         let (tombstone_watermark, largest_hlc) = (Hlc(reader.u64()?), Hlc(reader.u64()?));
         let reset_group = reader.u64()?;
@@ -79,9 +73,8 @@ impl ShardState {
             2 => ShardHealth::Quarantined,
             _ => return Err(reader.malformed("its health is unknown")),
         };
-        let streams = (0..reader.u32()?)
-            .map(|_| decode_watermark(reader))
-            .collect::<Result<_, _>>()?;
+        let streams =
+            (0..reader.u32()?).map(|_| decode_watermark(reader)).collect::<Result<_, _>>()?;
         let mut state = Self {
             last,
             commit,
@@ -97,15 +90,11 @@ impl ShardState {
             reader.take(requests * REQUEST_BYTES)?;
             return Ok(state);
         }
-        state.stream_starts = (0..reader.u32()?)
-            .map(|_| decode_start(reader))
-            .collect::<Result<_, _>>()?;
+        state.stream_starts =
+            (0..reader.u32()?).map(|_| decode_start(reader)).collect::<Result<_, _>>()?;
         state.snapshot_attachment = match reader.u8()? {
             0 => None,
-            _ => Some(SnapshotAttachment {
-                file: reader.u64()?,
-                crc: reader.u32()?,
-            }),
+            _ => Some(SnapshotAttachment { file: reader.u64()?, crc: reader.u32()? }),
         };
         Ok(state)
     }
@@ -117,10 +106,7 @@ fn put_stream(out: &mut Vec<u8>, stream: StreamKey) {
 }
 
 fn decode_stream(reader: &mut ByteReader<'_>) -> Result<StreamKey, DecodeError> {
-    Ok(StreamKey {
-        origin: RegionId(reader.u16()?),
-        residency: ResidencyId(reader.u16()?),
-    })
+    Ok(StreamKey { origin: RegionId(reader.u16()?), residency: ResidencyId(reader.u16()?) })
 }
 
 fn decode_watermark(

@@ -56,11 +56,7 @@ impl CorruptRowMap {
 
     /// The rows with the fewest repair attempts.
     pub(crate) fn next_to_repair(&self, limit: usize) -> Vec<CorruptRow> {
-        let mut rows: Vec<_> = self
-            .rows
-            .iter()
-            .map(|(row, tries)| (*tries, *row))
-            .collect();
+        let mut rows: Vec<_> = self.rows.iter().map(|(row, tries)| (*tries, *row)).collect();
         rows.sort_unstable();
         rows.into_iter().map(|(_, row)| row).take(limit).collect()
     }

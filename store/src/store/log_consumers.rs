@@ -23,16 +23,11 @@ pub(crate) struct LogConsumerMap {
 impl LogConsumerMap {
     /// Whether a consumer needs an entry of the segment with this hint file.
     pub(crate) fn has_consumer(&self, hint: &HintFile) -> bool {
-        self.retained_from
-            .values()
-            .any(|positions| needs_any(positions, hint))
+        self.retained_from.values().any(|positions| needs_any(positions, hint))
     }
 
     fn drop_consumers_of(&mut self, hint: &HintFile) {
-        let consumers = self
-            .retained_from
-            .iter()
-            .filter(|(_, needs)| needs_any(needs, hint));
+        let consumers = self.retained_from.iter().filter(|(_, needs)| needs_any(needs, hint));
         let ids: Vec<LogConsumerId> = consumers.map(|(id, _)| *id).collect();
         for id in ids {
             self.retained_from.remove(&id);
@@ -53,12 +48,7 @@ impl Store {
     /// Retains the entries of `shard` from position `from` on for `consumer`. Call it again when the
     /// consumer has advanced.
     pub fn retain_log(&self, consumer: LogConsumerId, shard: ShardId, from: Position) {
-        self.log_consumers
-            .lock()
-            .retained_from
-            .entry(consumer)
-            .or_default()
-            .insert(shard, from);
+        self.log_consumers.lock().retained_from.entry(consumer).or_default().insert(shard, from);
     }
 
     /// Stops retaining entries for `consumer`.
@@ -72,18 +62,13 @@ impl Store {
     /// continue from a snapshot.
     #[must_use]
     pub fn take_dropped_consumers(&self) -> Vec<LogConsumerId> {
-        std::mem::take(&mut self.log_consumers.lock().dropped)
-            .into_iter()
-            .collect()
+        std::mem::take(&mut self.log_consumers.lock().dropped).into_iter().collect()
     }
 
     /// The size of the log segments that are retained for consumers, in bytes.
     #[must_use]
     pub fn retained_log_bytes(&self) -> u64 {
-        self.retained_segments()
-            .iter()
-            .map(|(bytes, _)| bytes)
-            .sum()
+        self.retained_segments().iter().map(|(bytes, _)| bytes).sum()
     }
 
     pub(crate) fn enforce_retention_limit(&self) {
@@ -103,14 +88,9 @@ impl Store {
         let all = self.segments.all();
         let logs = all.iter().filter(|tracked| !tracked.is_base);
         let hinted = logs.filter_map(|tracked| {
-            Some((
-                tracked.segment.size_bytes(),
-                tracked.lifecycle.lock().hint.clone()?,
-            ))
+            Some((tracked.segment.size_bytes(), tracked.lifecycle.lock().hint.clone()?))
         });
         // The log thread needs this lock too, so it is not held for all segments.
-        hinted
-            .filter(|(_, hint)| self.log_consumers.lock().has_consumer(hint))
-            .collect()
+        hinted.filter(|(_, hint)| self.log_consumers.lock().has_consumer(hint)).collect()
     }
 }

@@ -65,11 +65,7 @@ impl StoreWriter {
         &mut self,
         entries: Vec<CheckedEntry>,
     ) -> Result<u64, segment::GroupAppendError> {
-        let hashes = entries
-            .iter()
-            .flat_map(|entry| &entry.rows)
-            .map(|row| row.hash)
-            .collect();
+        let hashes = entries.iter().flat_map(|entry| &entry.rows).map(|row| row.hash).collect();
         let parts: Vec<&[u8]> = entries.iter().map(|entry| entry.bytes.as_ref()).collect();
         let (tracked, location) = self.append_group(hashes, &parts, entries.len() as u32)?;
         tracked.lifecycle.lock().uncommitted_entries += entries.len() as u64;
@@ -89,29 +85,12 @@ impl StoreWriter {
         offset: u64,
         group: u64,
     ) {
-        let CheckedEntry {
-            header,
-            bytes,
-            rows,
-        } = entry;
-        self.store
-            .tail
-            .lock()
-            .push(header.shard, header.position, bytes.clone());
+        let CheckedEntry { header, bytes, rows } = entry;
+        self.store.tail.lock().push(header.shard, header.position, bytes.clone());
         self.store.shard_or_new(header.shard);
         let shard = self.shards.entry(header.shard).or_default();
-        shard.last = LogPosition {
-            epoch: header.epoch,
-            position: header.position,
-        };
-        shard.uncommitted.push(UncommittedEntry {
-            header,
-            bytes,
-            segment,
-            offset,
-            group,
-            rows,
-        });
+        shard.last = LogPosition { epoch: header.epoch, position: header.position };
+        shard.uncommitted.push(UncommittedEntry { header, bytes, segment, offset, group, rows });
     }
 
     /// Checks all entries before the first one is appended.
@@ -138,18 +117,11 @@ impl StoreWriter {
             let rows = UncommittedEntry::pair_rows(&view, entry.hashes).ok_or_else(|| {
                 EntryAppendError::HashCountMismatch {
                     shard: header.shard,
-                    rows: view
-                        .records()
-                        .filter(|(_, record)| record.kind().is_indexed())
-                        .count(),
+                    rows: view.records().filter(|(_, record)| record.kind().is_indexed()).count(),
                     hashes: entry.hashes.len(),
                 }
             })?;
-            checked.push(CheckedEntry {
-                header,
-                bytes: entry.bytes.clone(),
-                rows,
-            });
+            checked.push(CheckedEntry { header, bytes: entry.bytes.clone(), rows });
         }
         Ok(checked)
     }
@@ -171,11 +143,8 @@ impl StoreWriter {
         parts: &[&[u8]],
         entries: u32,
     ) -> Result<(Arc<TrackedSegment>, WriteGroupLocation), segment::GroupAppendError> {
-        let commits = self
-            .unlogged_commits
-            .iter()
-            .map(|(shard, position)| (*shard, *position))
-            .collect();
+        let commits =
+            self.unlogged_commits.iter().map(|(shard, position)| (*shard, *position)).collect();
         let prefix = LogGroupPrefix { commits, hashes }.encode();
         let payload_bytes = parts.iter().map(|part| part.len()).sum();
         if self.log.would_start_segment(prefix.len(), payload_bytes) {
@@ -187,12 +156,8 @@ impl StoreWriter {
         let tracked = self.current_segment();
         tracked.lifecycle.lock().last_group = location.number;
         let progress = &self.store.progress;
-        progress
-            .appended_group
-            .store(location.number, Ordering::Release);
-        progress
-            .last_commit_group
-            .store(location.number, Ordering::Release);
+        progress.appended_group.store(location.number, Ordering::Release);
+        progress.last_commit_group.store(location.number, Ordering::Release);
         Ok((tracked, location))
     }
 
@@ -200,11 +165,8 @@ impl StoreWriter {
         let head = self.segment_head();
         for range in split_into_groups(head.iter().map(Bytes::len)) {
             let parts: Vec<&[u8]> = head[range].iter().map(AsRef::as_ref).collect();
-            let location = self.log.append(
-                &LogGroupPrefix::default().encode(),
-                &parts,
-                parts.len() as u32,
-            )?;
+            let location =
+                self.log.append(&LogGroupPrefix::default().encode(), &parts, parts.len() as u32)?;
             self.current_segment().lifecycle.lock().last_group = location.number;
         }
         let head = self.log.last_group();

@@ -41,10 +41,7 @@ impl StoreWriter {
         apply_entries(&self.store, &indexed_shard, &batch);
         self.unlogged_commits.insert(shard, through);
         // The group after the last one makes these commits durable.
-        self.store
-            .progress
-            .last_commit_group
-            .store(self.log.last_group() + 1, Ordering::Release);
+        self.store.progress.last_commit_group.store(self.log.last_group() + 1, Ordering::Release);
         Ok(())
     }
 
@@ -55,43 +52,31 @@ impl StoreWriter {
         if entry.is_some_and(|entry| entry.group <= written_group) {
             return Ok(());
         }
-        let written_entries = write_state
-            .into_iter()
-            .flat_map(|write_state| write_state.uncommitted.iter());
-        let written = written_entries
-            .take_while(|entry| entry.group <= written_group)
-            .last();
+        let written_entries =
+            write_state.into_iter().flat_map(|write_state| write_state.uncommitted.iter());
+        let written = written_entries.take_while(|entry| entry.group <= written_group).last();
         let applied = self.store.applied_position(shard);
         let written = written.map_or(applied, |entry| entry.header.position);
-        Err(CommitError::NotWritten {
-            shard,
-            written,
-            position,
-        })
+        Err(CommitError::NotWritten { shard, written, position })
     }
 }
 
 /// Applies complete entries under one lock, so that readers see each entry completely or not at
 /// all.
 fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
-    let rows: Vec<Vec<CommittedRow<'_>>> = entries
-        .iter()
-        .map(|entry| committed_rows(store, entry))
-        .collect();
+    let rows: Vec<Vec<CommittedRow<'_>>> =
+        entries.iter().map(|entry| committed_rows(store, entry)).collect();
     let mut guard = shard.rows.write();
     let before = guard.index.bytes() as u64;
     let has_key = |row: &HintRow, key: &[u8], location: RecordLocation| {
         store.has_key_at(row.shard, location, row.hash, key)
     };
     for (entry, rows) in entries.iter().zip(&rows) {
-        rows.iter()
-            .for_each(|row| guard.index.prefetch(row.row.hash));
+        rows.iter().for_each(|row| guard.index.prefetch(row.row.hash));
         for row in rows {
             guard.apply(row, &store.segments, &has_key);
         }
-        guard
-            .state
-            .apply_commit(&entry.header, entry.start_extras());
+        guard.state.apply_commit(&entry.header, entry.start_extras());
     }
     let after = guard.index.bytes() as u64;
     drop(guard);
@@ -104,24 +89,15 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
 fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRow<'_>]) {
     store.advance_largest_hlc(entry.header.hlc);
-    store
-        .cache
-        .prefetch_buckets(rows.iter().map(|row| row.row.hash));
+    store.cache.prefetch_buckets(rows.iter().map(|row| row.row.hash));
     for (committed_row, row) in rows.iter().zip(&entry.rows) {
-        let id = RecordId::new(
-            row.hash,
-            entry.segment.segment.id,
-            committed_row.row.location,
-        );
+        let id = RecordId::new(row.hash, entry.segment.segment.id, committed_row.row.location);
         store.cache.on_write(id, entry.record(*row).bytes());
     }
     let mut lifecycle = entry.segment.lifecycle.lock();
     lifecycle.uncommitted_entries -= 1;
     lifecycle.unwritten_hint.entries.push(entry.to_hint_entry());
-    lifecycle
-        .unwritten_hint
-        .rows
-        .extend(rows.iter().map(|row| row.row));
+    lifecycle.unwritten_hint.rows.extend(rows.iter().map(|row| row.row));
 }
 
 /// The index entries for the rows of a log entry.
@@ -163,20 +139,15 @@ impl Store {
     ) -> bool {
         let tracked = self.segments.get(location.slot());
         let mut bytes = vec![0; location.length()];
-        let read = tracked
-            .segment
-            .file()
-            .and_then(|file| file.read_at(location.offset(), &mut bytes));
-        let record = read
-            .ok()
-            .and_then(|()| self.verify_record(shard, hash, &tracked, location, &bytes));
+        let read =
+            tracked.segment.file().and_then(|file| file.read_at(location.offset(), &mut bytes));
+        let record =
+            read.ok().and_then(|()| self.verify_record(shard, hash, &tracked, location, &bytes));
         record.is_some_and(|record| record.key() == key)
     }
 
     pub(crate) fn update_index_bytes(&self, before: u64, after: u64) {
         // In two's complement, adding the wrapped difference also subtracts.
-        self.progress
-            .index_bytes
-            .fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        self.progress.index_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 }

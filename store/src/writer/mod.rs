@@ -92,9 +92,7 @@ impl StoreWriter {
     /// The last entry of a shard that was appended and not truncated.
     #[must_use]
     pub fn log_end(&self, shard: ShardId) -> LogPosition {
-        self.shards
-            .get(&shard)
-            .map_or(LogPosition::default(), |shard| shard.last)
+        self.shards.get(&shard).map_or(LogPosition::default(), |shard| shard.last)
     }
 
     /// The newest uncommitted image of a row, which a merge must start from. `None` if the
@@ -107,10 +105,7 @@ impl StoreWriter {
         hash: u64,
         key: &[u8],
     ) -> Option<Bytes> {
-        self.shards
-            .get(&shard)?
-            .uncommitted
-            .newest_image(view, hash, key)
+        self.shards.get(&shard)?.uncommitted.newest_image(view, hash, key)
     }
 
     /// The uncommitted entries of a shard, oldest first.
@@ -130,10 +125,7 @@ impl StoreWriter {
 
     /// Takes the appended groups, for another thread to write and sync.
     pub fn take_batch(&mut self) -> StoreWriteBatch {
-        StoreWriteBatch {
-            segment_batch: self.log.take_batch(),
-            store: Arc::clone(&self.store),
-        }
+        StoreWriteBatch { segment_batch: self.log.take_batch(), store: Arc::clone(&self.store) }
     }
 
     /// Records that a batch was synced. Later groups contain this information, which helps recovery
@@ -208,23 +200,14 @@ impl StoreWriter {
         watermarks.retain(|(other, _)| *other != view);
         watermarks.push((view, watermark.max(self.store.expiry_watermark(view))));
         self.append_internal(&[StateRecord::ExpiryWatermarks(watermarks).to_entry()])?;
-        self.store
-            .views
-            .write()
-            .raise_expiry_watermark(view, watermark);
+        self.store.views.write().raise_expiry_watermark(view, watermark);
         Ok(())
     }
 
     /// The shard's committed state, completed with the end of its log.
     pub(crate) fn full_state(&self, shard: ShardId) -> ShardState {
-        let state = self
-            .store
-            .shard(shard)
-            .map(|shard| shard.rows.read().state.clone());
-        ShardState {
-            last: self.log_end(shard),
-            ..state.unwrap_or_default()
-        }
+        let state = self.store.shard(shard).map(|shard| shard.rows.read().state.clone());
+        ShardState { last: self.log_end(shard), ..state.unwrap_or_default() }
     }
 
     /// The entries at the head of each segment.
@@ -242,10 +225,8 @@ impl StoreWriter {
     pub(crate) fn current_segment(&mut self) -> Arc<TrackedSegment> {
         let segment = self.log.current().map(|(segment, _)| Arc::clone(segment));
         let segment = segment.expect("a group was appended before");
-        if let Some(tracked) = self
-            .current_tracked
-            .as_ref()
-            .filter(|tracked| tracked.segment.id == segment.id)
+        if let Some(tracked) =
+            self.current_tracked.as_ref().filter(|tracked| tracked.segment.id == segment.id)
         {
             return Arc::clone(tracked);
         }
@@ -321,10 +302,7 @@ impl StoreWriteBatch {
     /// Makes the groups durable.
     pub fn sync(self) -> Result<segment::SyncReceipt, SegmentWriteError> {
         let synced = self.segment_batch.sync()?;
-        self.store
-            .progress
-            .synced_group
-            .fetch_max(synced.last_group, Ordering::AcqRel);
+        self.store.progress.synced_group.fetch_max(synced.last_group, Ordering::AcqRel);
         Ok(synced)
     }
 }
@@ -337,10 +315,6 @@ impl From<segment::GroupAppendError> for crate::error::EntryAppendError {
 
 impl TruncateError {
     pub(crate) fn below_commit(shard: ShardId, commit: Position, after: Position) -> Self {
-        Self::BelowCommit {
-            shard,
-            commit,
-            after,
-        }
+        Self::BelowCommit { shard, commit, after }
     }
 }

@@ -39,14 +39,9 @@ impl StoreWriter {
         while let Some(entry) = write_state.uncommitted.pop_after(after) {
             entry.segment.lifecycle.lock().uncommitted_entries -= 1;
         }
-        write_state.last = write_state
-            .uncommitted
-            .iter()
-            .last()
-            .map_or(commit, |entry| LogPosition {
-                epoch: entry.header.epoch,
-                position: entry.header.position,
-            });
+        write_state.last = write_state.uncommitted.iter().last().map_or(commit, |entry| {
+            LogPosition { epoch: entry.header.epoch, position: entry.header.position }
+        });
         self.store.tail.lock().truncate(shard, after);
     }
 
@@ -74,9 +69,7 @@ impl StoreWriter {
             let content = &mut tracked.lifecycle.lock().unwritten_hint;
             content.rows.retain(|row| row.shard != shard);
             content.entries.retain(|entry| entry.shard != shard);
-            content
-                .truncations
-                .retain(|truncation| truncation.shard != shard);
+            content.truncations.retain(|truncation| truncation.shard != shard);
         }
         let indexed_shard = self.store.shard_or_new(shard);
         let mut rows = indexed_shard.rows.write();
@@ -90,12 +83,8 @@ impl StoreWriter {
             cursor = next;
         }
         *rows = crate::shard::ShardRows::default();
-        rows.state = ShardState {
-            reset_group: location.number,
-            ..state
-        };
-        self.store
-            .update_index_bytes(before, rows.index.bytes() as u64);
+        rows.state = ShardState { reset_group: location.number, ..state };
+        self.store.update_index_bytes(before, rows.index.bytes() as u64);
         self.store.corrupt_rows.lock().remove_shard(shard);
         Ok(())
     }

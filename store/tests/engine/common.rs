@@ -89,39 +89,20 @@ pub struct TestRow {
 }
 
 pub fn put(key: u64, value: i64) -> TestRow {
-    TestRow {
-        view: VIEW,
-        key,
-        value: Some(value),
-        event_time: value as u64,
-        padding: 40,
-    }
+    TestRow { view: VIEW, key, value: Some(value), event_time: value as u64, padding: 40 }
 }
 
 pub fn tombstone(key: u64, event_time: u64) -> TestRow {
-    TestRow {
-        view: VIEW,
-        key,
-        value: None,
-        event_time,
-        padding: 0,
-    }
+    TestRow { view: VIEW, key, value: None, event_time, padding: 0 }
 }
 
 pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
     let version = version(test_row.event_time, position);
     let row = match test_row.value {
-        None => Row {
-            deletion_mark: None,
-            deletion: Some(version),
-            cells: Vec::new(),
-        },
+        None => Row { deletion_mark: None, deletion: Some(version), cells: Vec::new() },
         Some(value) => {
             let cell = |bytes: Vec<u8>| {
-                Some(Cell::Latest {
-                    version,
-                    content: CellValue::Value(bytes.into()),
-                })
+                Some(Cell::Latest { version, content: CellValue::Value(bytes.into()) })
             };
             let padding = vec![value as u8; test_row.padding];
             Row {
@@ -167,14 +148,10 @@ pub struct BuiltEntry {
 
 pub fn entry(shard: ShardId, epoch: u32, position: Position, rows: &[TestRow]) -> BuiltEntry {
     let mut builder = EntryBuilder::new(header(shard, epoch, position));
-    rows.iter()
-        .for_each(|test_row| builder.push(&record(test_row, position)));
+    rows.iter().for_each(|test_row| builder.push(&record(test_row, position)));
     BuiltEntry {
         bytes: builder.finish(),
-        hashes: rows
-            .iter()
-            .map(|test_row| hash(test_row.view, test_row.key))
-            .collect(),
+        hashes: rows.iter().map(|test_row| hash(test_row.view, test_row.key)).collect(),
     }
 }
 
@@ -203,15 +180,11 @@ pub fn raise_tombstone_watermark(
     tombstone_watermark: Hlc,
 ) {
     let position = writer.log_end(shard).position.next();
-    let entry = NewEntry {
-        bytes: watermarks_entry(shard, 1, position, tombstone_watermark),
-        hashes: &[],
-    };
+    let entry =
+        NewEntry { bytes: watermarks_entry(shard, 1, position, tombstone_watermark), hashes: &[] };
     writer.append(&[entry]).expect("the entry is appended");
     writer.sync().expect("the log is synced");
-    writer
-        .commit(shard, position)
-        .expect("the entry is committed");
+    writer.commit(shard, position).expect("the entry is committed");
 }
 
 /// Appends one entry after the shard's last one.
@@ -228,10 +201,7 @@ pub fn append_in_epoch(
     let position = writer.log_end(shard).position.next();
     let built = entry(shard, epoch, position, rows);
     writer
-        .append(&[NewEntry {
-            bytes: built.bytes,
-            hashes: &built.hashes,
-        }])
+        .append(&[NewEntry { bytes: built.bytes, hashes: &built.hashes }])
         .expect("the entry is appended");
     position
 }
@@ -240,9 +210,7 @@ pub fn append_in_epoch(
 pub fn write(writer: &mut StoreWriter, shard: ShardId, rows: &[TestRow]) -> Position {
     let position = append(writer, shard, rows);
     writer.sync().expect("the log is synced");
-    writer
-        .commit(shard, position)
-        .expect("the entry is committed");
+    writer.commit(shard, position).expect("the entry is committed");
     position
 }
 
@@ -279,15 +247,12 @@ pub fn read(store: &Store, shard: ShardId, key: u64) -> ReadResult {
 }
 
 fn value_of(staging: &StagingBuffer, index: usize, view: ViewId) -> Option<i64> {
-    let record = staging
-        .record(index)
-        .filter(|record| !record.kind().is_tombstone())?;
+    let record = staging.record(index).filter(|record| !record.kind().is_tombstone())?;
     let row = record.to_row(&schema(view)).unwrap();
     match &row.cells[0] {
-        Some(Cell::Latest {
-            content: CellValue::Value(bytes),
-            ..
-        }) => Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap())),
+        Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
+            Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap()))
+        }
         _ => None,
     }
 }
@@ -305,14 +270,7 @@ pub const SHARD: ShardId = ShardId(3);
 pub fn store_with_hint_files(disk: &FaultDisk) -> (Arc<Store>, StoreWriter) {
     let (store, mut writer, _) = open(disk);
     for n in 0..60 {
-        write(
-            &mut writer,
-            SHARD,
-            &[TestRow {
-                padding: 2_500,
-                ..put(n, n as i64)
-            }],
-        );
+        write(&mut writer, SHARD, &[TestRow { padding: 2_500, ..put(n, n as i64) }]);
     }
     writer.log_commits().unwrap();
     writer.sync().unwrap();
@@ -326,26 +284,12 @@ pub fn write_until_compacted(store: &Store, writer: &mut StoreWriter, shards: &[
     let padding = 2_500;
     for n in 0..4 {
         for shard in shards {
-            write(
-                writer,
-                *shard,
-                &[TestRow {
-                    padding,
-                    ..put(n, n as i64)
-                }],
-            );
+            write(writer, *shard, &[TestRow { padding, ..put(n, n as i64) }]);
         }
     }
     for n in 0..80 {
         for shard in shards {
-            write(
-                writer,
-                *shard,
-                &[TestRow {
-                    padding,
-                    ..put(99, n)
-                }],
-            );
+            write(writer, *shard, &[TestRow { padding, ..put(99, n) }]);
         }
         flush(writer);
         while store.hint_step().expect("hint files are written") {}
@@ -368,9 +312,7 @@ pub const ATTACHMENT: &[u8] = b"what replication knows";
 pub fn install_snapshot(writer: &mut StoreWriter, chunks: &[Bytes]) -> store::InstalledSnapshot {
     let mut installer = writer.begin_install(SHARD).unwrap();
     writer.sync().unwrap();
-    chunks
-        .iter()
-        .for_each(|chunk| installer.receive_chunk(chunk).unwrap());
+    chunks.iter().for_each(|chunk| installer.receive_chunk(chunk).unwrap());
     installer.seal(ATTACHMENT).unwrap();
     writer.finish_install(installer).unwrap()
 }

@@ -20,11 +20,7 @@ fn store_to_compact(seed: u64) -> (FaultDisk, Arc<Store>, StoreWriter) {
         let key = n % (KEYS - n / 20);
         let row = match n % 7 {
             3 => tombstone(key, n + 1),
-            _ => TestRow {
-                event_time: n + 1,
-                padding: 4_000,
-                ..put(key, n as i64)
-            },
+            _ => TestRow { event_time: n + 1, padding: 4_000, ..put(key, n as i64) },
         };
         write(&mut writer, SHARD, &[row]);
         if n == 30 {
@@ -55,11 +51,7 @@ fn run_maintenance(store: &Store, writer: &mut StoreWriter) -> Option<()> {
 fn rows(store: &Store) -> Vec<Option<i64>> {
     let keys: Vec<u64> = (0..KEYS).collect();
     let results = read_all(store, SHARD, VIEW, &keys);
-    assert!(
-        results
-            .iter()
-            .all(|(state, _)| !matches!(state, RowState::Damaged))
-    );
+    assert!(results.iter().all(|(state, _)| !matches!(state, RowState::Damaged)));
     results.into_iter().map(|(_, value)| value).collect()
 }
 
@@ -77,11 +69,7 @@ fn check(fault: DiskFault, seed: u64) {
         disk.fail_change(disk.change_count() + operation, fault);
         run_maintenance(&store, &mut writer);
         if fault != DiskFault::PowerLoss {
-            assert_eq!(
-                rows(&store),
-                expected,
-                "reads succeed after {fault:?} at {operation}"
-            );
+            assert_eq!(rows(&store), expected, "reads succeed after {fault:?} at {operation}");
         }
         drop((store, writer));
         disk.crash();
@@ -100,11 +88,7 @@ fn check(fault: DiskFault, seed: u64) {
         assert_eq!(rows(&store), expected, "{fault:?} at {operation}");
         store.set_longest_lateness(VIEW, Some(Duration::ZERO));
         run_maintenance(&store, &mut writer).unwrap();
-        assert_eq!(
-            rows(&store),
-            expected,
-            "{fault:?} at {operation}, after maintenance"
-        );
+        assert_eq!(rows(&store), expected, "{fault:?} at {operation}, after maintenance");
         drop((store, writer));
         disk.crash();
         assert_eq!(

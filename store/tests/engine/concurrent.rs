@@ -25,9 +25,7 @@ fn read_pairs(store: &Store, staging: &mut StagingBuffer) -> Position {
         hash: hash(views[usize::from(view_index)], n),
         key: keys[n as usize].as_bytes(),
     };
-    let requests: Vec<_> = (0..KEYS)
-        .flat_map(|n| [request(n, 0), request(n, 1)])
-        .collect();
+    let requests: Vec<_> = (0..KEYS).flat_map(|n| [request(n, 0), request(n, 1)]).collect();
     store.read_batch(&requests, &views, staging);
     let applied = staging.applied_positions()[0].1;
     for (at, pair) in staging.rows().chunks(2).enumerate() {
@@ -42,17 +40,7 @@ fn read_pairs(store: &Store, staging: &mut StagingBuffer) -> Position {
 fn readers_see_complete_entries_and_increasing_positions() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    write(
-        &mut writer,
-        SHARD,
-        &[
-            put(0, 0),
-            TestRow {
-                view: OTHER_VIEW,
-                ..put(0, 0)
-            },
-        ],
-    );
+    write(&mut writer, SHARD, &[put(0, 0), TestRow { view: OTHER_VIEW, ..put(0, 0) }]);
     let stop = AtomicBool::new(false);
     let (batches, unsynced_batches) = mpsc::channel::<store::StoreWriteBatch>();
     let (synced_sender, synced) = mpsc::channel();
@@ -83,21 +71,8 @@ fn readers_see_complete_entries_and_increasing_positions() {
         let compacted = || disk.files().iter().any(|(name, _)| name.ends_with(".base"));
         // Write until compaction has certainly run at the same time as the readers.
         for n in (1..30_000).take_while(|n| *n < 1_500 || !compacted()) {
-            let row = TestRow {
-                padding: 400,
-                ..put(n % KEYS, n as i64)
-            };
-            let position = append(
-                &mut writer,
-                SHARD,
-                &[
-                    row,
-                    TestRow {
-                        view: OTHER_VIEW,
-                        ..row
-                    },
-                ],
-            );
+            let row = TestRow { padding: 400, ..put(n % KEYS, n as i64) };
+            let position = append(&mut writer, SHARD, &[row, TestRow { view: OTHER_VIEW, ..row }]);
             batches.send(writer.take_batch()).unwrap();
             // The next entry is appended while this one is being synced.
             if n % 2 == 0 {

@@ -19,10 +19,7 @@ fn find_file(disk: &FaultDisk, extension: &str) -> String {
 
 fn count_files(disk: &FaultDisk, extension: &str) -> usize {
     let files = disk.files();
-    files
-        .iter()
-        .filter(|(name, _)| name.ends_with(extension))
-        .count()
+    files.iter().filter(|(name, _)| name.ends_with(extension)).count()
 }
 
 /// The offset of `bytes` in a file.
@@ -30,9 +27,7 @@ fn offset_of(disk: &FaultDisk, path: &str, bytes: &[u8]) -> u64 {
     let file = disk.open(path).unwrap();
     let mut content = vec![0; file.size_bytes().unwrap() as usize];
     file.read_at(0, &mut content).unwrap();
-    let index = content
-        .windows(bytes.len())
-        .position(|window| window == bytes);
+    let index = content.windows(bytes.len()).position(|window| window == bytes);
     index.expect("the bytes are there") as u64
 }
 
@@ -57,31 +52,17 @@ fn corrupt_base_segment_header_is_restored_from_the_hint_file() {
     let base = find_file(&disk, ".base");
     disk.flip_bit(&base, 20, 3);
     let (store, _, recovered_store) = open(&disk);
+    assert_eq!(recovered_store.corrupt_ranges.len(), 1, "the corruption is reported once");
     assert_eq!(
-        recovered_store.corrupt_ranges.len(),
-        1,
-        "the corruption is reported once"
-    );
-    assert_eq!(
-        (
-            read_compacted_rows(&store, SHARD),
-            read_compacted_rows(&store, OTHER_SHARD)
-        ),
+        (read_compacted_rows(&store, SHARD), read_compacted_rows(&store, OTHER_SHARD)),
         (COMPACTED_ROWS.to_vec(), COMPACTED_ROWS.to_vec())
     );
     drop(store);
     disk.crash();
     let (store, _, recovered_store) = open(&disk);
-    assert!(
-        recovered_store.corrupt_ranges.is_empty(),
-        "{:?}",
-        recovered_store.corrupt_ranges
-    );
+    assert!(recovered_store.corrupt_ranges.is_empty(), "{:?}", recovered_store.corrupt_ranges);
     assert_eq!(
-        (
-            read_compacted_rows(&store, SHARD),
-            read_compacted_rows(&store, OTHER_SHARD)
-        ),
+        (read_compacted_rows(&store, SHARD), read_compacted_rows(&store, OTHER_SHARD)),
         (COMPACTED_ROWS.to_vec(), COMPACTED_ROWS.to_vec())
     );
 }
@@ -116,16 +97,8 @@ fn base_segment_without_header_and_hint_file_is_discarded_once() {
     drop((store, writer));
     disk.crash();
     let (_, mut writer, recovered_store) = open(&disk);
-    assert!(
-        recovered_store.corrupt_ranges.is_empty(),
-        "{:?}",
-        recovered_store.corrupt_ranges
-    );
-    assert_eq!(
-        writer.store().health(SHARD),
-        ShardHealth::Quarantined,
-        "its rows are still lost"
-    );
+    assert!(recovered_store.corrupt_ranges.is_empty(), "{:?}", recovered_store.corrupt_ranges);
+    assert_eq!(writer.store().health(SHARD), ShardHealth::Quarantined, "its rows are still lost");
     install_snapshot(&mut writer, &read_snapshot_chunks(&source, 1 << 20));
     writer.sync().unwrap();
     drop(writer);
@@ -136,11 +109,7 @@ fn base_segment_without_header_and_hint_file_is_discarded_once() {
             && !recovered_store.shards[&SHARD].needs_snapshot()
     );
     assert_eq!(read(&store, SHARD, 59), found(59));
-    assert_eq!(
-        count_files(&disk, ".corrupt"),
-        1,
-        "the discarded file is kept for inspection"
-    );
+    assert_eq!(count_files(&disk, ".corrupt"), 1, "the discarded file is kept for inspection");
 }
 
 #[test]
@@ -153,10 +122,7 @@ fn crash_while_a_segment_is_discarded_does_not_hide_the_loss() {
         disk.flip_bit(&base, 20, 3);
         disk.delete(&base.replace(".base", ".hint")).unwrap();
         disk.sync_dir("store").unwrap();
-        disk.fail_change(
-            disk.change_count() + step,
-            store::disk::DiskFault::PowerLoss,
-        );
+        disk.fail_change(disk.change_count() + step, store::disk::DiskFault::PowerLoss);
         drop(Store::open(Arc::new(disk.clone()), settings()));
         disk.crash();
         let (store, _, _) = open(&disk);
@@ -196,11 +162,7 @@ fn only_a_few_discarded_segments_are_kept() {
     }
     disk.kill_process();
     drop(open(&disk));
-    assert!(
-        (2..=4).contains(&count_files(&disk, ".corrupt")),
-        "{:?}",
-        disk.files()
-    );
+    assert!((2..=4).contains(&count_files(&disk, ".corrupt")), "{:?}", disk.files());
 }
 
 /// Writes entries of two shards in one group of the log.
@@ -212,10 +174,9 @@ fn write_shared_group(disk: &FaultDisk) {
         let position = writer.log_end(shard).position.next();
         entry(shard, 1, position, &[row])
     });
-    let new = both.each_ref().map(|built| store::NewEntry {
-        bytes: built.bytes.clone(),
-        hashes: &built.hashes,
-    });
+    let new = both
+        .each_ref()
+        .map(|built| store::NewEntry { bytes: built.bytes.clone(), hashes: &built.hashes });
     writer.append(&new).unwrap();
     writer.sync().unwrap();
     for shard in [SHARD, OTHER_SHARD] {
@@ -266,14 +227,7 @@ fn later_shard_state_proves_that_an_idle_shard_lost_nothing() {
     let lost_position = write(&mut writer, SHARD, &[put(1, 10)]);
     // Write enough to start the next segment, which begins with the states of all shards.
     for n in 2..30 {
-        write(
-            &mut writer,
-            SHARD,
-            &[TestRow {
-                padding: 2_500,
-                ..put(n, n as i64)
-            }],
-        );
+        write(&mut writer, SHARD, &[TestRow { padding: 2_500, ..put(n, n as i64) }]);
     }
     flush(&mut writer);
     drop((store, writer));
@@ -295,14 +249,7 @@ fn corrupt_log_segment_header_loses_no_rows() {
     let (store, mut writer, _) = open(&disk);
     for n in 0..40 {
         let shard = if n % 2 == 0 { SHARD } else { OTHER_SHARD };
-        write(
-            &mut writer,
-            shard,
-            &[TestRow {
-                padding: 2_500,
-                ..put(n, n as i64)
-            }],
-        );
+        write(&mut writer, shard, &[TestRow { padding: 2_500, ..put(n, n as i64) }]);
     }
     flush(&mut writer);
     drop((store, writer));

@@ -54,12 +54,8 @@ impl ShardModel {
     ) -> BTreeMap<u64, i64> {
         let written_rows = log[..position].iter().flat_map(|(_, puts)| puts);
         let newest: BTreeMap<u64, &TestRow> = written_rows.map(|row| (row.key, row)).collect();
-        let unexpired = newest
-            .into_values()
-            .filter(|row| row.event_time >= expiry_watermark);
-        unexpired
-            .filter_map(|row| Some((row.key, row.value?)))
-            .collect()
+        let unexpired = newest.into_values().filter(|row| row.event_time >= expiry_watermark);
+        unexpired.filter_map(|row| Some((row.key, row.value?))).collect()
     }
 }
 
@@ -75,9 +71,7 @@ impl ShardModel {
         };
         let mut logs = std::iter::once(&self.log).chain(&self.unsynced_truncations);
         let found = logs.find(has_tail);
-        found
-            .cloned()
-            .unwrap_or_else(|| panic!("no log has {commit}..{last} in epochs {epochs:?}"))
+        found.cloned().unwrap_or_else(|| panic!("no log has {commit}..{last} in epochs {epochs:?}"))
     }
 }
 
@@ -89,10 +83,7 @@ struct Model {
 }
 
 fn small_store_config() -> StoreConfig {
-    StoreConfig {
-        log_retention_bytes: 1 << 20,
-        ..settings()
-    }
+    StoreConfig { log_retention_bytes: 1 << 20, ..settings() }
 }
 
 fn try_open(disk: &FaultDisk) -> Option<(Arc<Store>, StoreWriter, store::RecoveredStore)> {
@@ -127,13 +118,7 @@ fn random_rows(random: &mut Random, event_time: u64) -> Vec<TestRow> {
         let value = random.below(1 << 30) as i64;
         let is_deleted = random.below(6) == 0;
         let padding = 2_000 + random.below(5_000) as usize;
-        TestRow {
-            view: VIEW,
-            key,
-            value: (!is_deleted).then_some(value),
-            event_time,
-            padding,
-        }
+        TestRow { view: VIEW, key, value: (!is_deleted).then_some(value), event_time, padding }
     };
     (0..row_count).map(random_row).collect()
 }
@@ -163,10 +148,10 @@ fn run_operation(
     shard: u16,
     operation: u64,
 ) -> Option<()> {
-    let shard_model = model.shards.entry(shard).or_insert_with(|| ShardModel {
-        epoch: 1,
-        ..ShardModel::default()
-    });
+    let shard_model = model
+        .shards
+        .entry(shard)
+        .or_insert_with(|| ShardModel { epoch: 1, ..ShardModel::default() });
     let position = Position(shard_model.log.len() as u64 + 1);
     match operation {
         0..=8 => {
@@ -184,13 +169,10 @@ fn run_operation(
         }
         14..=16 => {
             for (shard, shard_model) in &mut model.shards {
-                let through = shard_model
-                    .committed
-                    .max(shard_model.synced.min(shard_model.log.len()));
+                let through =
+                    shard_model.committed.max(shard_model.synced.min(shard_model.log.len()));
                 let position = Position(through as u64);
-                writer
-                    .commit(ShardId(*shard), position)
-                    .expect("synced entries can be committed");
+                writer.commit(ShardId(*shard), position).expect("synced entries can be committed");
                 shard_model.committed = through;
             }
         }
@@ -199,9 +181,7 @@ fn run_operation(
                 + random.below((shard_model.log.len() - shard_model.committed) as u64 + 1) as usize;
             if new_length < shard_model.log.len() {
                 let old_log = shard_model.log.clone();
-                writer
-                    .truncate(ShardId(shard), Position(new_length as u64))
-                    .ok()?;
+                writer.truncate(ShardId(shard), Position(new_length as u64)).ok()?;
                 shard_model.unsynced_truncations.push(old_log);
                 shard_model.log.truncate(new_length);
                 shard_model.synced = shard_model.synced.min(new_length);
@@ -210,9 +190,7 @@ fn run_operation(
         }
         18 => {
             let expiry_watermark = model.expiry_watermark + random.below(3);
-            writer
-                .raise_expiry_watermark(VIEW, EventTime::saturating(expiry_watermark))
-                .ok()?;
+            writer.raise_expiry_watermark(VIEW, EventTime::saturating(expiry_watermark)).ok()?;
             model.expiry_watermark = expiry_watermark;
         }
         19 => {
@@ -249,11 +227,7 @@ fn check_visible(store: &Store, model: &Model) {
     for (shard, shard_model) in &model.shards {
         assert_eq!(
             visible_rows(store, *shard),
-            ShardModel::rows_at(
-                &shard_model.log,
-                shard_model.committed,
-                model.expiry_watermark
-            ),
+            ShardModel::rows_at(&shard_model.log, shard_model.committed, model.expiry_watermark),
             "shard {shard}"
         );
     }
@@ -282,10 +256,8 @@ fn check_recovered(
         let id = ShardId(*shard);
         let found = recovered_store.shards.get(&id).cloned().unwrap_or_default();
         assert_eq!(found.state.health, ShardHealth::Complete, "shard {shard}");
-        let (commit, last) = (
-            found.state.commit.position.0 as usize,
-            found.state.last.position.0 as usize,
-        );
+        let (commit, last) =
+            (found.state.commit.position.0 as usize, found.state.last.position.0 as usize);
         assert!(
             commit <= shard_model.committed,
             "position {commit} was not committed, only {}",
@@ -305,9 +277,7 @@ fn check_recovered(
         );
         // Committing the same entries again shows the same rows as before the crash.
         let recommitted = shard_model.committed.min(last);
-        writer
-            .commit(id, Position(recommitted as u64))
-            .expect("the tail can be committed");
+        writer.commit(id, Position(recommitted as u64)).expect("the tail can be committed");
         assert_eq!(
             visible_rows(store, *shard),
             ShardModel::rows_at(&log, recommitted, model.expiry_watermark),
@@ -379,11 +349,9 @@ fn power_loss_at_any_operation_keeps_synced_data() {
 
 #[test]
 fn disk_error_at_any_operation_keeps_synced_data() {
-    for (seed, fault) in (200..).zip([
-        DiskFault::IoError,
-        DiskFault::NoSpace,
-        DiskFault::ShortWrite,
-    ]) {
+    for (seed, fault) in
+        (200..).zip([DiskFault::IoError, DiskFault::NoSpace, DiskFault::ShortWrite])
+    {
         for operation in 0..count_disk_changes(seed) {
             let (disk, model) = run_to_fault(seed, |disk| disk.fail_change(operation, fault));
             check_after(&disk, model, seed + operation);

@@ -11,11 +11,7 @@ use store::{
 };
 
 fn first_log(disk: &FaultDisk) -> String {
-    disk.files()
-        .into_iter()
-        .map(|(name, _)| name)
-        .find(|name| name.ends_with(".log"))
-        .unwrap()
+    disk.files().into_iter().map(|(name, _)| name).find(|name| name.ends_with(".log")).unwrap()
 }
 
 #[test]
@@ -47,72 +43,35 @@ fn damaged_row_is_repaired_only_by_the_matching_copy_from_a_replica() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_hint_files(&disk);
     let segment = first_log(&disk);
-    let good = record(
-        &TestRow {
-            padding: 2_500,
-            ..put(5, 5)
-        },
-        Position(6),
-    );
+    let good = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(6));
     let at = offset_of(&disk, &segment, &good);
     disk.flip_bit(&segment, at + 200, 1);
     assert_eq!(read(&store, SHARD, 5), DAMAGED);
-    assert_eq!(
-        store.corrupt_rows(),
-        [CorruptRow {
-            shard: SHARD,
-            hash: hash(VIEW, 5)
-        }]
-    );
+    assert_eq!(store.corrupt_rows(), [CorruptRow { shard: SHARD, hash: hash(VIEW, 5) }]);
     assert_eq!(
         store.check_presence(SHARD, VIEW, hash(VIEW, 5)),
         RowPresence::Full(proto::time::EventTime::saturating(5))
     );
 
-    let older = record(
-        &TestRow {
-            padding: 2_500,
-            ..put(5, 5)
-        },
-        Position(4),
-    );
+    let older = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(4));
     let error = store.repair(SHARD, hash(VIEW, 5), &older).unwrap_err();
     assert!(
-        matches!(
-            error,
-            RepairError::OtherPosition {
-                expected_position: Position(6),
-                ..
-            }
-        ),
+        matches!(error, RepairError::OtherPosition { expected_position: Position(6), .. }),
         "{error}"
     );
     let mut broken = good.clone();
     broken[100] ^= 1;
-    assert!(matches!(
-        store.repair(SHARD, hash(VIEW, 5), &broken),
-        Err(RepairError::Malformed(_))
-    ));
-    assert!(matches!(
-        store.repair(SHARD, hash(VIEW, 6), &good),
-        Err(RepairError::NotDamaged)
-    ));
+    assert!(matches!(store.repair(SHARD, hash(VIEW, 5), &broken), Err(RepairError::Malformed(_))));
+    assert!(matches!(store.repair(SHARD, hash(VIEW, 6), &good), Err(RepairError::NotDamaged)));
 
     store.repair(SHARD, hash(VIEW, 5), &good).unwrap();
     assert_eq!(read(&store, SHARD, 5), found(5));
-    assert_eq!(
-        (store.corrupt_rows().len(), store.repair_counts().found),
-        (0, 1)
-    );
+    assert_eq!((store.corrupt_rows().len(), store.repair_counts().found), (0, 1));
     drop((store, writer));
     disk.crash();
     let (store, reopened_writer, _) = open(&disk);
     writer = reopened_writer;
-    assert_eq!(
-        read(&store, SHARD, 5),
-        found(5),
-        "the copy survives a restart"
-    );
+    assert_eq!(read(&store, SHARD, 5), found(5), "the copy survives a restart");
     assert_eq!(writer.log_end(SHARD).position, Position(60));
 }
 
@@ -122,10 +81,8 @@ fn offset_of(disk: &FaultDisk, path: &str, record: &[u8]) -> u64 {
     let file = disk.open(path).unwrap();
     let mut bytes = vec![0; file.size_bytes().unwrap() as usize];
     file.read_at(0, &mut bytes).unwrap();
-    bytes
-        .windows(48)
-        .position(|window| window == &record[..48])
-        .expect("the record is there") as u64
+    bytes.windows(48).position(|window| window == &record[..48]).expect("the record is there")
+        as u64
 }
 
 #[test]
@@ -136,13 +93,7 @@ fn read_error_makes_a_row_unavailable_and_not_absent() {
     assert_eq!(read(&store, SHARD, 5), DAMAGED);
     assert_eq!(read(&store, SHARD, 5), found(5));
     assert_eq!(store.corrupt_rows().len(), 1);
-    let good = record(
-        &TestRow {
-            padding: 2_500,
-            ..put(5, 5)
-        },
-        Position(6),
-    );
+    let good = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(6));
     let error = store.repair(SHARD, hash(VIEW, 5), &good).unwrap_err();
     assert!(matches!(error, RepairError::NotDamaged), "{error}");
     assert_eq!(store.corrupt_rows(), [], "the read error was temporary");
@@ -169,10 +120,7 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
         [DAMAGED; 3],
         "rows of a quarantined shard do not count as absent"
     );
-    assert!(matches!(
-        store.snapshot(SHARD),
-        Err(SnapshotScanError::Incomplete(_))
-    ));
+    assert!(matches!(store.snapshot(SHARD), Err(SnapshotScanError::Incomplete(_))));
 
     let healthy = FaultDisk::new(2);
     let (source, mut source_writer, _) = open(&healthy);
@@ -181,18 +129,12 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
     }
     install_snapshot(&mut writer, &read_snapshot_chunks(&source, 300));
     writer.sync().unwrap();
-    assert_eq!(
-        read_all(&store, SHARD, VIEW, &[1, 2, 99]),
-        [found(1), found(2), MISSING]
-    );
+    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 99]), [found(1), found(2), MISSING]);
     drop((store, writer));
     disk.crash();
     let (store, _, recovered_store) = open(&disk);
     assert!(!recovered_store.shards[&SHARD].needs_snapshot());
-    assert_eq!(
-        read_all(&store, SHARD, VIEW, &[1, 2, 99]),
-        [found(1), found(2), MISSING]
-    );
+    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 99]), [found(1), found(2), MISSING]);
 }
 
 #[test]
@@ -202,9 +144,7 @@ fn directory_of_a_newer_version_is_refused_with_a_clear_error() {
     disk.kill_process();
     let digit = "atoll store ".len() as u64;
     disk.flip_bit("store/FORMAT", digit, 0);
-    let error = Store::open(Arc::new(disk.clone()), settings())
-        .err()
-        .unwrap();
+    let error = Store::open(Arc::new(disk.clone()), settings()).err().unwrap();
     assert_eq!(
         error.to_string(),
         "the store in store has format 7, this program reads up to 6; start the newer version"
@@ -229,9 +169,7 @@ fn store_refuses_writes_after_a_failed_sync() {
     assert!(writer.has_failed());
     assert!(
         writer.sync().is_err()
-            && writer
-                .raise_expiry_watermark(VIEW, proto::time::EventTime::MAX)
-                .is_err()
+            && writer.raise_expiry_watermark(VIEW, proto::time::EventTime::MAX).is_err()
     );
     assert_eq!(read(&store, SHARD, 1), found(10), "reads still succeed");
 }
@@ -241,25 +179,12 @@ fn store_survives_a_restart_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         let disk = Arc::new(RealDisk::open(dir.path()).unwrap());
-        Store::open(
-            disk,
-            StoreConfig {
-                segment_bytes: 256 << 10,
-                ..StoreConfig::default()
-            },
-        )
-        .unwrap()
+        Store::open(disk, StoreConfig { segment_bytes: 256 << 10, ..StoreConfig::default() })
+            .unwrap()
     };
     let (store, mut writer, _) = open();
     for n in 0..200 {
-        write(
-            &mut writer,
-            SHARD,
-            &[TestRow {
-                padding: 3_000,
-                ..put(n % 20, n as i64)
-            }],
-        );
+        write(&mut writer, SHARD, &[TestRow { padding: 3_000, ..put(n % 20, n as i64) }]);
         writer.log_commits().unwrap();
         writer.sync().unwrap();
         while store.hint_step().unwrap() {}
@@ -269,8 +194,5 @@ fn store_survives_a_restart_on_a_real_disk() {
     let (store, _, recovered_store) = open();
     assert!(recovered_store.corrupt_ranges.is_empty() && !recovered_store.has_torn_tail);
     let keys: Vec<u64> = (0..20).collect();
-    assert_eq!(
-        read_all(&store, SHARD, VIEW, &keys),
-        (180..200).map(found).collect::<Vec<_>>()
-    );
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), (180..200).map(found).collect::<Vec<_>>());
 }

@@ -30,10 +30,7 @@ fn check_golden(name: &str, written: &[u8]) -> Vec<u8> {
         disk.create(name, 0).unwrap().write_at(0, written).unwrap();
     }
     let golden = content(&disk.open(name).expect("the golden file exists"));
-    let differs = golden
-        .iter()
-        .zip(written)
-        .position(|(golden, written)| golden != written);
+    let differs = golden.iter().zip(written).position(|(golden, written)| golden != written);
     assert_eq!(
         (differs, golden.len()),
         (None, written.len()),
@@ -43,27 +40,18 @@ fn check_golden(name: &str, written: &[u8]) -> Vec<u8> {
 }
 
 fn log_settings() -> SegmentLogConfig {
-    SegmentLogConfig {
-        segment_bytes: 1 << 10,
-        payload_crc: true,
-        ..SegmentLogConfig::new("log")
-    }
+    SegmentLogConfig { segment_bytes: 1 << 10, payload_crc: true, ..SegmentLogConfig::new("log") }
 }
 
 #[test]
 fn segment_format_is_unchanged() {
     let disk = FaultDisk::new(1);
     let open = |disk: &FaultDisk, found: &mut Vec<(Vec<u8>, Vec<u8>)>| {
-        SegmentLogWriter::open(
-            Arc::new(disk.clone()),
-            log_settings(),
-            &|_| true,
-            &mut |scanned| {
-                if let ScannedGroup::Group(_, group) = scanned {
-                    found.push((group.prefix().to_vec(), group.payload().to_vec()));
-                }
-            },
-        )
+        SegmentLogWriter::open(Arc::new(disk.clone()), log_settings(), &|_| true, &mut |scanned| {
+            if let ScannedGroup::Group(_, group) = scanned {
+                found.push((group.prefix().to_vec(), group.payload().to_vec()));
+            }
+        })
         .unwrap()
     };
     let mut log = open(&disk, &mut Vec::new()).writer;
@@ -75,18 +63,12 @@ fn segment_format_is_unchanged() {
     let golden = check_golden("segment-v1.bin", &content(&disk.open(&path).unwrap()));
 
     let other = FaultDisk::new(2);
-    other
-        .create(&path, 0)
-        .unwrap()
-        .write_at(0, &golden)
-        .unwrap();
+    other.create(&path, 0).unwrap().write_at(0, &golden).unwrap();
     let mut found = Vec::new();
     let opened = open(&other, &mut found);
     assert!(opened.corrupt_ranges.is_empty() && !opened.has_torn_tail);
-    let expected = [
-        (b"preface".to_vec(), b"first payload".to_vec()),
-        (Vec::new(), b"second".to_vec()),
-    ];
+    let expected =
+        [(b"preface".to_vec(), b"first payload".to_vec()), (Vec::new(), b"second".to_vec())];
     assert_eq!(found, expected);
 }
 
@@ -97,14 +79,7 @@ fn store_with_hint_file() -> (FaultDisk, Arc<Store>) {
     write(
         &mut writer,
         SHARD,
-        &[
-            put(1, 10),
-            TestRow {
-                view: OTHER_VIEW,
-                ..put(1, 11)
-            },
-            tombstone(2, 12),
-        ],
+        &[put(1, 10), TestRow { view: OTHER_VIEW, ..put(1, 11) }, tombstone(2, 12)],
     );
     append(&mut writer, SHARD, &[put(1, 99)]);
     writer.truncate(SHARD, proto::id::Position(1)).unwrap();
@@ -112,14 +87,7 @@ fn store_with_hint_file() -> (FaultDisk, Arc<Store>) {
     writer.sync().unwrap();
     writer.commit(SHARD, proto::id::Position(2)).unwrap();
     for n in 0..2 {
-        write(
-            &mut writer,
-            SHARD,
-            &[TestRow {
-                padding: 33_000,
-                ..put(4, 40 + n)
-            }],
-        );
+        write(&mut writer, SHARD, &[TestRow { padding: 33_000, ..put(4, 40 + n) }]);
     }
     flush(&mut writer);
     assert!(store.hint_step().unwrap());
@@ -187,19 +155,11 @@ fn snapshot_attachment_format_is_unchanged() {
     install_snapshot(&mut writer, &read_snapshot_chunks(&store, 1 << 20));
     writer.sync().unwrap();
     let files = other.files();
-    let (path, _) = files
-        .iter()
-        .find(|(name, _)| name.ends_with(".attachment"))
-        .unwrap();
+    let (path, _) = files.iter().find(|(name, _)| name.ends_with(".attachment")).unwrap();
     let golden = check_golden("carried-v1.bin", &content(&other.open(path).unwrap()));
     drop((joiner, writer));
     other.kill_process();
     other.open(path).unwrap().write_at(0, &golden).unwrap();
     let (_, _, recovered_store) = open(&other);
-    assert_eq!(
-        recovered_store.shards[&SHARD]
-            .snapshot_attachment
-            .as_deref(),
-        Some(ATTACHMENT)
-    );
+    assert_eq!(recovered_store.shards[&SHARD].snapshot_attachment.as_deref(), Some(ATTACHMENT));
 }

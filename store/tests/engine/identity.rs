@@ -13,10 +13,7 @@ use store::{
 type StoreOpenResult = Result<(Arc<Store>, StoreWriter, RecoveredStore), StoreOpenError>;
 
 fn open_with_ids(disk: &FaultDisk, fresh: u64, legacy_id: Option<u64>) -> StoreOpenResult {
-    let candidates = StoreIdCandidates {
-        fresh: StoreId(fresh),
-        legacy_id: legacy_id.map(StoreId),
-    };
+    let candidates = StoreIdCandidates { fresh: StoreId(fresh), legacy_id: legacy_id.map(StoreId) };
     Store::open_with_id(Arc::new(disk.clone()), settings(), candidates)
 }
 
@@ -57,11 +54,7 @@ fn store_keeps_its_id_even_before_the_first_write() {
     let disk = FaultDisk::new(1);
     assert_eq!(open_with_ids(&disk, 7, None).unwrap().0.id(), StoreId(7));
     disk.crash();
-    assert_eq!(
-        reopened_id(&disk, 8, None),
-        7,
-        "the store has its id before the first write"
-    );
+    assert_eq!(reopened_id(&disk, 8, None), 7, "the store has its id before the first write");
     let (_, mut writer, _) = open_with_ids(&disk, 8, None).unwrap();
     write(&mut writer, SHARD, &[put(1, 10)]);
     drop(writer);
@@ -87,10 +80,7 @@ fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
     delete_files(&disk, |path| path.ends_with(".log"));
 
     let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, None).unwrap();
-    assert_eq!(
-        (store.id(), recovered_store.lost_store_id),
-        (StoreId(8), Some(StoreId(7)))
-    );
+    assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(8), Some(StoreId(7))));
     assert!(recovered_store.shards.is_empty());
     // The shard is created again with a new log. Rows of the earlier store must not reappear.
     write(&mut writer, SHARD, &[put(100, 1)]);
@@ -98,22 +88,12 @@ fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
     drop((store, writer));
     disk.crash();
     let (store, _, recovered_store) = open_with_ids(&disk, 9, None).unwrap();
-    assert_eq!(
-        (store.id(), recovered_store.lost_store_id),
-        (StoreId(8), None)
-    );
+    assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(8), None));
     let keys: Vec<u64> = (0..7).collect();
     assert_eq!(read_all(&store, SHARD, VIEW, &keys), [MISSING; 7]);
     assert_eq!(read(&store, SHARD, 100), found(1));
-    let discarded = disk
-        .files()
-        .iter()
-        .filter(|(path, _)| path.ends_with(".former"))
-        .count();
-    assert!(
-        (1..=4).contains(&discarded),
-        "{discarded} discarded files are kept for inspection"
-    );
+    let discarded = disk.files().iter().filter(|(path, _)| path.ends_with(".former")).count();
+    assert!((1..=4).contains(&discarded), "{discarded} discarded files are kept for inspection");
 }
 
 #[test]
@@ -131,10 +111,7 @@ fn lost_or_corrupt_id_file_is_restored_from_the_segments() {
 #[test]
 fn directory_with_files_of_two_stores_is_refused() {
     let (one, other) = (FaultDisk::new(1), FaultDisk::new(2));
-    drop((
-        open_with_ids(&one, 7, None).unwrap(),
-        open_with_ids(&other, 8, None).unwrap(),
-    ));
+    drop((open_with_ids(&one, 7, None).unwrap(), open_with_ids(&other, 8, None).unwrap()));
     one.kill_process();
     other.kill_process();
     let file = other.open("store/ID").unwrap();
@@ -155,27 +132,16 @@ fn directory_of_format_2_keeps_its_rows_and_its_legacy_id() {
     disk.kill_process();
     convert_to_format_2(&disk);
     let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, Some(5)).unwrap();
-    assert_eq!(
-        (store.id(), recovered_store.lost_store_id),
-        (StoreId(5), None)
-    );
+    assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(5), None));
     assert_eq!(read(&store, SHARD, 59), found(59));
     write(&mut writer, SHARD, &[put(1, 100)]);
     drop((store, writer));
     disk.crash();
-    assert_eq!(
-        reopened_id(&disk, 9, None),
-        5,
-        "the directory contains the id now"
-    );
+    assert_eq!(reopened_id(&disk, 9, None), 5, "the directory contains the id now");
     disk.kill_process();
     convert_to_format_2(&disk);
     delete_files(&disk, |path| path.ends_with(".log"));
-    assert_eq!(
-        reopened_id(&disk, 9, Some(5)),
-        9,
-        "the legacy id is used only if the log exists"
-    );
+    assert_eq!(reopened_id(&disk, 9, Some(5)), 9, "the legacy id is used only if the log exists");
 }
 
 #[test]
@@ -198,11 +164,7 @@ fn store_opens_after_a_crash_at_any_step_of_its_creation() {
         drop((reopened, writer));
         disk.crash();
         let (store, _, _) = open_with_ids(&disk, 9, None).unwrap();
-        assert_eq!(
-            (store.id(), read(&store, SHARD, 1)),
-            (id, found(10)),
-            "step {step}"
-        );
+        assert_eq!((store.id(), read(&store, SHARD, 1)), (id, found(10)), "step {step}");
         if is_created {
             assert!(step > 5, "{step}");
             break;
@@ -215,19 +177,9 @@ fn store_on_a_real_disk_gets_a_new_id_without_its_log_or_files() {
     let dir = tempfile::tempdir().unwrap();
     let open = |fresh: u64| {
         let disk = Arc::new(RealDisk::open(dir.path()).unwrap());
-        let settings = StoreConfig {
-            segment_bytes: 256 << 10,
-            ..StoreConfig::default()
-        };
-        let naming = StoreIdCandidates {
-            fresh: StoreId(fresh),
-            legacy_id: None,
-        };
-        Store::open_with_id(disk, settings, naming)
-            .unwrap()
-            .0
-            .id()
-            .0
+        let settings = StoreConfig { segment_bytes: 256 << 10, ..StoreConfig::default() };
+        let naming = StoreIdCandidates { fresh: StoreId(fresh), legacy_id: None };
+        Store::open_with_id(disk, settings, naming).unwrap().0.id().0
     };
     assert_eq!((open(7), open(8)), (7, 7));
     let delete_files_with = |extension: &str| {
@@ -259,10 +211,7 @@ fn deleted_newest_segment_makes_shards_unusable_until_the_file_returns() {
     let path = format!("store/{newest}");
     let reopen = || {
         let (store, _, recovered) = open(&disk);
-        let state = (
-            store.missing_segments().len(),
-            recovered.shards[&SHARD].needs_snapshot(),
-        );
+        let state = (store.missing_segments().len(), recovered.shards[&SHARD].needs_snapshot());
         disk.kill_process();
         state
     };
@@ -277,11 +226,7 @@ fn segment_that_was_lost_with_its_manifest_entry_is_noticed_until_the_log_contin
     let disk = FaultDisk::new(1);
     let write_segment = |key| {
         let (_, mut writer, _) = open(&disk);
-        write(
-            &mut writer,
-            proto::id::ShardId(SHARD.0 + 1),
-            &[put(key, 10)],
-        );
+        write(&mut writer, proto::id::ShardId(SHARD.0 + 1), &[put(key, 10)]);
         writer.sync().unwrap();
         disk.kill_process();
     };
@@ -300,12 +245,7 @@ fn segment_that_was_lost_with_its_manifest_entry_is_noticed_until_the_log_contin
     }
     assert_eq!([has_missing_segments(), has_missing_segments()], [true; 2]);
     let (_, mut writer, recovered) = open(&disk);
-    assert!(
-        recovered
-            .shards
-            .values()
-            .all(store::RecoveredShard::needs_snapshot)
-    );
+    assert!(recovered.shards.values().all(store::RecoveredShard::needs_snapshot));
     write(&mut writer, SHARD, &[put(4, 10)]);
     writer.sync().unwrap();
     disk.kill_process();

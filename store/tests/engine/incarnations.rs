@@ -50,17 +50,10 @@ fn start_extras_survive_restarts_and_compaction() {
     write_start(&mut writer, 2, b"second");
     flush(&mut writer);
     let (store, mut writer) = reopen(&disk, (store, writer));
-    assert_eq!(
-        start_extras(&store),
-        Some(b"second".to_vec()),
-        "replayed from the log"
-    );
+    assert_eq!(start_extras(&store), Some(b"second".to_vec()), "replayed from the log");
 
     write_start(&mut writer, 3, b"third");
-    let large_row = |n: u64| TestRow {
-        padding: 30_000,
-        ..put(n % 3, n as i64)
-    };
+    let large_row = |n: u64| TestRow { padding: 30_000, ..put(n % 3, n as i64) };
     for n in 0..4 {
         write(&mut writer, SHARD, &[large_row(n)]);
     }
@@ -84,11 +77,7 @@ fn start_extras_survive_restarts_and_compaction() {
         store::LogReadOutcome::Unavailable
     ));
     let (store, _) = reopen(&disk, (store, writer));
-    assert_eq!(
-        start_extras(&store),
-        Some(b"third".to_vec()),
-        "the segment was deleted"
-    );
+    assert_eq!(start_extras(&store), Some(b"third".to_vec()), "the segment was deleted");
 }
 
 /// A copy of another region's rows ends with the position of that region's stream, at any sequence.
@@ -104,10 +93,7 @@ fn extras_of_a_region_copy_survive_a_restart() {
     };
     write_extras(&mut writer, header, b"copied");
     for n in 0..4 {
-        let large_row = TestRow {
-            padding: 30_000,
-            ..put(n, 1)
-        };
+        let large_row = TestRow { padding: 30_000, ..put(n, 1) };
         write(&mut writer, SHARD, &[large_row]);
     }
     flush(&mut writer);

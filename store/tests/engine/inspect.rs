@@ -63,33 +63,18 @@ fn intact_files_are_inspected_completely() {
     let disk = FaultDisk::new(1);
     drop(store_with_hint_files(&disk));
     disk.kill_process();
-    let logs: Vec<InspectionSummary> = files(&disk, ".log")
-        .iter()
-        .map(|path| inspect_path(&disk, path))
-        .collect();
-    assert!(
-        logs.iter().all(|summary| summary.faults.is_empty()),
-        "{logs:?}"
-    );
-    let entries: Vec<u64> = logs
-        .into_iter()
-        .flat_map(|summary| summary.entries)
-        .collect();
+    let logs: Vec<InspectionSummary> =
+        files(&disk, ".log").iter().map(|path| inspect_path(&disk, path)).collect();
+    assert!(logs.iter().all(|summary| summary.faults.is_empty()), "{logs:?}");
+    let entries: Vec<u64> = logs.into_iter().flat_map(|summary| summary.entries).collect();
     assert_eq!(entries, (1..=60).collect::<Vec<_>>());
     let hints = files(&disk, ".hint");
-    let rows: usize = hints
-        .iter()
-        .map(|path| inspect_path(&disk, path).rows)
-        .sum();
+    let rows: usize = hints.iter().map(|path| inspect_path(&disk, path).rows).sum();
     assert!(rows > 30, "{rows}");
     disk.create("store/00000000000000ff.spare", 4_096).unwrap();
     for ending in [".spare", "FORMAT", "ID"] {
         let path = files(&disk, ending).remove(0);
-        assert_eq!(
-            inspect_path(&disk, &path),
-            InspectionSummary::default(),
-            "{path}"
-        );
+        assert_eq!(inspect_path(&disk, &path), InspectionSummary::default(), "{path}");
     }
 }
 
@@ -107,10 +92,7 @@ fn corruption_in_a_log_is_reported_and_hides_at_most_one_entry() {
         tried += 1;
         reported += usize::from(!damaged_summary.faults.is_empty());
         let lost = summary.entries.len() - damaged_summary.entries.len();
-        assert!(
-            lost <= 1,
-            "byte {byte} hides {lost} entries: {damaged_summary:?}"
-        );
+        assert!(lost <= 1, "byte {byte} hides {lost} entries: {damaged_summary:?}");
         disk.flip_bit(&path, byte, (byte % 8) as u32);
     }
     // The zeros that pad a group's prefix to sixteen bytes have no checksum.
@@ -131,10 +113,7 @@ fn corruption_in_a_base_segment_hides_one_row() {
     for byte in [last, last - 2_000] {
         disk.flip_bit(&path, byte, 1);
         let damaged_summary = inspect_path(&disk, &path);
-        assert_eq!(
-            (damaged_summary.rows, damaged_summary.faults.len()),
-            (summary.rows - 1, 1)
-        );
+        assert_eq!((damaged_summary.rows, damaged_summary.faults.len()), (summary.rows - 1, 1));
         disk.flip_bit(&path, byte, 1);
     }
     // Without a valid header, the type of the file is known only from its groups.

@@ -31,10 +31,7 @@ fn run_maintenance(store: &Store, writer: &mut StoreWriter) {
 }
 
 fn large_row(n: u64, value: i64) -> TestRow {
-    TestRow {
-        padding: 3_000,
-        ..put(n, value)
-    }
+    TestRow { padding: 3_000, ..put(n, value) }
 }
 
 fn write_rows(writer: &mut StoreWriter, entries: u64, keys: u64) {
@@ -65,25 +62,15 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
     assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
     let (used, live) = store.used_and_live_bytes();
     assert_eq!(used, after);
-    assert!(
-        live > 20 * 3_000 && live < 21 * 3_200,
-        "{live} of {used} bytes live"
-    );
+    assert!(live > 20 * 3_000 && live < 21 * 3_200, "{live} of {used} bytes live");
     drop((store, writer));
     disk.crash();
     let (store, _, recovered_store) = open(&disk);
     assert!(recovered_store.corrupt_ranges.is_empty());
     assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
-    assert_eq!(
-        store.used_and_live_bytes().1,
-        live,
-        "the live bytes are the same after a restart"
-    );
+    assert_eq!(store.used_and_live_bytes().1, live, "the live bytes are the same after a restart");
     assert_eq!(store.used_bytes(), store_bytes(&disk));
-    assert_eq!(
-        recovered_store.shards[&SHARD].state.commit.position,
-        Position(400)
-    );
+    assert_eq!(recovered_store.shards[&SHARD].state.commit.position, Position(400));
 }
 
 /// Overwrites one row until all earlier entries can be compacted. Then compacts until nothing is left
@@ -179,10 +166,7 @@ fn compaction_waits_until_the_commits_of_copied_rows_are_durable() {
     for _ in 0..20 {
         let done = store.compact_step(1 << 20).unwrap();
         waited |= done.waits_for_sync;
-        assert_eq!(
-            done.freed_bytes, 0,
-            "no segment is deleted before the last commit is logged"
-        );
+        assert_eq!(done.freed_bytes, 0, "no segment is deleted before the last commit is logged");
     }
     assert!(waited);
     run_maintenance(&store, &mut writer);
@@ -194,14 +178,10 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write(&mut writer, SHARD, &[put(1, 10), put(2, 20), put(3, 30)]);
-    writer
-        .raise_expiry_watermark(VIEW, EventTime::saturating(20))
-        .unwrap();
+    writer.raise_expiry_watermark(VIEW, EventTime::saturating(20)).unwrap();
     let expected = [MISSING, found(20), found(30)];
     assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
-    writer
-        .raise_expiry_watermark(VIEW, EventTime::saturating(5))
-        .unwrap();
+    writer.raise_expiry_watermark(VIEW, EventTime::saturating(5)).unwrap();
     assert_eq!(
         store.expiry_watermark(VIEW),
         EventTime::saturating(20),
@@ -229,26 +209,18 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
 
 #[test]
 fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
-    let settings = StoreConfig {
-        index_memory_bytes: 400_000,
-        ..settings()
-    };
+    let settings = StoreConfig { index_memory_bytes: 400_000, ..settings() };
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = Store::open(Arc::new(disk), settings).unwrap();
     let mut spaces = Vec::new();
     for first_key in (0..8_000).step_by(100) {
-        let rows: Vec<_> = (first_key..first_key + 100)
-            .map(|key| put(key, 1))
-            .collect();
+        let rows: Vec<_> = (first_key..first_key + 100).map(|key| put(key, 1)).collect();
         write(&mut writer, SHARD, &rows);
         spaces.push((store.index_space(), store.row_count(SHARD)));
     }
     spaces.dedup_by_key(|(space, _)| *space);
-    let expected = [
-        (IndexSpace::Enough, 100),
-        (IndexSpace::NearlyFull, 5_800),
-        (IndexSpace::Full, 7_200),
-    ];
+    let expected =
+        [(IndexSpace::Enough, 100), (IndexSpace::NearlyFull, 5_800), (IndexSpace::Full, 7_200)];
     assert_eq!(spaces, expected);
     let new_key = [hash(VIEW, 9_000)];
     assert!(store.check_write(SHARD, &new_key).is_err());
@@ -293,9 +265,7 @@ fn is_on_disk(disk: &FaultDisk, byte: u8) -> bool {
     disk.files().iter().any(|(name, size)| {
         let mut content = vec![0; *size as usize];
         disk.open(name).unwrap().read_at(0, &mut content).unwrap();
-        content
-            .windows(64)
-            .any(|window| window.iter().all(|value| *value == byte))
+        content.windows(64).any(|window| window.iter().all(|value| *value == byte))
     })
 }
 
@@ -303,16 +273,10 @@ fn is_on_disk(disk: &FaultDisk, byte: u8) -> bool {
 fn deleted_rows_are_erased_from_disk_in_time() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    let secret = TestRow {
-        padding: 2_500,
-        ..put(1, 0xab)
-    };
+    let secret = TestRow { padding: 2_500, ..put(1, 0xab) };
     write(&mut writer, SHARD, &[secret]);
     for n in 2..80 {
-        let row = TestRow {
-            padding: 2_500,
-            ..put(n, n as i64)
-        };
+        let row = TestRow { padding: 2_500, ..put(n, n as i64) };
         write(&mut writer, SHARD, &[row]);
     }
     write(&mut writer, SHARD, &[tombstone(1, 1_000)]);
@@ -324,19 +288,12 @@ fn deleted_rows_are_erased_from_disk_in_time() {
         run_maintenance(&store, &mut writer);
     };
     run_at_hour(0);
-    assert!(
-        is_on_disk(&disk, 0xab),
-        "no segment is compacted for a single row"
-    );
+    assert!(is_on_disk(&disk, 0xab), "no segment is compacted for a single row");
     (0..14).for_each(|half_day| run_at_hour(half_day * 12));
     assert!(!is_on_disk(&disk, 0xab));
     let files = disk.files().len();
     (14..20).for_each(|half_day| run_at_hour(half_day * 12));
-    assert_eq!(
-        disk.files().len(),
-        files,
-        "there is nothing left to compact"
-    );
+    assert_eq!(disk.files().len(), files, "there is nothing left to compact");
     assert_eq!(read(&store, SHARD, 1), DELETED);
     assert_eq!(read(&store, SHARD, 5), found(5));
 }
@@ -352,11 +309,7 @@ fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_delet
     );
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(20)));
     store.set_longest_lateness(VIEW, Some(Duration::ZERO));
-    assert_eq!(
-        sweep_round(&store),
-        0,
-        "its write time is above the tombstone watermark"
-    );
+    assert_eq!(sweep_round(&store), 0, "its write time is above the tombstone watermark");
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(21)));
     store.set_longest_lateness(VIEW, None);
     assert_eq!(sweep_round(&store), 0, "late events may still arrive");
@@ -374,31 +327,20 @@ fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_delet
         "{:?}",
         read(&store, SHARD, 1)
     );
-    assert_eq!(
-        recovered_store.shards[&SHARD].state.tombstone_watermark,
-        hlc_at(Position(21))
-    );
+    assert_eq!(recovered_store.shards[&SHARD].state.tombstone_watermark, hlc_at(Position(21)));
     // The old row must stay deleted during further compactions.
     store.set_longest_lateness(VIEW, Some(Duration::ZERO));
     for round in 0..4 {
         sweep_round(&store);
         for n in 0..30 {
-            write(
-                &mut writer,
-                SHARD,
-                &[large_row(100 + n % 10, round * 100 + n as i64)],
-            );
+            write(&mut writer, SHARD, &[large_row(100 + n % 10, round * 100 + n as i64)]);
         }
         run_maintenance(&store, &mut writer);
     }
     drop((store, writer));
     disk.kill_process();
     let (store, _, _) = open(&disk);
-    assert!(
-        matches!(read(&store, SHARD, 1), MISSING | DELETED),
-        "{:?}",
-        read(&store, SHARD, 1)
-    );
+    assert!(matches!(read(&store, SHARD, 1), MISSING | DELETED), "{:?}", read(&store, SHARD, 1));
 }
 
 fn open_store(disk: &FaultDisk) -> Arc<Store> {
@@ -418,33 +360,22 @@ fn log_consumers_retain_entries_until_they_advance_or_exceed_the_limit() {
     else {
         panic!("retained entries can be read")
     };
-    let positions: Vec<u64> = entries
-        .iter()
-        .map(|bytes| EntryView::parse(bytes).unwrap().header().position.0)
-        .collect();
+    let positions: Vec<u64> =
+        entries.iter().map(|bytes| EntryView::parse(bytes).unwrap().header().position.0).collect();
     assert_eq!(positions, [1, 2, 3]);
     store.retain_log(LogConsumerId(1), SHARD, Position(195));
     run_maintenance(&store, &mut writer);
     assert!(store.retained_log_bytes() < retained / 2);
-    assert_eq!(
-        store.read_log(SHARD, Position(1), 10_000).unwrap(),
-        LogReadOutcome::Unavailable
-    );
+    assert_eq!(store.read_log(SHARD, Position(1), 10_000).unwrap(), LogReadOutcome::Unavailable);
     assert_eq!(store.take_dropped_consumers(), []);
     assert!(
         matches!(store.read_log(SHARD, Position(200), 1).unwrap(), LogReadOutcome::Entries(entries) if entries.len() == 1)
     );
-    assert_eq!(
-        store.read_log(SHARD, Position(201), 1).unwrap(),
-        LogReadOutcome::End
-    );
+    assert_eq!(store.read_log(SHARD, Position(201), 1).unwrap(), LogReadOutcome::End);
 
     drop((store, writer));
     disk.kill_process();
-    let settings = StoreConfig {
-        log_retention_bytes: 200 << 10,
-        ..settings()
-    };
+    let settings = StoreConfig { log_retention_bytes: 200 << 10, ..settings() };
     let (store, mut writer, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
     store.retain_log(LogConsumerId(2), SHARD, Position(198));
     write_rows(&mut writer, 200, 10);
@@ -474,20 +405,14 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write_rows(&mut writer, 60, 60);
-    store
-        .check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)])
-        .unwrap();
+    store.check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)]).unwrap();
     disk.set_capacity(store_bytes(&disk) + (200 << 10));
     // This step runs regularly, whether it succeeds or not, and refreshes the known capacity.
     let _ = store.prepare_spare_step();
     let full = store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap_err();
     assert!(matches!(full, StoreFullError::Disk { .. }), "{full}");
     assert_eq!(RequestError::from(full).reason, ErrorReason::NearlyFull);
-    assert_eq!(
-        store.check_disk(),
-        Err(full),
-        "this also applies to writes of other nodes"
-    );
+    assert_eq!(store.check_disk(), Err(full), "this also applies to writes of other nodes");
     assert!(!store.is_disk_filled_by_other_files());
     write(&mut writer, SHARD, &[put(1, 77)]);
     assert_eq!(read(&store, SHARD, 1), found(77));
@@ -499,14 +424,9 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     drop((store, writer));
     disk.kill_process();
     disk.set_capacity(1 << 40);
-    let settings = StoreConfig {
-        index_memory_bytes: 4_000,
-        ..settings()
-    };
+    let settings = StoreConfig { index_memory_bytes: 4_000, ..settings() };
     let (store, _, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
-    let full = store
-        .check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)])
-        .unwrap_err();
+    let full = store.check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)]).unwrap_err();
     assert!(matches!(full, StoreFullError::IndexMemory { .. }), "{full}");
     assert_eq!(store.check_disk(), Ok(()));
     store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap();
@@ -516,23 +436,14 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
 fn index_tells_which_rows_can_be_replaced_without_a_read() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    assert_eq!(
-        store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
-        RowPresence::Absent
-    );
+    assert_eq!(store.check_presence(SHARD, VIEW, hash(VIEW, 1)), RowPresence::Absent);
     write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 20)]);
     assert_eq!(
         store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
         RowPresence::Full(EventTime::saturating(10))
     );
-    assert_eq!(
-        store.check_presence(SHARD, VIEW, hash(VIEW, 2)),
-        RowPresence::Unknown
-    );
-    assert_eq!(
-        store.check_presence(SHARD, OTHER_VIEW, hash(VIEW, 1)),
-        RowPresence::Absent
-    );
+    assert_eq!(store.check_presence(SHARD, VIEW, hash(VIEW, 2)), RowPresence::Unknown);
+    assert_eq!(store.check_presence(SHARD, OTHER_VIEW, hash(VIEW, 1)), RowPresence::Absent);
     assert!(store.index_bytes() > 0 && store.largest_hlc() > Hlc::ZERO && store.tail_bytes() > 0);
 }
 
@@ -540,11 +451,7 @@ fn index_tells_which_rows_can_be_replaced_without_a_read() {
 fn location_of_a_row_changes_with_the_row() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    let location = |key| {
-        store
-            .locate_rows(SHARD, &[(VIEW, hash(VIEW, key))])
-            .unwrap()[0]
-    };
+    let location = |key| store.locate_rows(SHARD, &[(VIEW, hash(VIEW, key))]).unwrap()[0];
     let absent = location(1);
     write(&mut writer, SHARD, &[put(1, 10)]);
     let first = location(1);
@@ -560,17 +467,10 @@ fn spare_segments_are_created_before_the_writer_needs_them() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     assert!(store.prepare_spare_step().unwrap());
-    assert!(
-        !store.prepare_spare_step().unwrap(),
-        "one spare is enough with these settings"
-    );
+    assert!(!store.prepare_spare_step().unwrap(), "one spare is enough with these settings");
     disk.set_capacity(store_bytes(&disk) + (64 << 10));
     write(&mut writer, SHARD, &[put(1, 1)]);
-    assert_eq!(
-        read(&store, SHARD, 1),
-        found(1),
-        "the first segment needed no new disk space"
-    );
+    assert_eq!(read(&store, SHARD, 1), found(1), "the first segment needed no new disk space");
 }
 
 #[test]
@@ -584,10 +484,7 @@ fn disk_counts_as_filled_by_other_files_until_there_is_much_more_space() {
         let used_bytes = (1 << 40) - disk.capacity().unwrap().free_bytes;
         disk.set_capacity(used_bytes + free_bytes);
         store.refresh_disk_space();
-        (
-            store.check_disk().is_err(),
-            store.is_disk_filled_by_other_files(),
-        )
+        (store.check_disk().is_err(), store.is_disk_filled_by_other_files())
     };
     // The reserve is about 2 MiB.
     assert_eq!(is_filled_with(3 << 20), (false, false));

@@ -32,11 +32,7 @@ fn open(disk: &FaultDisk) -> Result<ReopenedLog, LogOpenError> {
             ScannedGroup::Group(_, group) => payloads.push(group.payload().to_vec()),
             ScannedGroup::Damaged(..) => damaged += 1,
         })?;
-    Ok(ReopenedLog {
-        opened,
-        payloads,
-        damaged,
-    })
+    Ok(ReopenedLog { opened, payloads, damaged })
 }
 
 /// Payload `n`: its number, followed by bytes that depend on it. The length varies.
@@ -80,10 +76,8 @@ fn append_payloads(log: &mut SegmentLogWriter, first: u64, progress: &mut RunPro
 }
 
 fn check_recovered(found: &[Vec<u8>], progress: &RunProgress) {
-    let numbers: Vec<u64> = found
-        .iter()
-        .map(|payload| u64::from_le_bytes(payload[..8].try_into().unwrap()))
-        .collect();
+    let numbers: Vec<u64> =
+        found.iter().map(|payload| u64::from_le_bytes(payload[..8].try_into().unwrap())).collect();
     assert_eq!(
         numbers,
         (1..=numbers.len() as u64).collect::<Vec<_>>(),
@@ -114,10 +108,7 @@ fn synced_payloads_are_recovered_in_order() {
     disk.kill_process();
     let reopened = open(&disk).unwrap();
     assert_eq!(reopened.payloads.len(), 39);
-    assert!(
-        reopened.opened.segments.len() > 3,
-        "the test spans several segments"
-    );
+    assert!(reopened.opened.segments.len() > 3, "the test spans several segments");
     assert!(!reopened.opened.has_torn_tail && reopened.opened.corrupt_ranges.is_empty());
     assert_eq!(reopened.opened.writer.last_group(), 39);
 }
@@ -126,11 +117,7 @@ fn synced_payloads_are_recovered_in_order() {
 fn power_loss_at_any_operation_keeps_synced_payloads_and_never_returns_partial_ones() {
     let count = {
         let disk = FaultDisk::new(0);
-        append_payloads(
-            &mut open(&disk).unwrap().opened.writer,
-            1,
-            &mut RunProgress::default(),
-        );
+        append_payloads(&mut open(&disk).unwrap().opened.writer, 1, &mut RunProgress::default());
         disk.change_count()
     };
     let mut torn_tails = 0;
@@ -161,15 +148,8 @@ fn power_loss_at_any_operation_keeps_synced_payloads_and_never_returns_partial_o
 
             // The log continues after the torn tail, and the groups that it then syncs survive the
             // next crash.
-            let mut resumed_progress = RunProgress {
-                appended: recovered,
-                synced: recovered,
-            };
-            append_payloads(
-                &mut second.opened.writer,
-                recovered + 1,
-                &mut resumed_progress,
-            );
+            let mut resumed_progress = RunProgress { appended: recovered, synced: recovered };
+            append_payloads(&mut second.opened.writer, recovered + 1, &mut resumed_progress);
             disk.crash();
             let third = open(&disk).unwrap();
             assert!(
@@ -187,18 +167,10 @@ fn power_loss_at_any_operation_keeps_synced_payloads_and_never_returns_partial_o
 fn disk_error_at_any_operation_is_final_or_changes_nothing() {
     let count = {
         let disk = FaultDisk::new(0);
-        append_payloads(
-            &mut open(&disk).unwrap().opened.writer,
-            1,
-            &mut RunProgress::default(),
-        );
+        append_payloads(&mut open(&disk).unwrap().opened.writer, 1, &mut RunProgress::default());
         disk.change_count()
     };
-    for fault in [
-        DiskFault::IoError,
-        DiskFault::NoSpace,
-        DiskFault::ShortWrite,
-    ] {
+    for fault in [DiskFault::IoError, DiskFault::NoSpace, DiskFault::ShortWrite] {
         for fail_at in 0..count {
             let disk = FaultDisk::new(fail_at);
             disk.fail_change(fail_at, fault);
@@ -223,17 +195,9 @@ fn disk_error_at_any_operation_is_final_or_changes_nothing() {
 #[test]
 fn flipped_bit_before_synced_groups_is_reported_as_corruption() {
     let disk = FaultDisk::new(5);
-    append_payloads(
-        &mut open(&disk).unwrap().opened.writer,
-        1,
-        &mut RunProgress::default(),
-    );
+    append_payloads(&mut open(&disk).unwrap().opened.writer, 1, &mut RunProgress::default());
     disk.kill_process();
-    let (first, _) = disk
-        .files()
-        .into_iter()
-        .find(|(name, _)| name.ends_with(".log"))
-        .unwrap();
+    let (first, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).unwrap();
     let used = open(&disk).unwrap().opened.segments[0].1.end;
     disk.kill_process();
     for byte in (0..used).step_by(7) {
@@ -253,10 +217,7 @@ fn flipped_bit_before_synced_groups_is_reported_as_corruption() {
             found.payloads.len() >= 37,
             "flipped byte {byte}: groups around the corruption are recovered"
         );
-        assert!(
-            !found.opened.has_torn_tail,
-            "flipped byte {byte}: corruption is not a torn tail"
-        );
+        assert!(!found.opened.has_torn_tail, "flipped byte {byte}: corruption is not a torn tail");
         disk.flip_bit(&first, byte, (byte % 8) as u32);
     }
 }
@@ -279,11 +240,7 @@ fn recycled_file_never_returns_its_old_groups() {
         log.write_and_sync().unwrap();
     }
     log.directory().remove_segment(oldest).unwrap();
-    assert_eq!(
-        log.directory().spare_count(),
-        1,
-        "the file is kept for reuse"
-    );
+    assert_eq!(log.directory().spare_count(), 1, "the file is kept for reuse");
     log.append(b"", &[&[0; 3000]], 1).unwrap();
     log.append(b"", &[b"last"], 1).unwrap();
     log.write_and_sync().unwrap();

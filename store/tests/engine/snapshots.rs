@@ -23,10 +23,7 @@ fn snapshot_taken_during_writes_and_compaction_creates_an_equal_replica() {
         write(
             &mut source_writer,
             SHARD,
-            &[TestRow {
-                padding: 2_500,
-                ..put(n % 20, 1_000 + n as i64)
-            }],
+            &[TestRow { padding: 2_500, ..put(n % 20, 1_000 + n as i64) }],
         );
         source_writer.log_commits().unwrap();
         source_writer.sync().unwrap();
@@ -43,35 +40,20 @@ fn snapshot_taken_during_writes_and_compaction_creates_an_equal_replica() {
     let installed = install_snapshot(&mut writer, &chunks);
     assert_eq!(installed.state.commit.position, Position(61));
     assert_eq!(installed.scan_end, Position(121));
-    assert_eq!(
-        read(&target, SHARD, 777),
-        MISSING,
-        "the shard's previous rows are void"
-    );
+    assert_eq!(read(&target, SHARD, 777), MISSING, "the shard's previous rows are void");
     writer.sync().unwrap();
     let next = catch_up(&source, &mut writer, Position(62));
     flush(&mut writer);
     assert_eq!(next, Position(122));
     let keys: Vec<u64> = (0..60).collect();
-    assert_eq!(
-        read_all(&target, SHARD, VIEW, &keys),
-        read_all(&source, SHARD, VIEW, &keys)
-    );
+    assert_eq!(read_all(&target, SHARD, VIEW, &keys), read_all(&source, SHARD, VIEW, &keys));
     writer.sync().unwrap();
     drop((target, writer));
     other.crash();
     let (target, _, recovered_store) = open(&other);
-    assert_eq!(
-        read_all(&target, SHARD, VIEW, &keys),
-        read_all(&source, SHARD, VIEW, &keys)
-    );
+    assert_eq!(read_all(&target, SHARD, VIEW, &keys), read_all(&source, SHARD, VIEW, &keys));
     assert_eq!(target.row_count(SHARD), source.row_count(SHARD));
-    assert_eq!(
-        recovered_store.shards[&SHARD]
-            .snapshot_attachment
-            .as_deref(),
-        Some(ATTACHMENT)
-    );
+    assert_eq!(recovered_store.shards[&SHARD].snapshot_attachment.as_deref(), Some(ATTACHMENT));
 }
 
 #[test]
@@ -88,10 +70,7 @@ fn interrupted_installation_leaves_an_empty_shard_that_needs_a_snapshot() {
         other.fail_change(other.change_count() + operation, DiskFault::PowerLoss);
         let installed = writer.begin_install(SHARD).ok().and_then(|mut installer| {
             writer.sync().ok()?;
-            chunks
-                .iter()
-                .try_for_each(|chunk| installer.receive_chunk(chunk))
-                .ok()?;
+            chunks.iter().try_for_each(|chunk| installer.receive_chunk(chunk)).ok()?;
             installer.seal(ATTACHMENT).ok()?;
             writer.finish_install(installer).ok()?;
             writer.sync().ok()
@@ -103,11 +82,7 @@ fn interrupted_installation_leaves_an_empty_shard_that_needs_a_snapshot() {
         match recovered_store.shards[&SHARD].state.health {
             ShardHealth::Complete if store.applied_position(SHARD) == Position(60) => {
                 assert_eq!(
-                    (
-                        read(&store, SHARD, 7),
-                        read(&store, SHARD, 777),
-                        store.row_count(SHARD)
-                    ),
+                    (read(&store, SHARD, 7), read(&store, SHARD, 777), store.row_count(SHARD)),
                     (found(7), MISSING, 60)
                 );
             }
@@ -120,10 +95,7 @@ fn interrupted_installation_leaves_an_empty_shard_that_needs_a_snapshot() {
                 );
             }
             ShardHealth::Installing => {
-                assert_eq!(
-                    (read(&store, SHARD, 7), store.row_count(SHARD)),
-                    (DAMAGED, 0)
-                );
+                assert_eq!((read(&store, SHARD, 7), store.row_count(SHARD)), (DAMAGED, 0));
             }
             ShardHealth::Quarantined => panic!("a crash is not corruption"),
         }
@@ -144,13 +116,9 @@ fn missing_duplicated_and_reordered_chunks_are_refused() {
     with_duplicate.insert(2, chunks[2].clone());
     let mut swapped = chunks.clone();
     swapped.swap(2, 3);
-    for invalid_chunks in [
-        without_one,
-        with_duplicate,
-        swapped,
-        chunks[1..].to_vec(),
-        chunks[..3].to_vec(),
-    ] {
+    for invalid_chunks in
+        [without_one, with_duplicate, swapped, chunks[1..].to_vec(), chunks[..3].to_vec()]
+    {
         let mut installer = writer.begin_install(SHARD).unwrap();
         writer.sync().unwrap();
         let result = invalid_chunks
@@ -159,10 +127,7 @@ fn missing_duplicated_and_reordered_chunks_are_refused() {
             .and_then(|()| installer.seal(ATTACHMENT));
         assert!(result.is_err() || writer.finish_install(installer).is_err());
     }
-    assert_eq!(
-        install_snapshot(&mut writer, &chunks).state.commit.position,
-        Position(60)
-    );
+    assert_eq!(install_snapshot(&mut writer, &chunks).state.commit.position, Position(60));
 }
 
 #[test]
@@ -206,10 +171,7 @@ fn rows_are_refused_until_the_emptied_shard_is_durable() {
     let result = read_snapshot_chunks(&source, 20_000)
         .iter()
         .try_for_each(|chunk| installer.receive_chunk(chunk));
-    assert!(
-        matches!(result, Err(SnapshotInstallError::NotDurable)),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(SnapshotInstallError::NotDurable)), "{result:?}");
 }
 
 #[test]
@@ -223,17 +185,10 @@ fn superseded_installation_adds_no_rows() {
     first.receive_chunk(&chunks[0]).unwrap();
     let mut second = writer.begin_install(SHARD).unwrap();
     writer.sync().unwrap();
-    let result = chunks[1..]
-        .iter()
-        .try_for_each(|chunk| first.receive_chunk(chunk));
-    assert!(
-        matches!(result, Err(SnapshotInstallError::Superseded)),
-        "{result:?}"
-    );
+    let result = chunks[1..].iter().try_for_each(|chunk| first.receive_chunk(chunk));
+    assert!(matches!(result, Err(SnapshotInstallError::Superseded)), "{result:?}");
     assert_eq!(target.row_count(SHARD), 0);
-    chunks
-        .iter()
-        .for_each(|chunk| second.receive_chunk(chunk).unwrap());
+    chunks.iter().for_each(|chunk| second.receive_chunk(chunk).unwrap());
     second.seal(ATTACHMENT).unwrap();
     writer.finish_install(second).unwrap();
     assert_eq!(target.row_count(SHARD), 60);
@@ -250,10 +205,7 @@ fn shard_with_a_corrupt_snapshot_attachment_needs_a_new_snapshot() {
     drop(writer);
     other.kill_process();
     let files = other.files();
-    let (path, _) = files
-        .iter()
-        .find(|(name, _)| name.ends_with(".attachment"))
-        .unwrap();
+    let (path, _) = files.iter().find(|(name, _)| name.ends_with(".attachment")).unwrap();
     other.flip_bit(path, 12, 0);
     let (_, mut writer, recovered_store) = open(&other);
     assert!(recovered_store.shards[&SHARD].needs_snapshot());
@@ -263,17 +215,9 @@ fn shard_with_a_corrupt_snapshot_attachment_needs_a_new_snapshot() {
     drop(writer);
     other.kill_process();
     let (_, _, recovered_store) = open(&other);
-    assert_eq!(
-        recovered_store.shards[&SHARD]
-            .snapshot_attachment
-            .as_deref(),
-        Some(ATTACHMENT)
-    );
-    let attachments = other
-        .files()
-        .iter()
-        .filter(|(name, _)| name.ends_with(".attachment"))
-        .count();
+    assert_eq!(recovered_store.shards[&SHARD].snapshot_attachment.as_deref(), Some(ATTACHMENT));
+    let attachments =
+        other.files().iter().filter(|(name, _)| name.ends_with(".attachment")).count();
     assert_eq!(attachments, 1, "the earlier attachment was deleted");
 }
 
@@ -282,10 +226,7 @@ fn dropped_shard_is_still_empty_after_a_restart() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_hint_files(&disk);
     writer.drop_shard(SHARD).unwrap();
-    assert_eq!(
-        (read(&store, SHARD, 5), store.row_count(SHARD)),
-        (MISSING, 0)
-    );
+    assert_eq!((read(&store, SHARD, 5), store.row_count(SHARD)), (MISSING, 0));
     write(&mut writer, SHARD, &[put(9, 1)]);
     flush(&mut writer);
     drop((store, writer));
@@ -293,10 +234,7 @@ fn dropped_shard_is_still_empty_after_a_restart() {
     let (store, mut writer, recovered_store) = open(&disk);
     assert_eq!(read_all(&store, SHARD, VIEW, &[5, 9]), [MISSING, found(1)]);
     assert_eq!(
-        (
-            recovered_store.shards[&SHARD].state.commit.position,
-            store.row_count(SHARD)
-        ),
+        (recovered_store.shards[&SHARD].state.commit.position, store.row_count(SHARD)),
         (Position(1), 1)
     );
     writer.drop_shard(SHARD).unwrap();
@@ -314,10 +252,7 @@ fn catch_up(source: &Store, writer: &mut StoreWriter, mut next: Position) -> Pos
                 key.hash(ProjectId(1), EntityId(1)).with_view(record.view())
             };
             let hashes: Vec<u64> = view.records().map(|(_, record)| hash(record)).collect();
-            let entry = store::NewEntry {
-                bytes: bytes.clone(),
-                hashes: &hashes,
-            };
+            let entry = store::NewEntry { bytes: bytes.clone(), hashes: &hashes };
             writer.append(&[entry]).unwrap();
         }
         writer.sync().unwrap();

@@ -20,20 +20,11 @@ type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
 fn find_limit(read: ReadFile<'_>) -> Option<u64> {
     let read_text = |path: &str| read(Path::new(path)).unwrap_or_default();
-    let (groups, mounts) = (
-        read_text("/proc/self/cgroup"),
-        read_text("/proc/self/mountinfo"),
-    );
-    let files = mounts
-        .lines()
-        .filter_map(|mount| list_limit_files(mount, &groups));
+    let (groups, mounts) = (read_text("/proc/self/cgroup"), read_text("/proc/self/mountinfo"));
+    let files = mounts.lines().filter_map(|mount| list_limit_files(mount, &groups));
     // Without a limit, version 2 has the text `max`, and version 1 a very large number.
-    let limits = files
-        .flatten()
-        .filter_map(|file| read(&file)?.trim().parse().ok());
-    limits
-        .chain(parse_machine_memory(&read_text("/proc/meminfo")))
-        .min()
+    let limits = files.flatten().filter_map(|file| read(&file)?.trim().parse().ok());
+    limits.chain(parse_machine_memory(&read_text("/proc/meminfo"))).min()
 }
 
 /// If a line of `mountinfo` describes control groups that limit memory, returns the files with the
@@ -56,16 +47,12 @@ fn list_limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
     })?;
     // A container sees only its own part of the hierarchy.
     let group = group.strip_prefix(root).ok()?;
-    let files = group
-        .ancestors()
-        .map(|group| mount_point.join(group).join(file));
+    let files = group.ancestors().map(|group| mount_point.join(group).join(file));
     Some(files.collect())
 }
 
 fn parse_machine_memory(meminfo: &str) -> Option<u64> {
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kib.checked_mul(1_024)
 }
@@ -120,10 +107,7 @@ mod tests {
             limit_with(&[
                 MACHINE,
                 ("/proc/self/mountinfo", mounts),
-                (
-                    "/proc/self/cgroup",
-                    "5:cpu:/other\n4:memory:/docker/a1\n0::/\n",
-                ),
+                ("/proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/a1\n0::/\n"),
                 ("/sys/fs/cgroup/memory/memory.limit_in_bytes", limit),
             ])
         };

@@ -74,10 +74,7 @@ mod tests {
         assert!(text.starts_with(&line(first)) && text.ends_with(&line(9_999)));
         let mut recent = VecDeque::new();
         append(&mut recent, &vec![b'x'; BUFFER_BYTES + 1]);
-        assert!(
-            recent.is_empty(),
-            "a line longer than the buffer is removed"
-        );
+        assert!(recent.is_empty(), "a line longer than the buffer is removed");
     }
 
     #[test]

@@ -45,20 +45,9 @@ mod tests {
     #[test]
     fn checks_that_start_at_different_times_wake_up_together() {
         let next = |elapsed, period| {
-            next_multiple(
-                Duration::from_millis(elapsed),
-                Duration::from_millis(period),
-            )
-            .as_millis()
+            next_multiple(Duration::from_millis(elapsed), Duration::from_millis(period)).as_millis()
         };
-        assert_eq!(
-            [next(2_001, 1_000), next(2_999, 1_000), next(2_600, 500)],
-            [3_000; 3]
-        );
-        assert_eq!(
-            next(3_000, 1_000),
-            4_000,
-            "a check never runs twice at once"
-        );
+        assert_eq!([next(2_001, 1_000), next(2_999, 1_000), next(2_600, 500)], [3_000; 3]);
+        assert_eq!(next(3_000, 1_000), 4_000, "a check never runs twice at once");
     }
 }

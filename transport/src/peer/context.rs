@@ -168,17 +168,13 @@ impl NodeAddressMap {
     pub(super) fn addresses(&self, node: NodeId) -> impl Iterator<Item = &String> {
         let registered = self.registered.get(&node);
         let suggested = self.suggested.get(&node).into_iter().flatten();
-        registered
-            .into_iter()
-            .chain(suggested.filter(move |address| Some(*address) != registered))
+        registered.into_iter().chain(suggested.filter(move |address| Some(*address) != registered))
     }
 
     /// The address to try after `failed`: the next one, or the first one after the last. `None` if
     /// the node has no address any more.
     pub(super) fn next_address(&self, node: NodeId, failed: &str) -> Option<&String> {
-        let mut remaining = self
-            .addresses(node)
-            .skip_while(|address| *address != failed);
+        let mut remaining = self.addresses(node).skip_while(|address| *address != failed);
         remaining.nth(1).or_else(|| self.addresses(node).next())
     }
 

@@ -61,9 +61,7 @@ pub(super) enum FrameKind {
 impl FrameKind {
     fn from_number(number: u8) -> Option<Self> {
         use FrameKind::{Call, Failure, Hello, Message, Ping, Pong, Rejected, Removed, Response};
-        let all = [
-            Hello, Rejected, Message, Call, Response, Failure, Ping, Pong, Removed,
-        ];
+        let all = [Hello, Rejected, Message, Call, Response, Failure, Ping, Pong, Removed];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 }
@@ -78,12 +76,7 @@ pub(super) struct Frame {
 
 impl Frame {
     pub(super) fn without_payload(kind: FrameKind) -> Self {
-        Self {
-            kind,
-            method: 0,
-            call: 0,
-            payload: Bytes::new(),
-        }
+        Self { kind, method: 0, call: 0, payload: Bytes::new() }
     }
 
     /// Encodes the header. The payload follows it unchanged.
@@ -124,12 +117,7 @@ impl Frame {
         let method = bytes.get_u8();
         bytes.advance(2);
         let call = bytes.get_u64_le();
-        Ok(Self {
-            kind,
-            method,
-            call,
-            payload: bytes.freeze(),
-        })
+        Ok(Self { kind, method, call, payload: bytes.freeze() })
     }
 }
 

@@ -43,10 +43,9 @@ pub(super) async fn read_frame_limited(
 ) -> io::Result<Frame> {
     match timeout(SILENCE_LIMIT, Frame::read(reader, max_bytes)).await {
         Ok(frame) => frame,
-        Err(_) => Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            "the other node sent nothing for too long",
-        )),
+        Err(_) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, "the other node sent nothing for too long"))
+        }
     }
 }
 

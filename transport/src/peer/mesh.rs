@@ -40,11 +40,7 @@ impl Mesh {
             runtime: Handle::current(),
             addresses: Mutex::default(),
         });
-        Self {
-            shared,
-            channels: Mutex::default(),
-            next_call: AtomicU64::new(1),
-        }
+        Self { shared, channels: Mutex::default(), next_call: AtomicU64::new(1) }
     }
 
     #[must_use]
@@ -75,8 +71,7 @@ impl Mesh {
 
     /// Sends a message. Returns false if it was dropped immediately.
     pub fn send(&self, node: NodeId, class: TrafficClass, method: u8, payload: Bytes) -> bool {
-        self.with_channel(node, class, |channel| channel.send(method, payload))
-            .unwrap_or(false)
+        self.with_channel(node, class, |channel| channel.send(method, payload)).unwrap_or(false)
     }
 
     /// Calls a node and waits for its response.
@@ -111,10 +106,7 @@ impl Mesh {
         use_channel: impl FnOnce(&PeerChannel) -> T,
     ) -> Option<T> {
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels
-            .get(&(node, class))
-            .filter(|channel| !channel.is_closed())
-        {
+        if let Some(channel) = channels.get(&(node, class)).filter(|channel| !channel.is_closed()) {
             return Some(use_channel(channel));
         }
         let address = self.shared.addresses.lock().addresses(node).next()?.clone();

@@ -89,14 +89,7 @@ impl PeerChannel {
 
     /// Queues a message, or drops it if the queue is full.
     pub(super) fn send(&self, method: u8, payload: Bytes) -> bool {
-        self.queue
-            .try_send(Frame {
-                kind: FrameKind::Message,
-                method,
-                call: 0,
-                payload,
-            })
-            .is_ok()
+        self.queue.try_send(Frame { kind: FrameKind::Message, method, call: 0, payload }).is_ok()
     }
 
     pub(super) async fn call(
@@ -108,16 +101,8 @@ impl PeerChannel {
     ) -> Result<Bytes, PeerCallError> {
         let (response, response_receiver) = oneshot::channel();
         self.pending_calls.lock().insert(number, response);
-        let guard = PendingCallGuard {
-            pending_calls: &self.pending_calls,
-            number,
-        };
-        let frame = Frame {
-            kind: FrameKind::Call,
-            method,
-            call: number,
-            payload,
-        };
+        let guard = PendingCallGuard { pending_calls: &self.pending_calls, number };
+        let frame = Frame { kind: FrameKind::Call, method, call: number, payload };
         if self.queue.try_send(frame).is_err() {
             return Err(PeerCallError::Busy);
         }
@@ -212,10 +197,7 @@ async fn run_connection(
     frames: &mut mpsc::Receiver<Frame>,
     pending_calls: &PendingCalls,
 ) -> Result<(), ConnectionLost> {
-    let connect_error = |error| ConnectionLost {
-        error,
-        was_open: false,
-    };
+    let connect_error = |error| ConnectionLost { error, was_open: false };
     let connected = timeout(CONNECT_TIMEOUT, shared.network.connect(address)).await;
     let connection = connected
         .map_err(|_| connect_error(io::ErrorKind::TimedOut.into()))?
@@ -224,15 +206,11 @@ async fn run_connection(
     let (connection, proof) = secured.map_err(connect_error)?;
     let (mut reader, mut writer) = split_connection(connection);
     let security = &shared.local_node.security;
-    let frame = exchange_hellos(&mut reader, &mut writer, hello, security)
-        .await
-        .map_err(connect_error)?;
+    let frame =
+        exchange_hellos(&mut reader, &mut writer, hello, security).await.map_err(connect_error)?;
     let peer = check_hello_response(&frame, hello, &proof, security).map_err(connect_error)?;
     shared.handler.connected(peer, hello.class);
-    let connection_error = |error| ConnectionLost {
-        error,
-        was_open: true,
-    };
+    let connection_error = |error| ConnectionLost { error, was_open: true };
     tokio::select! {
         written = write_queued_frames(writer, frames) => written.map_err(connection_error),
         read = receive_responses(&mut reader, pending_calls) => read.map_err(connection_error),
@@ -273,9 +251,7 @@ pub(super) fn check_hello_response(
         if frame.payload == SECOND_PROCESS {
             process_runs.record_refusal();
         }
-        return Err(refused(
-            String::from_utf8_lossy(&frame.payload).into_owned(),
-        ));
+        return Err(refused(String::from_utf8_lossy(&frame.payload).into_owned()));
     }
     let response = Hello::decode(&frame.payload).map_err(|error| refused(error.to_string()))?;
     let other = response.node;
@@ -288,9 +264,7 @@ pub(super) fn check_hello_response(
         )));
     }
     if security.removed_nodes().contains(other) {
-        return Err(refused(format!(
-            "node {other} was removed from the cluster"
-        )));
+        return Err(refused(format!("node {other} was removed from the cluster")));
     }
     // This comes last: only a member is believed, because this node then deletes its secrets.
     if frame.kind == FrameKind::Removed {

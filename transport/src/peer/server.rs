@@ -70,10 +70,8 @@ pub fn serve(
                         tracing::debug!(%from, %error, "connection from a node ended");
                     }
                 };
-                let handshake = timeout(
-                    HANDSHAKE_TIMEOUT,
-                    complete_handshake(connection, &local_node),
-                );
+                let handshake =
+                    timeout(HANDSHAKE_TIMEOUT, complete_handshake(connection, &local_node));
                 match handshake.await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(Some(session)) if matches!(session.peer, ConnectingPeer::Member) => {
                         tokio::spawn(async move { log_end(session.serve(handler).await) });
@@ -125,11 +123,7 @@ async fn complete_handshake(
     let removed_nodes = local_node.security.removed_nodes().clone();
     // A caller that claims to be no member may name any node, but not with any certificate.
     let is_removed = removed_nodes.contains(proof.certified_node().unwrap_or(hello.node));
-    let kind = if is_removed {
-        FrameKind::Removed
-    } else {
-        FrameKind::Hello
-    };
+    let kind = if is_removed { FrameKind::Removed } else { FrameKind::Hello };
     let is_watched =
         hello.class == TrafficClass::Metadata && matches!(peer, ConnectingPeer::Member);
     let process_runs = local_node.security.process_runs();
@@ -207,10 +201,9 @@ fn admit(
     let own_cluster_id = local_node.cluster.id_or_zero();
     if hello.cluster != own_cluster_id && hello.cluster != ClusterId(0) {
         return Err(match local_node.cluster.cluster() {
-            Some(own_cluster_id) => format!(
-                "this node belongs to cluster {own_cluster_id}, not to {}",
-                hello.cluster
-            ),
+            Some(own_cluster_id) => {
+                format!("this node belongs to cluster {own_cluster_id}, not to {}", hello.cluster)
+            }
             None => "this node belongs to no cluster yet".into(),
         });
     }
@@ -222,10 +215,7 @@ fn admit(
         ));
     }
     if hello.target != local_node.node && hello.target != NodeId(0) {
-        return Err(format!(
-            "this is node {}, not {}",
-            local_node.node, hello.target
-        ));
+        return Err(format!("this is node {}, not {}", local_node.node, hello.target));
     }
     let process_runs = local_node.security.process_runs();
     if matches!(peer, ConnectingPeer::Member)
@@ -311,10 +301,5 @@ async fn handle_call(handler: &dyn PeerHandler, from: NodeId, frame: Frame) -> F
         Ok(payload) => (FrameKind::Response, payload),
         Err(failure) => (FrameKind::Failure, failure.0.into()),
     };
-    Frame {
-        kind,
-        method: frame.method,
-        call: frame.call,
-        payload,
-    }
+    Frame { kind, method: frame.method, call: frame.call, payload }
 }

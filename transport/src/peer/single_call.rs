@@ -36,11 +36,7 @@ pub async fn call_address(
     payload: Bytes,
     call_timeout: Duration,
 ) -> Result<(NodeId, Bytes), SingleCallError> {
-    let result = timeout(
-        call_timeout,
-        call(network, local_node, address, method, payload),
-    )
-    .await;
+    let result = timeout(call_timeout, call(network, local_node, address, method, payload)).await;
     result.unwrap_or(Err(SingleCallError::Call(PeerCallError::Deadline)))
 }
 
@@ -62,10 +58,8 @@ pub async fn probe_cluster(
     address: &str,
 ) -> io::Result<ClusterProbeOutcome> {
     let (mut reader, mut writer) = split_connection(network.connect(address).await?);
-    let hello = Hello {
-        cluster: ClusterId(0),
-        ..local_node.hello(NodeId(0), TrafficClass::Metadata)
-    };
+    let hello =
+        Hello { cluster: ClusterId(0), ..local_node.hello(NodeId(0), TrafficClass::Metadata) };
     let frame = exchange_hellos(&mut reader, &mut writer, &hello, &PeerSecurity::default()).await?;
     if frame.kind != FrameKind::Hello {
         return Ok(match &*String::from_utf8_lossy(&frame.payload) {
@@ -98,12 +92,7 @@ async fn call(
     let hello_frame = hello_response.map_err(unreachable)?;
     let node = check_hello_response(&hello_frame, &hello, &proof, security).map_err(unreachable)?;
     let broken = |_| SingleCallError::Call(PeerCallError::ConnectionLost);
-    let frame = Frame {
-        kind: FrameKind::Call,
-        method,
-        call: 1,
-        payload,
-    };
+    let frame = Frame { kind: FrameKind::Call, method, call: 1, payload };
     write_frame(&mut writer, &frame).await.map_err(broken)?;
     let result = tokio::select! {
         response = receive_response(&mut reader) => response,
@@ -114,9 +103,7 @@ async fn call(
 
 async fn receive_response(reader: &mut ConnectionReader) -> Result<Bytes, PeerCallError> {
     loop {
-        let frame = read_frame(reader)
-            .await
-            .map_err(|_| PeerCallError::ConnectionLost)?;
+        let frame = read_frame(reader).await.map_err(|_| PeerCallError::ConnectionLost)?;
         match frame.kind {
             FrameKind::Response => return Ok(frame.payload),
             FrameKind::Failure => {
@@ -140,10 +127,7 @@ async fn receive_response(reader: &mut ConnectionReader) -> Result<Bytes, PeerCa
 async fn ping(writer: &mut ConnectionWriter) -> PeerCallError {
     loop {
         sleep(PING_INTERVAL).await;
-        if write_frame(writer, &Frame::without_payload(FrameKind::Ping))
-            .await
-            .is_err()
-        {
+        if write_frame(writer, &Frame::without_payload(FrameKind::Ping)).await.is_err() {
             return PeerCallError::ConnectionLost;
         }
     }

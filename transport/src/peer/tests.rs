@@ -76,10 +76,7 @@ async fn start_server(
     local_node: LocalNode,
     events: mpsc::UnboundedSender<String>,
 ) -> (String, tokio::task::JoinHandle<()>) {
-    let listener = TcpNetwork
-        .listen("127.0.0.1:0".parse().unwrap())
-        .await
-        .unwrap();
+    let listener = TcpNetwork.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.address().unwrap().to_string();
     let task = tokio::spawn(async move {
         serve(listener, local_node, Arc::new(Recorder(events)), 16).await;
@@ -100,38 +97,18 @@ async fn calls_return_responses_and_messages_are_delivered() {
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     let mesh = mesh(local_node(1, 1), &address, client_sender);
     let call = |method, text: &'static str| {
-        mesh.call(
-            NodeId(2),
-            TrafficClass::Request,
-            method,
-            Bytes::from(text),
-            TIMEOUT,
-        )
+        mesh.call(NodeId(2), TrafficClass::Request, method, Bytes::from(text), TIMEOUT)
     };
     assert_eq!(call(1, "abc").await, Ok(Bytes::from("cba")));
     assert_eq!(
         call(9, "").await,
-        Err(PeerCallError::Failed(PeerHandlerError(
-            "no such method".into()
-        )))
+        Err(PeerCallError::Failed(PeerHandlerError("no such method".into())))
     );
-    assert_eq!(
-        client_events.recv().await.unwrap(),
-        "0000000000000002 up Request"
-    );
+    assert_eq!(client_events.recv().await.unwrap(), "0000000000000002 up Request");
     mesh.send(NodeId(2), TrafficClass::Request, 7, Bytes::from("hi"));
-    assert_eq!(
-        server_events.recv().await.unwrap(),
-        "0000000000000001 sent 7 b\"hi\""
-    );
+    assert_eq!(server_events.recv().await.unwrap(), "0000000000000001 sent 7 b\"hi\"");
     let unanswered = mesh
-        .call(
-            NodeId(2),
-            TrafficClass::Request,
-            2,
-            Bytes::new(),
-            Duration::from_millis(20),
-        )
+        .call(NodeId(2), TrafficClass::Request, 2, Bytes::new(), Duration::from_millis(20))
         .await;
     assert_eq!(unanswered, Err(PeerCallError::Deadline));
 }
@@ -143,31 +120,17 @@ async fn node_of_another_cluster_and_wrong_address_are_rejected() {
     let (client_sender, mut events) = mpsc::unbounded_channel();
     let foreign_node = mesh(local_node(5, 1), &address, client_sender.clone());
     let refused = foreign_node
-        .call(
-            NodeId(2),
-            TrafficClass::Request,
-            1,
-            Bytes::new(),
-            Duration::from_millis(300),
-        )
+        .call(NodeId(2), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
         .await;
     assert_ne!(refused, Ok(Bytes::new()));
     let misdirected = mesh(local_node(1, 1), &address, client_sender);
     misdirected.set_addresses(BTreeMap::from([(NodeId(3), address)]));
     let refused = misdirected
-        .call(
-            NodeId(3),
-            TrafficClass::Request,
-            1,
-            Bytes::new(),
-            Duration::from_millis(300),
-        )
+        .call(NodeId(3), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
         .await;
     assert_ne!(refused, Ok(Bytes::new()));
     assert_eq!(
-        misdirected
-            .call(NodeId(4), TrafficClass::Request, 1, Bytes::new(), TIMEOUT)
-            .await,
+        misdirected.call(NodeId(4), TrafficClass::Request, 1, Bytes::new(), TIMEOUT).await,
         Err(PeerCallError::AddressUnknown)
     );
     assert!(events.try_recv().is_err(), "no connection was established");
@@ -180,20 +143,8 @@ async fn channel_sends_cluster_id_after_its_node_joined() {
     let (client_sender, _client_events) = mpsc::unbounded_channel();
     let client = local_node(0, 1);
     let mesh = mesh(client.clone(), &address, client_sender);
-    let call = || {
-        mesh.call(
-            NodeId(2),
-            TrafficClass::Metadata,
-            1,
-            Bytes::from("abc"),
-            TIMEOUT,
-        )
-    };
-    assert_ne!(
-        call().await,
-        Ok(Bytes::from("cba")),
-        "a node without a cluster is rejected"
-    );
+    let call = || mesh.call(NodeId(2), TrafficClass::Metadata, 1, Bytes::from("abc"), TIMEOUT);
+    assert_ne!(call().await, Ok(Bytes::from("cba")), "a node without a cluster is rejected");
     client.cluster.join(ClusterId(1));
     let answered = async {
         while call().await != Ok(Bytes::from("cba")) {
@@ -210,10 +161,7 @@ async fn channel_reconnects_after_its_connection_broke() {
     let (client_sender, mut events) = mpsc::unbounded_channel();
     let mesh = mesh(local_node(1, 1), &address, client_sender);
     mesh.send(NodeId(2), TrafficClass::Replication, 0, Bytes::new());
-    assert_eq!(
-        events.recv().await.unwrap(),
-        "0000000000000002 up Replication"
-    );
+    assert_eq!(events.recv().await.unwrap(), "0000000000000002 up Replication");
     server_task.abort();
     let _ = server_task.await;
     // The accepted connection outlives its listener. Removing the address closes it.
@@ -221,14 +169,7 @@ async fn channel_reconnects_after_its_connection_broke() {
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     mesh.set_addresses(BTreeMap::from([(NodeId(2), address)]));
     assert_eq!(
-        mesh.call(
-            NodeId(2),
-            TrafficClass::Replication,
-            1,
-            Bytes::from("x"),
-            TIMEOUT
-        )
-        .await,
+        mesh.call(NodeId(2), TrafficClass::Replication, 1, Bytes::from("x"), TIMEOUT).await,
         Ok(Bytes::from("x"))
     );
 }
@@ -260,16 +201,8 @@ async fn node_without_a_cluster_may_only_join() {
     let (server_sender, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     let local_node = local_node(0, 1);
-    let call = |method| {
-        call_address(
-            &TcpNetwork,
-            &local_node,
-            &address,
-            method,
-            Bytes::new(),
-            TIMEOUT,
-        )
-    };
+    let call =
+        |method| call_address(&TcpNetwork, &local_node, &address, method, Bytes::new(), TIMEOUT);
     let (node, response) = call(JOIN).await.unwrap();
     assert_eq!((node, response), (NodeId(2), Bytes::from("welcome")));
     assert!(call(1).await.is_err());
@@ -281,14 +214,7 @@ async fn node_without_a_cluster_may_only_join() {
 async fn call_may_take_longer_than_the_silence_limit() {
     let (server_sender, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
-    let response = call_address(
-        &TcpNetwork,
-        &local_node(1, 1),
-        &address,
-        SLOW,
-        Bytes::new(),
-        TIMEOUT,
-    )
-    .await;
+    let response =
+        call_address(&TcpNetwork, &local_node(1, 1), &address, SLOW, Bytes::new(), TIMEOUT).await;
     assert_eq!(response.unwrap().1, Bytes::from("done"));
 }

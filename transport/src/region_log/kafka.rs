@@ -98,10 +98,7 @@ impl BrokerConfig {
     /// One broker without encryption and authentication.
     #[must_use]
     pub fn plaintext(address: String) -> Self {
-        Self {
-            addresses: vec![address],
-            security: BrokerSecurity::Plaintext,
-        }
+        Self { addresses: vec![address], security: BrokerSecurity::Plaintext }
     }
 
     /// The settings that all clients share.
@@ -155,9 +152,7 @@ impl BrokerCredentials {
 /// Removes the elapsed time and the number of repetitions that the library appends to connection
 /// errors. Without them, repeated errors are equal.
 fn without_repetitions(reason: &str) -> &str {
-    reason
-        .split_once(" (after ")
-        .map_or(reason, |(message, _)| message)
+    reason.split_once(" (after ").map_or(reason, |(message, _)| message)
 }
 
 /// Logs messages of the library. While a broker is unreachable the library repeats them twenty

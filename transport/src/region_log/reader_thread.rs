@@ -55,9 +55,7 @@ impl LogReaderHandle {
     pub fn set_positions(&self, from: BTreeMap<LogPartition, ReadStart>, generation: u64) {
         let mut commands = self.0.lock();
         let from = from.into_iter();
-        commands
-            .reads
-            .extend(from.map(|(partition, from)| (partition, Some(from))));
+        commands.reads.extend(from.map(|(partition, from)| (partition, Some(from))));
         commands.read_generation = Some(generation);
     }
 
@@ -117,10 +115,7 @@ pub fn spawn_reader<R: RegionLogReader + 'static>(
             thread::sleep(pause);
         }
     };
-    thread::Builder::new()
-        .name(name)
-        .spawn(read)
-        .expect("a process can start a thread");
+    thread::Builder::new().name(name).spawn(read).expect("a process can start a thread");
     handle
 }
 
@@ -179,11 +174,7 @@ where
         let (events, pause) = self
             .poll(wait)
             .unwrap_or_else(|error| (vec![LogReadEvent::Warning(error)], RETRY_PAUSE));
-        Some(PollResult {
-            events,
-            read_generation: self.generation,
-            pause,
-        })
+        Some(PollResult { events, read_generation: self.generation, pause })
     }
 
     fn now_micros(&self) -> u64 {
@@ -269,11 +260,7 @@ where
         let mut events = Vec::with_capacity(arrivals.len());
         for arrival in arrivals {
             match &arrival {
-                LogReadEvent::Record {
-                    partition,
-                    position,
-                    ..
-                } => {
+                LogReadEvent::Record { partition, position, .. } => {
                     let Some(next) = self.next_positions.get_mut(partition) else {
                         continue;
                     };
@@ -350,15 +337,9 @@ mod tests {
         // Another shard's stream continues at 90, but the records before it are still needed.
         assert_eq!(positions_read(&[at(90)], vec![record(42)]), []);
         assert_eq!(positions_read(&[at(12)], Vec::new()), [at(12)]);
-        assert_eq!(
-            positions_read(&[], vec![LogReadEvent::PositionUnavailable(PARTITION)]),
-            []
-        );
+        assert_eq!(positions_read(&[], vec![LogReadEvent::PositionUnavailable(PARTITION)]), []);
         assert_eq!(positions_read(&[at(70)], Vec::new()), [at(70)]);
-        assert_eq!(
-            positions_read(&[ReadStart::Time(5)], Vec::new()),
-            [ReadStart::Time(5)]
-        );
+        assert_eq!(positions_read(&[ReadStart::Time(5)], Vec::new()), [ReadStart::Time(5)]);
     }
 
     #[test]
@@ -394,12 +375,7 @@ mod tests {
         let opened = fake.clone();
         let mut reader_loop =
             ReaderLoop::new(commands, Arc::new(SystemClock), move || Ok(opened.clone()));
-        let mut generation = || {
-            reader_loop
-                .run_once(Duration::ZERO)
-                .unwrap()
-                .read_generation
-        };
+        let mut generation = || reader_loop.run_once(Duration::ZERO).unwrap().read_generation;
         assert_eq!(generation(), 0);
         handle.set_positions([(PARTITION, ReadStart::Beginning)].into(), 1);
         assert_eq!([generation(), generation()], [1, 1]);

@@ -23,11 +23,7 @@ pub fn create_authority(
         let written = storage.write_secret(name, text);
         written.map_err(credentials_error("write a secret"))
     };
-    let read = |name: &str| {
-        storage
-            .secret(name)
-            .map_err(credentials_error("read a secret"))
-    };
+    let read = |name: &str| storage.secret(name).map_err(credentials_error("read a secret"));
     let authority = match load_authority(storage)? {
         Some(authority) => authority,
         None => {
@@ -60,20 +56,15 @@ pub fn create_authority(
 pub fn load_authority(
     storage: &dyn NodeStorage,
 ) -> Result<Option<CertificateAuthority>, CredentialsError> {
-    let pem = storage
-        .secret(AUTHORITY_KEY)
-        .map_err(credentials_error("read a secret"))?;
-    pem.map(|pem| CertificateAuthority::from_key_pem(&pem))
-        .transpose()
+    let pem = storage.secret(AUTHORITY_KEY).map_err(credentials_error("read a secret"))?;
+    pem.map(|pem| CertificateAuthority::from_key_pem(&pem)).transpose()
 }
 
 /// Loads the authority's certificate. Every node that has received credentials has it.
 pub fn load_authority_certificate(
     storage: &dyn NodeStorage,
 ) -> Result<Option<String>, CredentialsError> {
-    storage
-        .secret(AUTHORITY)
-        .map_err(credentials_error("read a secret"))
+    storage.secret(AUTHORITY).map_err(credentials_error("read a secret"))
 }
 
 /// Saves the authority's key, so that this node may sign.
@@ -90,10 +81,7 @@ fn administrator(secret: &TokenSecret, cluster: ClusterId, at_millis: u64) -> Ac
         id: secret.id(),
         hash: secret.hash(cluster),
         name: "first administrator".into(),
-        purpose: TokenPurpose::Access(vec![RoleGrant {
-            role: AccessRole::Admin,
-            project: None,
-        }]),
+        purpose: TokenPurpose::Access(vec![RoleGrant { role: AccessRole::Admin, project: None }]),
         expires_at_millis: None,
         created_at_millis: at_millis,
         created_by: "atoll init".into(),

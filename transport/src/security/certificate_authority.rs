@@ -69,27 +69,21 @@ impl CertificateAuthority {
         at_millis: u64,
     ) -> Result<SignedCertificate, CredentialsError> {
         let public_key = PublicKey::read(&request.public_key)?;
-        let identity_names = [
-            super::cluster_name(cluster),
-            super::node_name(cluster, request.node),
-        ];
+        let identity_names =
+            [super::cluster_name(cluster), super::node_name(cluster, request.node)];
         // A node must not get a name that identifies another node.
         let requested_names = request.names.iter().take(MAX_NAMES);
         let requested_names = requested_names.filter(|name| !super::is_atoll_name(name));
-        let names: Vec<String> = identity_names
-            .into_iter()
-            .chain(requested_names.cloned())
-            .collect();
+        let names: Vec<String> =
+            identity_names.into_iter().chain(requested_names.cloned()).collect();
         let mut params =
             CertificateParams::new(names).map_err(credentials_error("read the node's names"))?;
         let mut name = DistinguishedName::new();
         name.push(DnType::CommonName, format!("node {}", request.node));
         params.distinguished_name = name;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let epoch = date_time_ymd(1970, 1, 1);
         let now = Duration::from_millis(at_millis);
         params.not_before = epoch + now.saturating_sub(BACKDATED_BY);
@@ -97,9 +91,7 @@ impl CertificateAuthority {
         let issuer = Issuer::new(self.params(), &self.key);
         let signed = params.signed_by(&public_key, &issuer);
         Ok(SignedCertificate {
-            certificate: signed
-                .map_err(credentials_error("sign the node's certificate"))?
-                .pem(),
+            certificate: signed.map_err(credentials_error("sign the node's certificate"))?.pem(),
             not_after_millis: (now + CERTIFICATE_LIFETIME).as_millis() as u64,
         })
     }

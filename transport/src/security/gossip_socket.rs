@@ -97,11 +97,7 @@ impl AuthenticatedUdpSocket {
     /// before it if the tag is valid.
     fn verify(&self, length: usize) -> Option<&[u8]> {
         let (bytes, tag) = self.buffer[..length].split_last_chunk::<TAG_BYTES>()?;
-        let differing = self
-            .tag(bytes)
-            .iter()
-            .zip(tag)
-            .fold(0, |bits, (a, b)| bits | (a ^ b));
+        let differing = self.tag(bytes).iter().zip(tag).fold(0, |bits, (a, b)| bits | (a ^ b));
         (std::hint::black_box(differing) == 0).then_some(bytes)
     }
 }
@@ -109,16 +105,11 @@ impl AuthenticatedUdpSocket {
 #[async_trait]
 impl Socket for AuthenticatedUdpSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        self.outer
-            .local_addr()
-            .context("read the address of the gossip socket")
+        self.outer.local_addr().context("read the address of the gossip socket")
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: Envelope) -> anyhow::Result<SendOutcome> {
-        let relay = self
-            .relay
-            .local_addr()
-            .context("read the address of the gossip relay")?;
+        let relay = self.relay.local_addr().context("read the address of the gossip relay")?;
         // A datagram that arrived too late belongs to an earlier message.
         while self.relay.try_recv_from(&mut self.buffer).is_ok() {}
         self.library.send(relay, envelope).await?;
@@ -191,19 +182,14 @@ mod tests {
     }
 
     fn message() -> Envelope {
-        Envelope {
-            version: ProtocolVersion::V1,
-            message: ChitchatMessage::BadCluster,
-        }
+        Envelope { version: ProtocolVersion::V1, message: ChitchatMessage::BadCluster }
     }
 
     #[tokio::test]
     async fn only_datagrams_tagged_with_the_same_key_are_received() {
         let (shared_key, other_key) = ("11".repeat(32), "22".repeat(32));
-        let (mut one, mut two) = (
-            socket_with_key(&shared_key).await,
-            socket_with_key(&shared_key).await,
-        );
+        let (mut one, mut two) =
+            (socket_with_key(&shared_key).await, socket_with_key(&shared_key).await);
         let mut socket = socket_with_key(&other_key).await;
         let plain = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = two.local_addr().unwrap();

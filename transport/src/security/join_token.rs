@@ -46,9 +46,7 @@ impl JoinToken {
     /// Parses the text of a token.
     pub fn parse(text: &str) -> Result<Self, JoinTokenError> {
         let decode = || {
-            let json = URL_SAFE_NO_PAD
-                .decode(text.trim().strip_prefix(PREFIX)?)
-                .ok()?;
+            let json = URL_SAFE_NO_PAD.decode(text.trim().strip_prefix(PREFIX)?).ok()?;
             let fields: JoinTokenFields = serde_json::from_slice(&json).ok()?;
             Some(Self {
                 secret: TokenSecret::parse(&fields.secret).ok()?,
@@ -66,10 +64,8 @@ impl JoinToken {
             return false;
         };
         // Compares name and key only: the authority signs its own certificate anew each time.
-        let (authority, issuer) = (
-            anchor_from_trusted_cert(&self.authority),
-            anchor_from_trusted_cert(&issuer),
-        );
+        let (authority, issuer) =
+            (anchor_from_trusted_cert(&self.authority), anchor_from_trusted_cert(&issuer));
         credentials.cluster == self.cluster
             && authority.is_ok_and(|authority| issuer.is_ok_and(|issuer| issuer == authority))
     }
@@ -80,10 +76,6 @@ impl JoinToken {
         cluster: ClusterId,
         pem: &str,
     ) -> Result<Self, super::CredentialsError> {
-        Ok(Self {
-            secret,
-            cluster,
-            authority: super::peer_tls::parse_certificate(pem)?,
-        })
+        Ok(Self { secret, cluster, authority: super::peer_tls::parse_certificate(pem)? })
     }
 }

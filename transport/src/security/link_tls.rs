@@ -46,11 +46,7 @@ impl PeerSecurity {
     pub fn link_configs(&self) -> Result<LinkTlsConfig, CredentialsError> {
         let mut configs = match self.link_identity() {
             LinkTlsIdentity::None => insecure_config()?,
-            LinkTlsIdentity::Certificate {
-                server,
-                client,
-                name,
-            } => LinkTlsConfig {
+            LinkTlsIdentity::Certificate { server, client, name } => LinkTlsConfig {
                 server: ServerConfig::clone(&server),
                 client: ClientConfig::clone(&client),
                 name,
@@ -84,12 +80,7 @@ fn insecure_config() -> Result<LinkTlsConfig, CredentialsError> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider())))
         .with_no_client_auth();
-    Ok(LinkTlsConfig {
-        server,
-        client,
-        name: INSECURE_NAME.into(),
-        secured: false,
-    })
+    Ok(LinkTlsConfig { server, client, name: INSECURE_NAME.into(), secured: false })
 }
 
 /// Accepts every certificate, for insecure clusters.

@@ -45,11 +45,7 @@ impl NodeIdentity {
     /// Loads the identity from `storage`. Returns `None` if the node has not joined a secure
     /// cluster yet.
     pub fn load(storage: &dyn NodeStorage) -> Result<Option<Self>, CredentialsError> {
-        let read = |name| {
-            storage
-                .secret(name)
-                .map_err(credentials_error("read a secret"))
-        };
+        let read = |name| storage.secret(name).map_err(credentials_error("read a secret"));
         let (Some(key), Some(credentials)) = (read(KEY)?, read(IDENTITY)?) else {
             return Ok(None);
         };
@@ -66,16 +62,11 @@ impl NodeIdentity {
         let key = NodeKey::load_or_create(storage)?;
         let json = serde_json::to_string(&credentials).expect("credentials serialize to JSON");
         let write = |name, text: &str| {
-            storage
-                .write_secret(name, text)
-                .map_err(credentials_error("write a secret"))
+            storage.write_secret(name, text).map_err(credentials_error("write a secret"))
         };
         write(AUTHORITY, &credentials.authority)?;
         write(IDENTITY, &json)?;
-        Ok(Self {
-            key: key.0.serialize_pem(),
-            credentials,
-        })
+        Ok(Self { key: key.0.serialize_pem(), credentials })
     }
 }
 
@@ -86,10 +77,7 @@ pub struct NodeKey(KeyPair);
 impl NodeKey {
     /// Loads the key from `storage`, or creates it there.
     pub fn load_or_create(storage: &dyn NodeStorage) -> Result<Self, CredentialsError> {
-        if let Some(pem) = storage
-            .secret(KEY)
-            .map_err(credentials_error("read a secret"))?
-        {
+        if let Some(pem) = storage.secret(KEY).map_err(credentials_error("read a secret"))? {
             let key = KeyPair::from_pem(&pem).map_err(credentials_error("read the node's key"))?;
             return Ok(Self(key));
         }

@@ -271,10 +271,8 @@ impl PeerSecurity {
             .map_err(credentials_error("use the node's certificate"))?;
         disable_session_resumption(&mut server_config);
         let acceptor = TlsAcceptor::from(Arc::new(server_config));
-        let expiry = CertificateExpiry {
-            at_millis: credentials.not_after_millis,
-            clock: Arc::clone(clock),
-        };
+        let expiry =
+            CertificateExpiry { at_millis: credentials.not_after_millis, clock: Arc::clone(clock) };
         let outbound = OutboundTls::new(credentials.cluster, outbound)?;
         *self.state.write() = PeerSecurityState::Member(outbound, acceptor, expiry);
         Ok(())
@@ -299,10 +297,7 @@ impl PeerSecurity {
         let state = self.state.read().clone();
         let (outbound, acceptor) = match state {
             PeerSecurityState::Insecure => {
-                return Ok(AcceptedPeerConnection::Secured(
-                    connection,
-                    PeerProof::NotRequired,
-                ));
+                return Ok(AcceptedPeerConnection::Secured(connection, PeerProof::NotRequired));
             }
             PeerSecurityState::Trusting(_) => {
                 let reason = "this node has no certificate yet and accepts no connections";
@@ -337,9 +332,7 @@ impl PeerSecurity {
                 outbound
             }
         };
-        let connected = outbound
-            .connector
-            .connect(outbound.name.clone(), connection);
+        let connected = outbound.connector.connect(outbound.name.clone(), connection);
         let stream = timeout(HANDSHAKE_TIMEOUT, connected)
             .await?
             .map_err(|error| self.explain_error(error))?;
@@ -405,10 +398,7 @@ pub(super) struct PrefixedConnection {
 
 impl PrefixedConnection {
     pub(super) fn new(first_byte: u8, rest: Box<dyn Connection>) -> Self {
-        Self {
-            first_byte: Some(first_byte),
-            rest,
-        }
+        Self { first_byte: Some(first_byte), rest }
     }
 }
 

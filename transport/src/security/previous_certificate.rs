@@ -40,10 +40,7 @@ impl PreviousCertificate<'_> {
             signed.ok()?;
             let name = ServerName::try_from(super::node_name(cluster, node)).ok()?;
             end_entity.verify_is_valid_for_subject_name(&name).ok()?;
-            end_entity
-                .subject_public_key_info()
-                .ends_with(public_key)
-                .then_some(())
+            end_entity.subject_public_key_info().ends_with(public_key).then_some(())
         };
         checked().is_some()
     }
@@ -60,28 +57,21 @@ mod tests {
 
     #[test]
     fn previous_certificate_proves_only_the_same_node_with_the_same_key() {
-        let (authority, other) = (
-            CertificateAuthority::generate().unwrap(),
-            CertificateAuthority::generate().unwrap(),
-        );
+        let (authority, other) =
+            (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
         let (_, public_key) = generate_key_pair().unwrap();
         let request = CertificateRequest {
             node: NodeId(7),
             public_key: public_key.clone(),
             names: Vec::new(),
         };
-        let credentials = authority
-            .issue_credentials(ClusterId(1), &request, LONG_AGO)
-            .unwrap();
+        let credentials = authority.issue_credentials(ClusterId(1), &request, LONG_AGO).unwrap();
         let key = decode_hex(&public_key).unwrap();
         let another_key = decode_hex(&generate_key_pair().unwrap().1).unwrap();
         let issuing_authority = authority.certificate().unwrap();
         let other_authority = other.certificate().unwrap();
         let check = |authority: &str, cluster, node, at_millis, key: &[u8]| {
-            let earlier = PreviousCertificate {
-                certificate: &credentials.certificate,
-                at_millis,
-            };
+            let earlier = PreviousCertificate { certificate: &credentials.certificate, at_millis };
             earlier.is_signed_by(authority, ClusterId(cluster), NodeId(node), key)
         };
         assert!(check(&issuing_authority, 1, 7, LONG_AGO, &key));

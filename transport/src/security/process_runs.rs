@@ -76,11 +76,8 @@ impl ProcessRunTable {
     }
 
     pub(crate) fn add(&self, node: NodeId, process_run: ProcessRunId) -> Arc<ConnectedRun> {
-        let connection = Arc::new(ConnectedRun {
-            node,
-            process_run,
-            heard_at: Mutex::new(Instant::now()),
-        });
+        let connection =
+            Arc::new(ConnectedRun { node, process_run, heard_at: Mutex::new(Instant::now()) });
         let mut connections = self.connections.lock();
         connections.retain(|connection| connection.strong_count() > 0);
         connections.push(Arc::downgrade(&connection));

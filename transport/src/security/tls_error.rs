@@ -13,9 +13,7 @@ pub enum OwnCertificate {
 /// certificates of all others for invalid, so their owners must not replace them.
 pub fn explain_tls_error(error: io::Error, own_certificate: OwnCertificate) -> io::Error {
     use rustls::{AlertDescription as Alert, CertificateError as Bad, Error};
-    let inner = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<Error>());
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let explanation = match inner {
         Some(Error::InvalidCertificate(bad)) => match bad {
             Bad::Expired | Bad::ExpiredContext { .. } => {
@@ -65,10 +63,7 @@ mod tests {
             explain_tls_error(io::Error::other(alert), own_certificate).to_string()
         };
         let valid = explain(OwnCertificate::Valid);
-        assert!(
-            valid.contains("correct the clock of the other node"),
-            "{valid}"
-        );
+        assert!(valid.contains("correct the clock of the other node"), "{valid}");
         let expired = explain(OwnCertificate::MissingOrExpired);
         assert!(expired.contains("put a new join token"), "{expired}");
     }

@@ -75,14 +75,10 @@ impl ServerTlsIdentity {
 fn client_verifier(pem: &str) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(pem)? {
-        roots
-            .add(authority)
-            .map_err(credentials_error("use tls.client_ca_file"))?;
+        roots.add(authority).map_err(credentials_error("use tls.client_ca_file"))?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
-    verifier
-        .build()
-        .map_err(credentials_error("use tls.client_ca_file"))
+    verifier.build().map_err(credentials_error("use tls.client_ca_file"))
 }
 
 impl SharedTlsAcceptor {
@@ -119,17 +115,8 @@ impl TlsListener {
         let address = listener.address()?;
         let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS);
         let handshakes = ConnectionTasks::new(max_handshakes);
-        tokio::spawn(accept_connections(
-            listener,
-            acceptor.clone(),
-            handshakes,
-            sender,
-        ));
-        Ok(Self {
-            address,
-            acceptor,
-            accepted,
-        })
+        tokio::spawn(accept_connections(listener, acceptor.clone(), handshakes, sender));
+        Ok(Self { address, acceptor, accepted })
     }
 }
 
@@ -177,11 +164,7 @@ async fn complete_handshake(
             }
         },
     };
-    Some(HandshakenConnection {
-        connection,
-        from,
-        has_tls,
-    })
+    Some(HandshakenConnection { connection, from, has_tls })
 }
 
 #[async_trait]

@@ -180,11 +180,7 @@ impl DeadLetterWriter {
             .set("message.max.bytes", MAX_LETTER_BYTES);
         let producer: BaseProducer<_> = config.create_with_context(FailedDeliveries::default())?;
         producer.init_transactions(TRANSACTION_STEP_TIMEOUT)?;
-        Ok(PartitionProducer {
-            partition,
-            producer,
-            mark: self.read_mark(partition)?,
-        })
+        Ok(PartitionProducer { partition, producer, mark: self.read_mark(partition)? })
     }
 
     fn read_mark(&self, partition: SourcePartition) -> KafkaResult<Option<SentMark>> {
@@ -337,11 +333,7 @@ mod tests {
             (pass("b", 1), letter(3, 700), false),
             (pass("a", 0), letter(9, 900), true),
         ] {
-            assert_eq!(
-                mark.covers(&pass, &letter),
-                is_covered,
-                "{pass:?} {letter:?}"
-            );
+            assert_eq!(mark.covers(&pass, &letter), is_covered, "{pass:?} {letter:?}");
         }
     }
 

@@ -35,13 +35,7 @@ pub struct KafkaTopics;
 
 impl TopicProvider for KafkaTopics {
     fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
-        let SourceTopicConfig {
-            name,
-            brokers,
-            group,
-            dead_letter_topic,
-            owner,
-        } = config;
+        let SourceTopicConfig { name, brokers, group, dead_letter_topic, owner } = config;
         let brokers = brokers.map_err(SourceTopicError)?;
         let consumer = open_consumer(&brokers, &group).map_err(to_topic_error)?;
         Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
@@ -184,11 +178,7 @@ impl SourceTopic for KafkaTopic {
     }
 
     fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
-        read_high_watermark(
-            self.0.consumer().client(),
-            &self.0.name,
-            partition_number(partition),
-        )
+        read_high_watermark(self.0.consumer().client(), &self.0.name, partition_number(partition))
     }
 
     async fn offset_at(
@@ -196,8 +186,7 @@ impl SourceTopic for KafkaTopic {
         partition: SourcePartition,
         millis: u64,
     ) -> Result<u64, SourceTopicError> {
-        self.run(move |clients| clients.offset_at(partition, millis))
-            .await
+        self.run(move |clients| clients.offset_at(partition, millis)).await
     }
 
     async fn read(
@@ -244,9 +233,7 @@ impl SourceTopic for KafkaTopic {
             let _ = reply.send(writer.send(&pass, letters));
         };
         let sender = thread::Builder::new().name("dead-letters".to_owned());
-        sender
-            .spawn(send)
-            .map_err(|error| SourceTopicError(error.to_string()))?;
+        sender.spawn(send).map_err(|error| SourceTopicError(error.to_string()))?;
         let result = result.await.unwrap_or(Err(KafkaError::Canceled));
         result.map_err(|error| {
             SourceTopicError(format!(
@@ -263,10 +250,7 @@ impl SourceTopic for KafkaTopic {
         for (partition, offset) in offsets {
             let number = partition_number(*partition);
             let offset = Offset::Offset(i64::try_from(*offset).unwrap_or(i64::MAX));
-            if list
-                .add_partition_offset(&self.0.name, number, offset)
-                .is_err()
-            {
+            if list.add_partition_offset(&self.0.name, number, offset).is_err() {
                 return;
             }
         }

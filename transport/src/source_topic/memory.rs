@@ -62,11 +62,7 @@ impl MemoryTopics {
     /// Creates the topics of a process, whose readers get at most this many records at once.
     #[must_use]
     pub fn with_batches_of(batch_records: usize) -> Self {
-        Self {
-            topics: Arc::default(),
-            published: watch::Sender::new(0),
-            batch_records,
-        }
+        Self { topics: Arc::default(), published: watch::Sender::new(0), batch_records }
     }
 
     /// Creates an empty topic. It replaces one of the same name.
@@ -78,9 +74,7 @@ impl MemoryTopics {
     pub fn create_with_id(&self, name: &str, partitions: u32, id: u128) {
         let topic = MemoryTopic {
             id: Uuid::from_u128(id),
-            partitions: (0..partitions)
-                .map(|_| MemoryPartition::default())
-                .collect(),
+            partitions: (0..partitions).map(|_| MemoryPartition::default()).collect(),
             ..MemoryTopic::default()
         };
         self.topics.lock().insert(name.to_owned(), topic);
@@ -148,10 +142,7 @@ impl MemoryTopics {
 
 impl TopicProvider for MemoryTopics {
     fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
-        Ok(Arc::new(OpenMemoryTopic {
-            topics: self.clone(),
-            name: config.name,
-        }))
+        Ok(Arc::new(OpenMemoryTopic { topics: self.clone(), name: config.name }))
     }
 }
 
@@ -163,25 +154,18 @@ struct OpenMemoryTopic {
 #[async_trait]
 impl SourceTopic for OpenMemoryTopic {
     async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
-        self.topics
-            .with_topic(&self.name, |topic| TopicDescription {
-                identity: TopicIdentity {
-                    name: self.name.clone(),
-                    id: topic.id.to_string(),
-                },
-                partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
-            })
+        self.topics.with_topic(&self.name, |topic| TopicDescription {
+            identity: TopicIdentity { name: self.name.clone(), id: topic.id.to_string() },
+            partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
+        })
     }
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
-        self.topics
-            .with_partition(&self.name, partition, |partition| partition.offsets())
+        self.topics.with_partition(&self.name, partition, |partition| partition.offsets())
     }
 
     fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
-        self.topics
-            .with_partition(&self.name, partition, |partition| partition.offsets().end)
-            .ok()
+        self.topics.with_partition(&self.name, partition, |partition| partition.offsets().end).ok()
     }
 
     async fn offset_at(
@@ -193,11 +177,10 @@ impl SourceTopic for OpenMemoryTopic {
             let timestamp = record.timestamp_millis;
             timestamp.is_some_and(|timestamp| u64::try_from(timestamp).unwrap_or(0) >= millis)
         };
-        self.topics
-            .with_partition(&self.name, partition, |partition| {
-                let found = partition.records.iter().find(|record| is_later(record));
-                found.map_or(partition.offsets().end, |record| record.offset)
-            })
+        self.topics.with_partition(&self.name, partition, |partition| {
+            let found = partition.records.iter().find(|record| is_later(record));
+            found.map_or(partition.offsets().end, |record| record.offset)
+        })
     }
 
     async fn read(
@@ -252,8 +235,7 @@ impl PartitionStream for MemoryRecords {
                 records.take(batch_records).cloned().collect()
             };
             let records: Vec<TopicRecord> =
-                self.topics
-                    .with_partition(&self.name, self.partition, read)?;
+                self.topics.with_partition(&self.name, self.partition, read)?;
             if let Some(last) = records.last() {
                 self.next_offset = last.offset + 1;
                 self.knows_end = false;

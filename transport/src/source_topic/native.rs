@@ -30,10 +30,7 @@ pub(super) fn describe_topic<C: ClientContext>(
     let (id, partitions) = request_description(client, &name)
         .map_err(|error| SourceTopicError(format!("topic {topic} cannot be described: {error}")))?;
     Ok(TopicDescription {
-        identity: TopicIdentity {
-            name: topic.to_owned(),
-            id,
-        },
+        identity: TopicIdentity { name: topic.to_owned(), id },
         partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
     })
 }
@@ -99,9 +96,7 @@ unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> Result<(String, usize),
         let mut count = 0;
         let topics = c::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
         if count != 1 {
-            return Err(format!(
-                "the brokers described {count} topics instead of one"
-            ));
+            return Err(format!("the brokers described {count} topics instead of one"));
         }
         let topic = *topics;
         let error = c::rd_kafka_TopicDescription_error(topic);

@@ -6,9 +6,7 @@ use crate::finding::Finding;
 
 pub fn check(graph: &Graph, allowed_dependencies: &[(&str, &[&str])], findings: &mut Vec<Finding>) {
     for member in graph.members() {
-        let Some((_, allowed)) = allowed_dependencies
-            .iter()
-            .find(|(name, _)| *name == member.name)
+        let Some((_, allowed)) = allowed_dependencies.iter().find(|(name, _)| *name == member.name)
         else {
             let message = "is not listed in ALLOWED_DEPENDENCIES (xtask/src/deps.rs): add it with its dependencies";
             findings.push(Finding::for_file(&member.name, message));
@@ -26,10 +24,7 @@ pub fn check(graph: &Graph, allowed_dependencies: &[(&str, &[&str])], findings: 
             findings.push(Finding::for_file(&member.name, message));
         }
     }
-    for (name, _) in allowed_dependencies
-        .iter()
-        .filter(|(name, _)| !graph.has_member(name))
-    {
+    for (name, _) in allowed_dependencies.iter().filter(|(name, _)| !graph.has_member(name)) {
         let message = "is listed in ALLOWED_DEPENDENCIES (xtask/src/deps.rs), but is not a workspace member: remove it";
         findings.push(Finding::for_file(*name, message));
     }
@@ -40,43 +35,24 @@ mod tests {
     use super::*;
     use crate::finding::expect;
 
-    const TABLE: &[(&str, &[&str])] = &[
-        ("proto", &[]),
-        ("store", &["proto"]),
-        ("node", &["proto", "store"]),
-    ];
+    const TABLE: &[(&str, &[&str])] =
+        &[("proto", &[]), ("store", &["proto"]), ("node", &["proto", "store"])];
     const MEMBERS: &[&str] = &["proto", "store", "node"];
 
     fn findings_in(packages: &[(&str, &[&str])], members: &[&str]) -> Vec<Finding> {
         let mut findings = Vec::new();
-        check(
-            &Graph::for_test(packages).with_members(members),
-            TABLE,
-            &mut findings,
-        );
+        check(&Graph::for_test(packages).with_members(members), TABLE, &mut findings);
         findings
     }
 
     #[test]
     fn listed_and_external_dependencies_pass() {
-        expect(
-            findings_in(
-                &[("store", &["proto", "bytes"]), ("node", &["store"])],
-                MEMBERS,
-            ),
-            &[],
-        );
+        expect(findings_in(&[("store", &["proto", "bytes"]), ("node", &["store"])], MEMBERS), &[]);
     }
 
     #[test]
     fn crate_may_depend_on_itself_for_its_tests() {
-        expect(
-            findings_in(
-                &[("store", &["~store"]), ("node", &["store", "proto"])],
-                MEMBERS,
-            ),
-            &[],
-        );
+        expect(findings_in(&[("store", &["~store"]), ("node", &["store", "proto"])], MEMBERS), &[]);
     }
 
     #[test]

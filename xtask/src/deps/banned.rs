@@ -40,24 +40,17 @@ mod tests {
 
     #[test]
     fn banned_crates_are_found_with_their_users() {
-        let graph = Graph::for_test(&[
-            ("rustls", &["aws-lc-sys", "ring"]),
-            ("node", &["~aws-lc-sys"]),
-        ]);
+        let graph =
+            Graph::for_test(&[("rustls", &["aws-lc-sys", "ring"]), ("node", &["~aws-lc-sys"])]);
         let mut findings = Vec::new();
         check(&graph, super::super::BANNED, &mut findings);
-        expect(
-            findings,
-            &["aws-lc-sys: is banned but used by node, rustls: ring is the one"],
-        );
+        expect(findings, &["aws-lc-sys: is banned but used by node, rustls: ring is the one"]);
     }
 
     #[test]
     fn restricted_crates_are_found_with_other_users() {
-        let graph = Graph::for_test(&[
-            ("rdkafka-sys", &["openssl-sys"]),
-            ("reqwest", &["openssl-sys"]),
-        ]);
+        let graph =
+            Graph::for_test(&[("rdkafka-sys", &["openssl-sys"]), ("reqwest", &["openssl-sys"])]);
         let mut findings = Vec::new();
         check_restricted(&graph, super::super::RESTRICTED, &mut findings);
         expect(

@@ -37,9 +37,7 @@ pub enum EdgeKind {
 
 impl Graph {
     pub fn members(&self) -> impl Iterator<Item = &Package> {
-        self.packages
-            .values()
-            .filter(|package| package.manifest.is_some())
+        self.packages.values().filter(|package| package.manifest.is_some())
     }
 
     pub fn has_member(&self, name: &str) -> bool {
@@ -48,15 +46,10 @@ impl Graph {
 
     /// Everything that is built into a member, each with its path of crate names from the member.
     pub fn built_into(&self, member: &str) -> BTreeMap<&str, Vec<&str>> {
-        let start = self
-            .packages
-            .iter()
-            .find(|(_, package)| package.name == member);
+        let start = self.packages.iter().find(|(_, package)| package.name == member);
         let mut paths: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        let mut queue: Vec<(&str, Vec<&str>)> = start
-            .map(|(id, _)| (id.as_str(), Vec::new()))
-            .into_iter()
-            .collect();
+        let mut queue: Vec<(&str, Vec<&str>)> =
+            start.map(|(id, _)| (id.as_str(), Vec::new())).into_iter().collect();
         let mut seen = BTreeSet::new();
         while let Some((id, path)) = queue.pop() {
             if !seen.insert(id) {
@@ -64,10 +57,7 @@ impl Graph {
             }
             let package = &self.packages[id];
             let path = [path, vec![package.name.as_str()]].concat();
-            let normal = package
-                .edges
-                .iter()
-                .filter(|edge| edge.purpose == EdgeKind::Normal);
+            let normal = package.edges.iter().filter(|edge| edge.purpose == EdgeKind::Normal);
             queue.extend(normal.map(|edge| (edge.to.as_str(), path.clone())));
             paths.insert(&package.name, path);
         }
@@ -77,11 +67,7 @@ impl Graph {
     /// The names of the crates that depend on this one directly.
     pub fn users_of(&self, id: &str) -> BTreeSet<&str> {
         let uses = |package: &&Package| package.edges.iter().any(|edge| edge.to == id);
-        self.packages
-            .values()
-            .filter(uses)
-            .map(|package| package.name.as_str())
-            .collect()
+        self.packages.values().filter(uses).map(|package| package.name.as_str()).collect()
     }
 }
 
@@ -91,22 +77,15 @@ impl Graph {
     /// dependency that starts with `~` is for tests or build scripts. Packages that only occur as a
     /// dependency are added.
     pub fn for_test(packages: &[(&str, &[&str])]) -> Self {
-        let mut graph = Self {
-            packages: BTreeMap::new(),
-        };
+        let mut graph = Self { packages: BTreeMap::new() };
         for (id, dependencies) in packages {
             let package_id = |named: &&str| named.trim_start_matches('~').to_owned();
             for id in dependencies.iter().map(package_id) {
-                graph
-                    .packages
-                    .entry(id.clone())
-                    .or_insert_with(|| simple_package(&id));
+                graph.packages.entry(id.clone()).or_insert_with(|| simple_package(&id));
             }
             let mut package = simple_package(id);
-            package.declared = dependencies
-                .iter()
-                .map(|named| simple_package(&package_id(named)).name)
-                .collect();
+            package.declared =
+                dependencies.iter().map(|named| simple_package(&package_id(named)).name).collect();
             package.edges = dependencies
                 .iter()
                 .map(|named| Edge {
@@ -166,11 +145,8 @@ mod tests {
 
     #[test]
     fn users_are_named_per_version() {
-        let graph = Graph::for_test(&[
-            ("a", &["x 1.0.0"]),
-            ("b", &["x 2.0.0"]),
-            ("c", &["~x 1.0.0"]),
-        ]);
+        let graph =
+            Graph::for_test(&[("a", &["x 1.0.0"]), ("b", &["x 2.0.0"]), ("c", &["~x 1.0.0"])]);
         assert_eq!(graph.users_of("x 1.0.0"), BTreeSet::from(["a", "c"]));
     }
 }

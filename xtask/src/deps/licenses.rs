@@ -31,9 +31,8 @@ pub fn check(
             findings.push(Finding::for_file(&package.name, message));
         }
     }
-    for (name, licence, _) in exceptions
-        .iter()
-        .filter(|(name, _, _)| !needed_exceptions.contains(name))
+    for (name, licence, _) in
+        exceptions.iter().filter(|(name, _, _)| !needed_exceptions.contains(name))
     {
         let message =
             format!("has an unneeded exception for {licence} in xtask/src/deps.rs: remove it");
@@ -90,12 +89,7 @@ mod tests {
     #[test]
     fn invalid_expressions_are_found() {
         let findings = findings_in(Some("MIT AND"), &[]);
-        assert!(
-            findings[0]
-                .to_string()
-                .contains("is not a valid SPDX expression"),
-            "{findings:?}"
-        );
+        assert!(findings[0].to_string().contains("is not a valid SPDX expression"), "{findings:?}");
     }
 
     #[test]
@@ -108,10 +102,7 @@ mod tests {
         let other = &[("other", "MPL-2.0", "used unchanged")];
         expect(
             findings_in(Some("MPL-2.0"), other),
-            &[
-                "other: has an unneeded exception for MPL-2.0",
-                "shield: its licence `MPL-2.0`",
-            ],
+            &["other: has an unneeded exception for MPL-2.0", "shield: its licence `MPL-2.0`"],
         );
     }
 }

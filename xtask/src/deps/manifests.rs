@@ -14,10 +14,7 @@ const DEPENDENCY_SECTIONS: &[&str] = &["dependencies", "dev-dependencies", "buil
 const INHERITED_KEYS: &[&str] = &["version", "edition", "rust-version", "license", "publish"];
 
 pub fn check(root: &Path, graph: &Graph, findings: &mut Vec<Finding>) -> Result<()> {
-    for manifest in graph
-        .members()
-        .filter_map(|member| member.manifest.as_deref())
-    {
+    for manifest in graph.members().filter_map(|member| member.manifest.as_deref()) {
         let text =
             fs::read_to_string(manifest).with_context(|| format!("read {}", manifest.display()))?;
         let path = manifest.strip_prefix(root).unwrap_or(manifest);
@@ -49,11 +46,7 @@ fn check_text(path: &str, text: &str, findings: &mut Vec<Finding>) {
     }
     check_dependencies(path, &manifest, findings);
     let targets = manifest.get("target").and_then(Value::as_table);
-    for target in targets
-        .into_iter()
-        .flat_map(Table::values)
-        .filter_map(Value::as_table)
-    {
+    for target in targets.into_iter().flat_map(Table::values).filter_map(Value::as_table) {
         check_dependencies(path, target, findings);
     }
 }
@@ -74,10 +67,7 @@ fn check_dependencies(path: &str, section: &Table, findings: &mut Vec<Finding>) 
 }
 
 fn inherits(value: Option<&Value>) -> bool {
-    value
-        .and_then(|value| value.get("workspace"))
-        .and_then(Value::as_bool)
-        == Some(true)
+    value.and_then(|value| value.get("workspace")).and_then(Value::as_bool) == Some(true)
 }
 
 #[cfg(test)]
@@ -130,9 +120,6 @@ mod tests {
                 "a/Cargo.toml: write `edition.workspace = true`",
             ],
         );
-        expect(
-            findings_in("= 1"),
-            &["a/Cargo.toml: cannot be parsed as TOML"],
-        );
+        expect(findings_in("= 1"), &["a/Cargo.toml: cannot be parsed as TOML"]);
     }
 }

@@ -30,15 +30,10 @@ pub fn read(root: &Path) -> Result<Graph> {
 }
 
 fn build_graph(metadata: &Metadata) -> Result<Graph> {
-    let packages_by_id: BTreeMap<&PackageId, &cargo::Package> = metadata
-        .packages
-        .iter()
-        .map(|package| (&package.id, package))
-        .collect();
-    let resolve = metadata
-        .resolve
-        .as_ref()
-        .context("cargo metadata returned no dependency graph")?;
+    let packages_by_id: BTreeMap<&PackageId, &cargo::Package> =
+        metadata.packages.iter().map(|package| (&package.id, package)).collect();
+    let resolve =
+        metadata.resolve.as_ref().context("cargo metadata returned no dependency graph")?;
     let mut packages = BTreeMap::new();
     for node in &resolve.nodes {
         let package = packages_by_id
@@ -54,16 +49,9 @@ fn build_graph(metadata: &Metadata) -> Result<Graph> {
             let built = kinds.filter(|kind| is_built(package, node, target, *kind));
             edges.extend(built.map(|kind| edge(&dependency.pkg, kind)));
         }
-        packages.insert(
-            node.id.repr.clone(),
-            create_package(package, is_member, edges),
-        );
+        packages.insert(node.id.repr.clone(), create_package(package, is_member, edges));
     }
-    let roots: Vec<&str> = metadata
-        .workspace_members
-        .iter()
-        .map(|id| id.repr.as_str())
-        .collect();
+    let roots: Vec<&str> = metadata.workspace_members.iter().map(|id| id.repr.as_str()).collect();
     Ok(remove_unreachable(packages, &roots))
 }
 
@@ -73,11 +61,7 @@ fn create_package(package: &cargo::Package, is_member: bool, edges: Vec<Edge>) -
         version: package.version.to_string(),
         license: package.license.clone(),
         manifest: is_member.then(|| package.manifest_path.clone().into_std_path_buf()),
-        declared: package
-            .dependencies
-            .iter()
-            .map(|used| used.name.clone())
-            .collect(),
+        declared: package.dependencies.iter().map(|used| used.name.clone()).collect(),
         edges,
     }
 }
@@ -87,10 +71,7 @@ fn edge(to: &PackageId, kind: DependencyKind) -> Edge {
         DependencyKind::Normal => EdgeKind::Normal,
         _ => EdgeKind::TestOrBuild,
     };
-    Edge {
-        to: to.repr.clone(),
-        purpose,
-    }
+    Edge { to: to.repr.clone(), purpose }
 }
 
 fn remove_unreachable(mut packages: BTreeMap<String, Package>, roots: &[&str]) -> Graph {
@@ -126,25 +107,17 @@ fn is_built(
 
 fn enables_dependency(package: &cargo::Package, node: &cargo::Node, declared: &Dependency) -> bool {
     let name = declared.rename.as_ref().unwrap_or(&declared.name);
-    let enabled_by_features = node
-        .features
-        .iter()
-        .filter_map(|on| package.features.get(on.as_str()));
-    enabled_by_features
-        .flatten()
-        .any(|consequence| enables(consequence, name))
+    let enabled_by_features =
+        node.features.iter().filter_map(|on| package.features.get(on.as_str()));
+    enabled_by_features.flatten().any(|consequence| enables(consequence, name))
 }
 
 /// Whether a feature's entry enables the dependency. `dep:name` and `name/feature` do.
 /// `name?/feature` only enables the feature if something else enables the dependency, and `name`
 /// alone is another feature.
 fn enables(consequence: &str, name: &str) -> bool {
-    consequence
-        .strip_prefix("dep:")
-        .is_some_and(|dependency| dependency == name)
-        || consequence
-            .split_once('/')
-            .is_some_and(|(dependency, _)| dependency == name)
+    consequence.strip_prefix("dep:").is_some_and(|dependency| dependency == name)
+        || consequence.split_once('/').is_some_and(|(dependency, _)| dependency == name)
 }
 
 #[cfg(test)]
@@ -173,9 +146,6 @@ mod tests {
         let graph = read(root).unwrap();
         assert!(graph.has_member("xtask") && graph.has_member("proto"));
         let built = graph.built_into("xtask");
-        assert!(
-            built.contains_key("serde_json") && !built.contains_key("tempfile"),
-            "{built:?}"
-        );
+        assert!(built.contains_key("serde_json") && !built.contains_key("tempfile"), "{built:?}");
     }
 }

@@ -25,23 +25,14 @@ mod tests {
 
     fn findings_in(packages: &[(&str, &[&str])]) -> Vec<Finding> {
         let mut findings = Vec::new();
-        check(
-            &Graph::for_test(packages),
-            &["proto", "store"],
-            &["tokio", "rayon"],
-            &mut findings,
-        );
+        check(&Graph::for_test(packages), &["proto", "store"], &["tokio", "rayon"], &mut findings);
         findings
     }
 
     #[test]
     fn indirect_runtimes_are_found() {
         expect(
-            findings_in(&[
-                ("proto", &["bytes"]),
-                ("bytes", &["tokio"]),
-                ("store", &["rayon"]),
-            ]),
+            findings_in(&[("proto", &["bytes"]), ("bytes", &["tokio"]), ("store", &["rayon"])]),
             &[
                 "proto: must not depend on runtimes or threads, but builds proto → bytes → tokio",
                 "store: must not depend on runtimes or threads, but builds store → rayon",
@@ -51,12 +42,6 @@ mod tests {
 
     #[test]
     fn tests_and_build_scripts_may_have_a_runtime() {
-        expect(
-            findings_in(&[
-                ("proto", &["~tokio", "bytes"]),
-                ("node", &["tokio", "proto"]),
-            ]),
-            &[],
-        );
+        expect(findings_in(&[("proto", &["~tokio", "bytes"]), ("node", &["tokio", "proto"])]), &[]);
     }
 }

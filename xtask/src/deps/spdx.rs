@@ -7,15 +7,9 @@
 /// Whether the expression can be satisfied with allowed licences only. The error describes what is
 /// wrong with the expression.
 pub fn allows(expression: &str, is_allowed: &dyn Fn(&str) -> bool) -> Result<bool, String> {
-    let spaced = expression
-        .replace('(', " ( ")
-        .replace(')', " ) ")
-        .replace('/', " OR ");
+    let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let words: Vec<&str> = spaced.split_whitespace().collect();
-    let mut parser = LicenseParser {
-        remaining: &words,
-        is_allowed,
-    };
+    let mut parser = LicenseParser { remaining: &words, is_allowed };
     let allowed = parser.alternatives()?;
     match parser.remaining {
         [] => Ok(allowed),
@@ -48,11 +42,7 @@ impl<'a> LicenseParser<'a> {
     fn licence(&mut self) -> Result<bool, String> {
         if self.take("(") {
             let allowed = self.alternatives()?;
-            return if self.take(")") {
-                Ok(allowed)
-            } else {
-                Err("`)` is missing".to_owned())
-            };
+            return if self.take(")") { Ok(allowed) } else { Err("`)` is missing".to_owned()) };
         }
         let name = self.name()?;
         if self.take("WITH") {

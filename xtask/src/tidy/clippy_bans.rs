@@ -131,10 +131,7 @@ mod tests {
             "xtask/clippy-core.toml: `limit = 60` of clippy.toml",
             "xtask/clippy-core.toml: `other = true` of clippy.toml",
         ];
-        expect(
-            findings_in(&tree_with_links("limit = 60\nother = true\n", BANS)),
-            expected,
-        );
+        expect(findings_in(&tree_with_links("limit = 60\nother = true\n", BANS)), expected);
     }
 
     #[test]

@@ -254,11 +254,7 @@ mod tests {
 
     #[test]
     fn export_of_the_root_does_not_hide_a_circle() {
-        let files = [
-            ROOT,
-            ("src/a.rs", "use crate::b;"),
-            ("src/b.rs", "use crate::Two;"),
-        ];
+        let files = [ROOT, ("src/a.rs", "use crate::b;"), ("src/b.rs", "use crate::Two;")];
         let circle =
             "src: modules use each other in a circle, `a` → `b` (src/a.rs:1) → `a` (src/b.rs:1)";
         expect(findings_in(&files), &[circle]);
@@ -293,15 +289,9 @@ mod tests {
         let files = [
             ROOT,
             ("src/a.rs", "use crate::{b::B, c::C};"),
-            (
-                "src/b.rs",
-                "#[cfg(test)] mod tests; mod inner { use super::a; }",
-            ),
+            ("src/b.rs", "#[cfg(test)] mod tests; mod inner { use super::a; }"),
             ("src/b/tests.rs", "use crate::a::One;"),
-            (
-                "src/c.rs",
-                "#[cfg(test)] use crate::{a::One}; use crate::b::a;",
-            ),
+            ("src/c.rs", "#[cfg(test)] use crate::{a::One}; use crate::b::a;"),
         ];
         expect(findings_in(&files), &[]);
     }

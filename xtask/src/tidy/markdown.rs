@@ -73,9 +73,7 @@ fn find_links(text: &str) -> Vec<(usize, String)> {
     let mut fence: Option<&str> = None;
     for (line, number) in text.lines().zip(1..) {
         let opening = line.trim_start();
-        let mark = ["```", "~~~"]
-            .into_iter()
-            .find(|mark| opening.starts_with(mark));
+        let mark = ["```", "~~~"].into_iter().find(|mark| opening.starts_with(mark));
         match (fence, mark) {
             (None, Some(_)) => fence = mark,
             (Some(open), Some(close)) if open == close => fence = None,
@@ -119,11 +117,7 @@ fn target_of(text: &str) -> String {
     let text = text.trim();
     match text.strip_prefix('<').and_then(|rest| rest.split_once('>')) {
         Some((target, _)) => target.to_owned(),
-        None => text
-            .split_whitespace()
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
+        None => text.split_whitespace().next().unwrap_or_default().to_owned(),
     }
 }
 
@@ -146,16 +140,10 @@ fn without_code(line: &str) -> String {
 
 fn check_decisions(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
     let list = tree.text(DECISIONS_LIST).unwrap_or_default();
-    let listed: Vec<String> = find_links(list)
-        .into_iter()
-        .map(|(_, target)| target)
-        .collect();
+    let listed: Vec<String> = find_links(list).into_iter().map(|(_, target)| target).collect();
     let mut numbers: BTreeMap<&str, &str> = BTreeMap::new();
     for file in &tree.files {
-        let Some(name) = file
-            .path
-            .strip_prefix(DECISIONS)
-            .filter(|_| file.path != DECISIONS_LIST)
+        let Some(name) = file.path.strip_prefix(DECISIONS).filter(|_| file.path != DECISIONS_LIST)
         else {
             continue;
         };
@@ -229,10 +217,7 @@ mod tests {
     #[test]
     fn links_in_code_are_ignored() {
         let text = "`[a](gone.md)` ``[b](`gone.md)`` \n```\n[c](gone.md)\n~~~\n```\n[d](lost.md)\n";
-        expect(
-            findings_in(&[("a.md", text)]),
-            &["a.md:6: the link `lost.md`"],
-        );
+        expect(findings_in(&[("a.md", text)]), &["a.md:6: the link `lost.md`"]);
     }
 
     #[test]
@@ -255,10 +240,7 @@ mod tests {
     fn decision_must_have_a_unique_number() {
         expect(
             findings_in(&[
-                (
-                    "docs/decisions/README.md",
-                    "[a](0001-a.md) [b](0001-b.md) [c](c.md)\n",
-                ),
+                ("docs/decisions/README.md", "[a](0001-a.md) [b](0001-b.md) [c](c.md)\n"),
                 ("docs/decisions/0001-a.md", ""),
                 ("docs/decisions/0001-b.md", ""),
                 ("docs/decisions/c.md", ""),

@@ -56,18 +56,9 @@ mod tests {
     #[test]
     fn public_type_names_exist_once() {
         let files = [
-            (
-                "a/src/lib.rs",
-                "pub struct Row;\npub use b::Cell;\nstruct Local;\n",
-            ),
-            (
-                "b/src/lib.rs",
-                "pub struct Cell;\n\npub enum Row {}\nstruct Local;\n",
-            ),
-            (
-                "c/src/lib.rs",
-                "#[cfg(test)]\nmod tests {\n    pub struct Row;\n}\n",
-            ),
+            ("a/src/lib.rs", "pub struct Row;\npub use b::Cell;\nstruct Local;\n"),
+            ("b/src/lib.rs", "pub struct Cell;\n\npub enum Row {}\nstruct Local;\n"),
+            ("c/src/lib.rs", "#[cfg(test)]\nmod tests {\n    pub struct Row;\n}\n"),
         ];
         expect(
             findings_in(&files),
@@ -77,13 +68,7 @@ mod tests {
 
     #[test]
     fn vague_type_names_are_found() {
-        let files = [(
-            "a/src/lib.rs",
-            "pub trait Told {}\npub(crate) struct Kept;\n",
-        )];
-        expect(
-            findings_in(&files),
-            &["a/src/lib.rs:1: `Told` says nothing"],
-        );
+        let files = [("a/src/lib.rs", "pub trait Told {}\npub(crate) struct Kept;\n")];
+        expect(findings_in(&files), &["a/src/lib.rs:1: `Told` says nothing"]);
     }
 }

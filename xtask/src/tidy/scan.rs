@@ -77,9 +77,8 @@ impl ScannedFile {
                         self.walk(group.stream(), outer_role);
                     }
                     Some(AttributeStyle::Inner) => {
-                        outer_role = self
-                            .scan_attribute(group)
-                            .map_or(outer_role, |_| Role::TestHelper);
+                        outer_role =
+                            self.scan_attribute(group).map_or(outer_role, |_| Role::TestHelper);
                         self.walk(group.stream(), outer_role);
                     }
                     None => self.scan_group(group, outer_role, &mut item),
@@ -114,10 +113,7 @@ impl ScannedFile {
             self.walk(group.stream(), outer_role);
             return;
         }
-        let PendingItem {
-            attribute,
-            function,
-        } = std::mem::take(item);
+        let PendingItem { attribute, function } = std::mem::take(item);
         let inner_role = match (outer_role, attribute) {
             (Role::Product, None) => Role::Product,
             (Role::Product | Role::TestHelper | Role::Test, Some(role)) => role,
@@ -125,12 +121,7 @@ impl ScannedFile {
         };
         if let Some((name, first_line)) = function {
             let lines = group.span_close().end().line + 1 - first_line;
-            self.functions.push(Function {
-                name,
-                first_line,
-                lines,
-                role: inner_role,
-            });
+            self.functions.push(Function { name, first_line, lines, role: inner_role });
         }
         self.walk(group.stream(), inner_role);
     }
@@ -168,8 +159,7 @@ impl ScannedFile {
         let (reasons, lints): (Vec<String>, Vec<String>) =
             lints.partition(|part| part.starts_with("reason="));
         if reasons.is_empty() {
-            self.lints_without_reason
-                .extend(lints.into_iter().map(|lint| (lint, line)));
+            self.lints_without_reason.extend(lints.into_iter().map(|lint| (lint, line)));
         }
     }
 }
@@ -179,9 +169,7 @@ fn public_type(after: &[TokenTree]) -> Option<(String, usize)> {
     let [TokenTree::Ident(keyword), TokenTree::Ident(name), ..] = after else {
         return None;
     };
-    let is_type = ["struct", "enum", "union", "trait", "type"]
-        .iter()
-        .any(|each| keyword == each);
+    let is_type = ["struct", "enum", "union", "trait", "type"].iter().any(|each| keyword == each);
     is_type.then(|| (name.to_string(), name.span().start().line))
 }
 
@@ -228,14 +216,7 @@ mod tests {
         let functions = scan(text).unwrap().functions;
         let functions: Vec<_> = functions
             .iter()
-            .map(|function| {
-                (
-                    &*function.name,
-                    function.first_line,
-                    function.lines,
-                    function.role,
-                )
-            })
+            .map(|function| (&*function.name, function.first_line, function.lines, function.role))
             .collect();
         assert_eq!(functions, expected);
     }
@@ -261,10 +242,7 @@ mod tests {
         );
         check_functions(
             "fn outer() { fn inner() {} }",
-            &[
-                ("outer", 1, 1, Role::Product),
-                ("inner", 1, 1, Role::Product),
-            ],
+            &[("outer", 1, 1, Role::Product), ("inner", 1, 1, Role::Product)],
         );
     }
 
@@ -274,22 +252,10 @@ mod tests {
             "#[cfg(test)] mod tests { fn help() {} #[tokio::test] async fn case() {} }",
             &[("help", 1, 1, Role::TestHelper), ("case", 1, 1, Role::Test)],
         );
-        check_functions(
-            "#[cfg(test)] use a::{b, c}; fn one() {}",
-            &[("one", 1, 1, Role::Product)],
-        );
-        check_functions(
-            "#[cfg(not(test))] fn one() {}",
-            &[("one", 1, 1, Role::Product)],
-        );
-        check_functions(
-            "#[cfg(all(test, unix))] fn one() {}",
-            &[("one", 1, 1, Role::TestHelper)],
-        );
-        check_functions(
-            "#![cfg(test)] fn one() {}",
-            &[("one", 1, 1, Role::TestHelper)],
-        );
+        check_functions("#[cfg(test)] use a::{b, c}; fn one() {}", &[("one", 1, 1, Role::Product)]);
+        check_functions("#[cfg(not(test))] fn one() {}", &[("one", 1, 1, Role::Product)]);
+        check_functions("#[cfg(all(test, unix))] fn one() {}", &[("one", 1, 1, Role::TestHelper)]);
+        check_functions("#![cfg(test)] fn one() {}", &[("one", 1, 1, Role::TestHelper)]);
     }
 
     #[test]

@@ -50,11 +50,7 @@ fn check_header(path: &str, text: &str, findings: &mut Vec<Finding>) {
 }
 
 fn check_file_length(path: &str, text: &str, findings: &mut Vec<Finding>) {
-    let limit = if is_test_file(path) {
-        TEST_FILE_LINES
-    } else {
-        FILE_LINES
-    };
+    let limit = if is_test_file(path) { TEST_FILE_LINES } else { FILE_LINES };
     let lines = text.lines().count();
     if lines > limit {
         let message = format!(
@@ -127,20 +123,14 @@ mod tests {
     #[test]
     fn file_must_start_with_its_subject() {
         expect(findings_in("a.rs", "//! A thing.\n"), &[]);
-        expect(
-            findings_in("a.rs", "// A thing.\n"),
-            &["a.rs:1: open the file with `//!`"],
-        );
+        expect(findings_in("a.rs", "// A thing.\n"), &["a.rs:1: open the file with `//!`"]);
     }
 
     #[test]
     fn files_and_test_files_have_a_maximum_length() {
         let file = |lines: usize| format!("//! A thing.\n{}", "\n".repeat(lines - 1));
         expect(findings_in("a.rs", &file(600)), &[]);
-        expect(
-            findings_in("a.rs", &file(601)),
-            &["a.rs: 601 lines, at most 600"],
-        );
+        expect(findings_in("a.rs", &file(601)), &["a.rs: 601 lines, at most 600"]);
         for path in ["store/tests/crash.rs", "src/tests.rs", "src/merge_tests.rs"] {
             expect(findings_in(path, &file(1_200)), &[]);
             expect(
@@ -154,15 +144,10 @@ mod tests {
     fn functions_outside_tests_have_a_maximum_length() {
         let text = |lines: usize| format!("//! A thing.\n{}", function_with_lines(lines));
         expect(findings_in("a.rs", &text(120)), &[]);
-        expect(
-            findings_in("a.rs", &text(121)),
-            &["a.rs:2: `long` has 121 lines, at most 120"],
-        );
+        expect(findings_in("a.rs", &text(121)), &["a.rs:2: `long` has 121 lines, at most 120"]);
         expect(findings_in("tests/a.rs", &text(121)), &[]);
-        let within_tests = format!(
-            "//! A thing.\n#[cfg(test)] mod tests {{\n{}}}\n",
-            function_with_lines(90)
-        );
+        let within_tests =
+            format!("//! A thing.\n#[cfg(test)] mod tests {{\n{}}}\n", function_with_lines(90));
         expect(findings_in("a.rs", &within_tests), &[]);
     }
 
@@ -171,39 +156,26 @@ mod tests {
         let text = "//! A thing.\nfn a() {\n    todo!();\n    dbg!(1);\n    unimplemented!()\n}\n";
         expect(
             findings_in("a.rs", text),
-            &[
-                "a.rs:3: `todo!`",
-                "a.rs:4: `dbg!`",
-                "a.rs:5: `unimplemented!`",
-            ],
+            &["a.rs:3: `todo!`", "a.rs:4: `dbg!`", "a.rs:5: `unimplemented!`"],
         );
     }
 
     #[test]
     fn ignored_tests_and_prefixed_names_are_found() {
         let text = "//! A thing.\n#[test]\n#[ignore]\nfn test_a() {}\nfn test_of_time() {}\n";
-        expect(
-            findings_in("a.rs", text),
-            &["a.rs:3: an ignored test", "a.rs:4: `test_a`"],
-        );
+        expect(findings_in("a.rs", text), &["a.rs:3: an ignored test", "a.rs:4: `test_a`"]);
     }
 
     #[test]
     fn exceptions_to_guarded_lints_need_a_reason() {
         for lint in GUARDED_LINTS {
             let text = format!("//! A thing.\n#![allow({lint})]\n");
-            expect(
-                findings_in("a.rs", &text),
-                &[&format!("a.rs:2: `{lint}` protects")],
-            );
+            expect(findings_in("a.rs", &text), &[&format!("a.rs:2: `{lint}` protects")]);
             let text =
                 format!("//! A thing.\n#![expect({lint}, reason = \"only used in tests\")]\n");
             expect(findings_in("a.rs", &text), &[]);
         }
-        expect(
-            findings_in("a.rs", "//! A thing.\n#![allow(clippy::other)]\n"),
-            &[],
-        );
+        expect(findings_in("a.rs", "//! A thing.\n#![allow(clippy::other)]\n"), &[]);
     }
 
     #[test]

@@ -11,26 +11,16 @@ const DATA_ENDINGS: &[&str] = &[".csv", ".tsv", ".jsonl", ".snap", ".txt", ".loc
 const TAB_ENDINGS: &[&str] = &["go.mod", ".go", "Makefile", ".mk"];
 
 /// Allowed large files, by folder and ending, with the reason.
-const LARGE_FILES: &[(&str, &str, &str)] = &[(
-    "examples/data/",
-    ".parquet",
-    "the real data that the demo and the tests load",
-)];
+const LARGE_FILES: &[(&str, &str, &str)] =
+    &[("examples/data/", ".parquet", "the real data that the demo and the tests load")];
 
 /// Marks of unfinished work. They are concatenated here, so that this file does not violate its own
 /// rule.
-const LEFTOVERS: &[&str] = &[
-    concat!("TO", "DO"),
-    concat!("FIX", "ME"),
-    concat!("XX", "X"),
-];
+const LEFTOVERS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 
 /// Paths that exist only on a particular machine. They are concatenated for the same reason.
-const MACHINE_PATHS: &[&str] = &[
-    concat!("/wo", "rk/"),
-    concat!("/ro", "ot/"),
-    concat!(".lib", "rary"),
-];
+const MACHINE_PATHS: &[&str] =
+    &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!(".lib", "rary")];
 
 pub fn check(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
     for (path, text) in tree.texts() {
@@ -94,11 +84,7 @@ fn check_machine_paths(path: &str, text: &str, findings: &mut Vec<Finding>) {
 }
 
 fn check_sizes(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
-    for file in tree
-        .files
-        .iter()
-        .filter(|file| file.size_bytes > READ_LIMIT_BYTES)
-    {
+    for file in tree.files.iter().filter(|file| file.size_bytes > READ_LIMIT_BYTES) {
         let is_allowed = LARGE_FILES.iter().any(|(folder, ending, _reason)| {
             file.path.starts_with(folder) && file.path.ends_with(ending)
         });
@@ -160,23 +146,14 @@ mod tests {
             findings_in("a.rs", "\tone\ntwo \n"),
             &["a.rs:1: a tab", "a.rs:2: trailing whitespace"],
         );
-        expect(
-            findings_in("a.yaml", "one\r\n"),
-            &["a.yaml:1: trailing whitespace"],
-        );
+        expect(findings_in("a.yaml", "one\r\n"), &["a.yaml:1: trailing whitespace"]);
         expect(findings_in("main.go", "\tone\n"), &[]);
     }
 
     #[test]
     fn file_must_end_with_exactly_one_newline() {
-        expect(
-            findings_in("a.rs", "one"),
-            &["a.rs:1: end the file with one newline"],
-        );
-        expect(
-            findings_in("a.rs", "one\n\n"),
-            &["a.rs:2: end the file with one newline"],
-        );
+        expect(findings_in("a.rs", "one"), &["a.rs:1: end the file with one newline"]);
+        expect(findings_in("a.rs", "one\n\n"), &["a.rs:2: end the file with one newline"]);
     }
 
     #[test]
@@ -189,10 +166,7 @@ mod tests {
     fn leftover_marks_are_found_as_words() {
         for mark in LEFTOVERS {
             let expected = format!("a.rs:2: unfinished work ({mark})");
-            expect(
-                findings_in("a.rs", &format!("//! one\n// {mark}: two\n")),
-                &[&expected],
-            );
+            expect(findings_in("a.rs", &format!("//! one\n// {mark}: two\n")), &[&expected]);
             expect(findings_in("a.rs", &format!("//! {mark}S a{mark}\n")), &[]);
             expect(findings_in("a.md", &format!("No {mark} in code.\n")), &[]);
         }
@@ -202,10 +176,7 @@ mod tests {
     fn machine_paths_are_found_at_the_start_of_a_path() {
         for prefix in MACHINE_PATHS {
             let expected = format!("a.md:1: `{prefix}`");
-            expect(
-                findings_in("a.md", &format!("see `{prefix}notes`\n")),
-                &[&expected],
-            );
+            expect(findings_in("a.md", &format!("see `{prefix}notes`\n")), &[&expected]);
             expect(findings_in("a.md", &format!("see a{prefix}notes\n")), &[]);
         }
     }
@@ -213,18 +184,11 @@ mod tests {
     #[test]
     fn large_files_are_refused_unless_listed() {
         let tree = RepositoryTree::for_test(&[])
-            .with(
-                "examples/data/retail.parquet",
-                READ_LIMIT_BYTES + 1,
-                FileContent::Data,
-            )
+            .with("examples/data/retail.parquet", READ_LIMIT_BYTES + 1, FileContent::Data)
             .with("docs/small.png", READ_LIMIT_BYTES, FileContent::Data)
             .with("docs/large.png", READ_LIMIT_BYTES + 1, FileContent::Data);
         let mut findings = Vec::new();
         check(&tree, &mut findings);
-        expect(
-            findings,
-            &["docs/large.png: 1048577 bytes are more than 1 MiB"],
-        );
+        expect(findings, &["docs/large.png: 1048577 bytes are more than 1 MiB"]);
     }
 }

@@ -44,10 +44,8 @@ pub fn check(tree: &RepositoryTree, exceptions: &[UnsafeException], findings: &m
     }
     for exception in exceptions {
         if tree.text(exception.path).is_none() {
-            let message = format!(
-                "listed as an exception ({}), but does not exist",
-                exception.reason
-            );
+            let message =
+                format!("listed as an exception ({}), but does not exist", exception.reason);
             findings.push(Finding::for_file(exception.path, message));
         }
     }
@@ -58,10 +56,8 @@ mod tests {
     use super::*;
     use crate::finding::expect;
 
-    const ENTROPY: &[UnsafeException] = &[UnsafeException {
-        path: "sim/src/entropy.rs",
-        reason: "replaces a function of libc",
-    }];
+    const ENTROPY: &[UnsafeException] =
+        &[UnsafeException { path: "sim/src/entropy.rs", reason: "replaces a function of libc" }];
 
     fn findings_in(files: &[(&str, &str)], exceptions: &[UnsafeException]) -> Vec<Finding> {
         let mut findings = Vec::new();
@@ -72,20 +68,14 @@ mod tests {
     #[test]
     fn unsafe_is_found_outside_the_list_only() {
         let files = [("sim/src/entropy.rs", "fn a() {\n    unsafe { b() }\n}\n")];
-        expect(
-            findings_in(&files, &[]),
-            &["sim/src/entropy.rs:2: `unsafe` outside the list"],
-        );
+        expect(findings_in(&files, &[]), &["sim/src/entropy.rs:2: `unsafe` outside the list"]);
         expect(findings_in(&files, ENTROPY), &[]);
     }
 
     #[test]
     fn stale_entries_are_found() {
         let files = [("sim/src/entropy.rs", "fn a() {}\n")];
-        expect(
-            findings_in(&files, ENTROPY),
-            &["sim/src/entropy.rs: listed as an exception in"],
-        );
+        expect(findings_in(&files, ENTROPY), &["sim/src/entropy.rs: listed as an exception in"]);
         expect(
             findings_in(&[], ENTROPY),
             &["sim/src/entropy.rs: listed as an exception (replaces"],

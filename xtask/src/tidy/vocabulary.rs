@@ -92,9 +92,8 @@ const ALLOWED_METHODS: &[&str] = &["floor", "gather"];
 /// The only file that lists the refused terms.
 const THIS_FILE: &str = "xtask/src/tidy/vocabulary.rs";
 
-const TEXT_ENDINGS: &[&str] = &[
-    ".go", ".md", ".proto", ".py", ".pyi", ".rs", ".sh", ".toml", ".yaml", ".yml",
-];
+const TEXT_ENDINGS: &[&str] =
+    &[".go", ".md", ".proto", ".py", ".pyi", ".rs", ".sh", ".toml", ".yaml", ".yml"];
 
 pub fn check(tree: &RepositoryTree, findings: &mut Vec<Finding>) {
     let terms = TermIndex::new(TERMS);
@@ -210,13 +209,9 @@ mod tests {
 
     #[test]
     fn names_are_split_in_snake_case_and_camel_case() {
-        for name in [
-            "max_hlc_floor",
-            "MAX_HLC_FLOOR",
-            "MaxHlcFloor",
-            "maxHLCFloor",
-            "_max2hlc_floor",
-        ] {
+        for name in
+            ["max_hlc_floor", "MAX_HLC_FLOOR", "MaxHlcFloor", "maxHLCFloor", "_max2hlc_floor"]
+        {
             assert_eq!(split_words(name), ["max", "hlc", "floor"], "{name}");
         }
         assert_eq!(split_words("NotAGateway"), ["not", "a", "gateway"]);
@@ -229,30 +224,15 @@ mod tests {
             &["a.md:1: `mended`: use the standard term (repair)"],
         );
         expect(
-            findings_in(
-                "a.rs",
-                "fn sole_holders() {}\nAction::RetryElsewhere\nfloor(view)\n",
-            ),
-            &[
-                "a.rs:1: `holders`",
-                "a.rs:2: `elsewhere`",
-                "a.rs:3: `floor`",
-            ],
+            findings_in("a.rs", "fn sole_holders() {}\nAction::RetryElsewhere\nfloor(view)\n"),
+            &["a.rs:1: `holders`", "a.rs:2: `elsewhere`", "a.rs:3: `floor`"],
         );
-        expect(
-            findings_in("src/front_door.rs", ""),
-            &["src/front_door.rs: `door`"],
-        );
+        expect(findings_in("src/front_door.rs", ""), &["src/front_door.rs: `door`"]);
     }
 
     #[test]
     fn phrases_are_found_in_texts_and_names_but_not_across_punctuation() {
-        for text in [
-            "the closed HLC",
-            "a closed-HLC message",
-            "closed_hlc",
-            "ClosedHlc",
-        ] {
+        for text in ["the closed HLC", "a closed-HLC message", "closed_hlc", "ClosedHlc"] {
             expect(findings_in("a.rs", text), &["a.rs:1: `closed hlc`"]);
         }
         expect(findings_in("a.rs", "closed: Hlc,\nIt is closed"), &[]);

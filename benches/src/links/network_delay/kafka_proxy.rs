@@ -56,10 +56,7 @@ async fn forward_connection(
     let (from_broker, to_broker) = broker.into_split();
     let (request_sender, requests) = create_delayed_channel(CHANNEL_CAPACITY);
     let (response_sender, responses) = create_delayed_channel(CHANNEL_CAPACITY);
-    let connection = BrokerConnection {
-        network: delay,
-        is_remote: AtomicBool::new(false),
-    };
+    let connection = BrokerConnection { network: delay, is_remote: AtomicBool::new(false) };
     tokio::select! {
         result = connection.receive_requests(from_client, request_sender) => result,
         result = connection.receive_responses(from_broker, response_sender) => result,
@@ -109,10 +106,7 @@ impl BrokerConnection {
             true => self.network.next_arrival(),
             false => tokio::time::Instant::now(),
         };
-        sender
-            .send((arrives_at, chunk))
-            .await
-            .map_err(io::Error::other)
+        sender.send((arrives_at, chunk)).await.map_err(io::Error::other)
     }
 
     /// Delivers data when it arrives. While the network is disconnected, it waits, like TCP when
@@ -138,9 +132,7 @@ async fn read_request(client: &mut OwnedReadHalf) -> io::Result<Bytes> {
     client.read_exact(&mut length).await?;
     let request_bytes = u32::from_be_bytes(length) as usize;
     if request_bytes > MAX_REQUEST_BYTES {
-        return Err(io::Error::other(
-            "the request is too large for a Kafka client",
-        ));
+        return Err(io::Error::other("the request is too large for a Kafka client"));
     }
     let mut request = BytesMut::zeroed(LENGTH_BYTES + request_bytes);
     request[..LENGTH_BYTES].copy_from_slice(&length);

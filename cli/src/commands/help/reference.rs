@@ -7,9 +7,7 @@ use test_harness::reference_page::{self, format_table};
 #[test]
 fn reference_page_is_current() {
     // Not `help::command`, which depends on the environment.
-    let mut root = Cli::command()
-        .disable_help_flag(true)
-        .disable_help_subcommand(true);
+    let mut root = Cli::command().disable_help_flag(true).disable_help_subcommand(true);
     root.build();
     let mut text = String::from("## Options of all commands\n\n");
     text += &format_arguments(root.get_arguments());

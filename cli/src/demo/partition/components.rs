@@ -29,10 +29,7 @@ async fn connect_over(
     if !path.is_open() {
         return Err(io::ErrorKind::HostUnreachable.into());
     }
-    Ok(Box::new(CrossRegionConnection::new(
-        connecting.await?,
-        path,
-    )))
+    Ok(Box::new(CrossRegionConnection::new(connecting.await?, path)))
 }
 
 /// Connections between nodes.
@@ -62,10 +59,7 @@ impl LinkNetwork for PartitionableLinkNetwork {
         security: &PeerSecurity,
     ) -> io::Result<Arc<dyn LinkEndpoint>> {
         let endpoint = self.1.open(address, security).await?;
-        Ok(Arc::new(PartitionableLinkEndpoint(
-            self.0.clone(),
-            endpoint,
-        )))
+        Ok(Arc::new(PartitionableLinkEndpoint(self.0.clone(), endpoint)))
     }
 }
 

@@ -20,12 +20,7 @@ pub struct CrossRegionConnection {
 
 impl CrossRegionConnection {
     pub fn new(inner: Box<dyn Connection>, path: RegionPath) -> Self {
-        Self {
-            inner,
-            path,
-            reading: PartitionBarrier(None),
-            writing: PartitionBarrier(None),
-        }
+        Self { inner, path, reading: PartitionBarrier(None), writing: PartitionBarrier(None) }
     }
 }
 
@@ -104,13 +99,9 @@ mod tests {
 
     fn partitioned_path() -> (NetworkPartitions, RegionPath) {
         let partitions = NetworkPartitions::new(BTreeMap::from([(PEER_PORT, DemoRegion::Us)]));
-        let region_partitions = RegionPartitions {
-            region: DemoRegion::Eu,
-            partitions: partitions.clone(),
-        };
-        let path = region_partitions
-            .path_to(PEER_PORT)
-            .expect("us is another region");
+        let region_partitions =
+            RegionPartitions { region: DemoRegion::Eu, partitions: partitions.clone() };
+        let path = region_partitions.path_to(PEER_PORT).expect("us is another region");
         (partitions, path)
     }
 
@@ -148,10 +139,7 @@ mod tests {
     #[test]
     fn traffic_within_a_region_and_from_clients_is_never_blocked() {
         let (partitions, _) = partitioned_path();
-        let region_partitions = RegionPartitions {
-            region: DemoRegion::Us,
-            partitions,
-        };
+        let region_partitions = RegionPartitions { region: DemoRegion::Us, partitions };
         assert!(region_partitions.path_to(PEER_PORT).is_none());
         assert!(region_partitions.path_to(6580).is_none());
     }

@@ -81,11 +81,7 @@ impl Customer {
             LineKind::Correction => EventSums::default(),
         };
         self.value_thousandths += amounts.value_thousandths;
-        let event = KeyEvent {
-            time_micros,
-            amounts,
-            buyer: None,
-        };
+        let event = KeyEvent { time_micros, amounts, buyer: None };
         self.windows.add(event, |_| {});
     }
 
@@ -125,16 +121,13 @@ impl Customer {
         let mut cells = Vec::with_capacity(ACTIVITY.len());
         cells.extend(sums.iter().map(|sum| integer_cell(sum.orders)));
         cells.extend(sums.iter().map(|sum| integer_cell(sum.lines)));
-        cells.extend(
-            sums.iter()
-                .map(|sum| float_cell(pounds(sum.value_thousandths))),
-        );
+        cells.extend(sums.iter().map(|sum| float_cell(pounds(sum.value_thousandths))));
         cells.push(integer_cell(sums[2].return_lines));
         cells.push(time_cell(self.last_order_at));
         cells.push(basket.map_or(CellInput::Null, |basket| integer_cell(basket.lines)));
-        cells.push(basket.map_or(CellInput::Null, |basket| {
-            float_cell(pounds(basket.value_thousandths))
-        }));
+        cells.push(
+            basket.map_or(CellInput::Null, |basket| float_cell(pounds(basket.value_thousandths))),
+        );
         let items = self.recent_items.iter();
         let items = items.map(|item| TypedValue::String(item.to_string()));
         cells.push(CellInput::Value(TypedValue::List(items.collect())));
@@ -192,15 +185,11 @@ pub fn float_cell(value: f64) -> CellInput {
 /// A cell of a timestamp, or null.
 #[must_use]
 pub fn time_cell(micros: Option<i64>) -> CellInput {
-    micros.map_or(CellInput::Null, |micros| {
-        CellInput::Value(TypedValue::Timestamp(micros))
-    })
+    micros.map_or(CellInput::Null, |micros| CellInput::Value(TypedValue::Timestamp(micros)))
 }
 
 /// A cell of a string, or null.
 #[must_use]
 pub fn text_cell(text: Option<&Arc<str>>) -> CellInput {
-    text.map_or(CellInput::Null, |text| {
-        CellInput::Value(TypedValue::String(text.to_string()))
-    })
+    text.map_or(CellInput::Null, |text| CellInput::Value(TypedValue::String(text.to_string())))
 }

@@ -65,14 +65,9 @@ impl ShopItem {
         if let Some(buyer) = buyer {
             *self.buyers.entry(buyer).or_default() += 1;
         }
-        let event = KeyEvent {
-            time_micros,
-            amounts,
-            buyer,
-        };
+        let event = KeyEvent { time_micros, amounts, buyer };
         let buyers = &mut self.buyers;
-        self.windows
-            .add(event, |expired| remove_buyer(buyers, expired));
+        self.windows.add(event, |expired| remove_buyer(buyers, expired));
     }
 
     fn add_sale(&mut self, line: &TransactionLine, time_micros: i64) -> EventSums {
@@ -101,10 +96,7 @@ impl ShopItem {
         let mut cells = Vec::with_capacity(SALES.len());
         cells.extend(sums.iter().map(|sum| integer_cell(sum.lines)));
         cells.extend(sums.iter().map(|sum| integer_cell(sum.units)));
-        cells.extend(
-            sums.iter()
-                .map(|sum| float_cell(pounds(sum.value_thousandths))),
-        );
+        cells.extend(sums.iter().map(|sum| float_cell(pounds(sum.value_thousandths))));
         cells.push(integer_cell(sums[2].returned_units));
         cells.push(integer_cell(buyers));
         cells.push(time_cell(self.last_sold_at));
@@ -119,9 +111,7 @@ impl ShopItem {
             text_cell(self.description.as_ref()),
             CellInput::Value(TypedValue::Int32(descriptions)),
             self.price_thousandths
-                .map_or(CellInput::Null, |thousandths| {
-                    float_cell(pounds(thousandths))
-                }),
+                .map_or(CellInput::Null, |thousandths| float_cell(pounds(thousandths))),
             time_cell(self.first_sold_at),
         ]
     }

@@ -26,10 +26,7 @@ impl Shop {
     /// times.
     pub fn apply(&mut self, line: &TransactionLine, time_micros: i64) {
         if let Some(customer) = line.customer {
-            self.customers
-                .entry(customer)
-                .or_default()
-                .apply(line, time_micros);
+            self.customers.entry(customer).or_default().apply(line, time_micros);
         }
         match self.items.get_mut(&line.item) {
             Some(item) => item.apply(line, time_micros),

@@ -20,11 +20,7 @@ fn cells_by_feature(
     cells: &[CellInput],
 ) -> BTreeMap<&'static str, CellInput> {
     assert_eq!(features.len(), cells.len());
-    features
-        .iter()
-        .map(|(name, _)| *name)
-        .zip(cells.iter().cloned())
-        .collect()
+    features.iter().map(|(name, _)| *name).zip(cells.iter().cloned()).collect()
 }
 
 fn int(value: usize) -> CellInput {
@@ -36,18 +32,14 @@ fn pounds(thousandths: i64) -> CellInput {
 }
 
 fn time(micros: Option<i64>) -> CellInput {
-    micros.map_or(CellInput::Null, |micros| {
-        CellInput::Value(TypedValue::Timestamp(micros))
-    })
+    micros.map_or(CellInput::Null, |micros| CellInput::Value(TypedValue::Timestamp(micros)))
 }
 
 /// Computes a customer's features from all their lines so far.
 fn naive_customer(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInput> {
     let now = lines.last().unwrap().time_micros;
-    let sales: Vec<&&TransactionLine> = lines
-        .iter()
-        .filter(|line| line.kind == LineKind::Sale)
-        .collect();
+    let sales: Vec<&&TransactionLine> =
+        lines.iter().filter(|line| line.kind == LineKind::Sale).collect();
     let mut order_times: BTreeMap<OrderId, i64> = BTreeMap::new();
     for line in &sales {
         order_times.entry(line.order).or_insert(line.time_micros);
@@ -64,17 +56,12 @@ fn naive_customer(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInpu
         let within = |time: i64| time > now - WINDOW_LENGTHS_MICROS[span];
         let orders = order_times.values().filter(|time| within(**time)).count();
         features.insert(names[0], int(orders));
-        features.insert(
-            names[1],
-            int(sales.iter().filter(|line| within(line.time_micros)).count()),
-        );
+        features
+            .insert(names[1], int(sales.iter().filter(|line| within(line.time_micros)).count()));
         let spent = lines
             .iter()
             .filter(|line| within(line.time_micros) && line.kind != LineKind::Correction);
-        features.insert(
-            names[2],
-            pounds(spent.map(|line| line.value_thousandths()).sum()),
-        );
+        features.insert(names[2], pounds(spent.map(|line| line.value_thousandths()).sum()));
     }
     let returned = lines.iter().filter(|line| {
         line.kind == LineKind::Return && line.time_micros > now - WINDOW_LENGTHS_MICROS[2]
@@ -91,24 +78,14 @@ fn naive_customer(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInpu
 
     features.insert(
         "country",
-        CellInput::Value(TypedValue::String(
-            lines.last().unwrap().country.to_string(),
-        )),
+        CellInput::Value(TypedValue::String(lines.last().unwrap().country.to_string())),
     );
     features.insert("first_order_at", time(order_times.values().min().copied()));
     features.insert("orders", int(order_times.len()));
-    let spent = lines
-        .iter()
-        .filter(|line| line.kind != LineKind::Correction);
-    features.insert(
-        "spend",
-        pounds(spent.map(|line| line.value_thousandths()).sum()),
-    );
+    let spent = lines.iter().filter(|line| line.kind != LineKind::Correction);
+    features.insert("spend", pounds(spent.map(|line| line.value_thousandths()).sum()));
     let shares = shares(&sales);
-    features.insert(
-        "spend_profile",
-        CellInput::Value(TypedValue::Float32Vector(shares)),
-    );
+    features.insert("spend_profile", CellInput::Value(TypedValue::Float32Vector(shares)));
     features
 }
 
@@ -146,10 +123,8 @@ fn shares(sales: &[&&TransactionLine]) -> Vec<f32> {
 /// Computes an item's features from all its lines so far.
 fn naive_item(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInput> {
     let now = lines.last().unwrap().time_micros;
-    let sales: Vec<&&TransactionLine> = lines
-        .iter()
-        .filter(|line| line.kind == LineKind::Sale)
-        .collect();
+    let sales: Vec<&&TransactionLine> =
+        lines.iter().filter(|line| line.kind == LineKind::Sale).collect();
     let mut features = BTreeMap::new();
     for (span, names) in [
         ["sales_24h", "units_24h", "revenue_24h"],
@@ -165,62 +140,33 @@ fn naive_item(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInput> {
         features.insert(names[0], int(sold.len()));
         let units: i64 = sold.iter().map(|line| line.quantity).sum();
         features.insert(names[1], CellInput::Value(TypedValue::Int64(units)));
-        let revenue = lines
-            .iter()
-            .filter(within)
-            .filter(|line| line.kind != LineKind::Correction);
-        features.insert(
-            names[2],
-            pounds(revenue.map(|line| line.value_thousandths()).sum()),
-        );
+        let revenue = lines.iter().filter(within).filter(|line| line.kind != LineKind::Correction);
+        features.insert(names[2], pounds(revenue.map(|line| line.value_thousandths()).sum()));
     }
     let recent = |line: &&&TransactionLine| line.time_micros > now - WINDOW_LENGTHS_MICROS[2];
-    let returned = lines
-        .iter()
-        .filter(recent)
-        .filter(|line| line.kind == LineKind::Return);
+    let returned = lines.iter().filter(recent).filter(|line| line.kind == LineKind::Return);
     let returned: i64 = returned.map(|line| -line.quantity).sum();
-    features.insert(
-        "returned_30d",
-        CellInput::Value(TypedValue::Int64(returned)),
-    );
-    let buyers: BTreeSet<i64> = sales
-        .iter()
-        .copied()
-        .filter(recent)
-        .filter_map(|line| line.customer)
-        .collect();
+    features.insert("returned_30d", CellInput::Value(TypedValue::Int64(returned)));
+    let buyers: BTreeSet<i64> =
+        sales.iter().copied().filter(recent).filter_map(|line| line.customer).collect();
     features.insert("buyers_30d", int(buyers.len()));
-    features.insert(
-        "last_sold_at",
-        time(sales.last().map(|line| line.time_micros)),
-    );
-    features.insert(
-        "first_sold_at",
-        time(sales.first().map(|line| line.time_micros)),
-    );
+    features.insert("last_sold_at", time(sales.last().map(|line| line.time_micros)));
+    features.insert("first_sold_at", time(sales.first().map(|line| line.time_micros)));
     let description = lines.last().unwrap().description.as_ref();
     features.insert(
         "description",
-        description.map_or(CellInput::Null, |text| {
-            CellInput::Value(TypedValue::String(text.to_string()))
-        }),
+        description
+            .map_or(CellInput::Null, |text| CellInput::Value(TypedValue::String(text.to_string()))),
     );
-    let descriptions: BTreeSet<_> = lines
-        .iter()
-        .filter_map(|line| line.description.as_ref())
-        .collect();
+    let descriptions: BTreeSet<_> =
+        lines.iter().filter_map(|line| line.description.as_ref()).collect();
     features.insert(
         "descriptions",
-        CellInput::Value(TypedValue::Int32(
-            i32::try_from(descriptions.len()).unwrap(),
-        )),
+        CellInput::Value(TypedValue::Int32(i32::try_from(descriptions.len()).unwrap())),
     );
     features.insert(
         "unit_price",
-        sales
-            .last()
-            .map_or(CellInput::Null, |line| pounds(line.price_thousandths)),
+        sales.last().map_or(CellInput::Null, |line| pounds(line.price_thousandths)),
     );
     features
 }
@@ -228,10 +174,7 @@ fn naive_item(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInput> {
 fn features_of(
     shop: &Shop,
     line: &TransactionLine,
-) -> (
-    Option<BTreeMap<&'static str, CellInput>>,
-    BTreeMap<&'static str, CellInput>,
-) {
+) -> (Option<BTreeMap<&'static str, CellInput>>, BTreeMap<&'static str, CellInput>) {
     let customer = line.customer.map(|id| {
         let customer = &shop.customers()[&id];
         let mut features = cells_by_feature(&ACTIVITY, &customer.activity());
@@ -249,10 +192,8 @@ fn features_equal_a_recomputation_over_real_lines() {
     // Two months are long enough for events to enter and leave every window.
     let lines = data::lines().unwrap();
     let until = lines[0].time_micros + 60 * 24 * 60 * MINUTE;
-    let lines: Vec<&TransactionLine> = lines
-        .iter()
-        .take_while(|line| line.time_micros < until)
-        .collect();
+    let lines: Vec<&TransactionLine> =
+        lines.iter().take_while(|line| line.time_micros < until).collect();
     let mut shop = Shop::default();
     let mut by_customer: BTreeMap<i64, Vec<&TransactionLine>> = BTreeMap::new();
     let mut by_item: BTreeMap<&str, Vec<&TransactionLine>> = BTreeMap::new();
@@ -296,9 +237,7 @@ fn line(order: u32, kind: LineKind, item: &str, quantity: i64, minute: i64) -> T
 
 fn customer_after(lines: &[TransactionLine]) -> BTreeMap<&'static str, CellInput> {
     let mut shop = Shop::default();
-    lines
-        .iter()
-        .for_each(|line| shop.apply(line, line.time_micros));
+    lines.iter().for_each(|line| shop.apply(line, line.time_micros));
     features_of(&shop, lines.last().unwrap()).0.unwrap()
 }
 
@@ -337,10 +276,7 @@ fn customer_with_only_returns_has_null_order_features() {
 #[test]
 fn line_without_customer_counts_only_for_its_item() {
     let mut shop = Shop::default();
-    let unknown = TransactionLine {
-        customer: None,
-        ..line(1, LineKind::Sale, "A", 5, 10)
-    };
+    let unknown = TransactionLine { customer: None, ..line(1, LineKind::Sale, "A", 5, 10) };
     shop.apply(&unknown, unknown.time_micros);
     assert!(shop.customers().is_empty());
     let (_, item) = features_of(&shop, &unknown);

@@ -116,16 +116,8 @@ mod tests {
     use super::*;
 
     fn sale_at(time_micros: i64) -> KeyEvent {
-        let amounts = EventSums {
-            lines: 1,
-            value_thousandths: 250,
-            ..EventSums::default()
-        };
-        KeyEvent {
-            time_micros,
-            amounts,
-            buyer: Some(time_micros),
-        }
+        let amounts = EventSums { lines: 1, value_thousandths: 250, ..EventSums::default() };
+        KeyEvent { time_micros, amounts, buyer: Some(time_micros) }
     }
 
     #[test]
@@ -149,10 +141,7 @@ mod tests {
         let mut windows = SlidingWindows::default();
         (0..100).for_each(|minute| windows.add(sale_at(minute * 60_000_000), |_| {}));
         windows.add(sale_at(10 * WINDOW_LENGTHS_MICROS[2]), |_| {});
-        assert_eq!(
-            windows.sums().map(|sum| sum.value_thousandths),
-            [250, 250, 250]
-        );
+        assert_eq!(windows.sums().map(|sum| sum.value_thousandths), [250, 250, 250]);
         assert_eq!(windows.events.len(), 1);
     }
 }

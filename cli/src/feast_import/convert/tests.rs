@@ -40,11 +40,7 @@ fn types_are_converted_as_the_documented_table_says() {
     expected.push(("| `Array(Float32)`, `vector_length=2` | ".to_owned(), 16, 2));
     let mut row_count = 0;
     for (start, value_type, vector_length) in expected {
-        let field = Field {
-            value_type,
-            vector_length,
-            ..Field::default()
-        };
+        let field = Field { value_type, vector_length, ..Field::default() };
         let ty = feature_type(&field).unwrap();
         if let Some(row) = page.lines().find_map(|line| line.strip_prefix(&start)) {
             assert!(row.starts_with(&format!("`{ty}` | ")), "{start}{row}");
@@ -68,11 +64,7 @@ fn feast_registry_is_converted_to_valid_definitions() {
     let activity = find("views", "customer_activity");
     assert_eq!(
         (&activity["ttl"], &activity["owner"], &activity["tags"]),
-        (
-            &json!("30d"),
-            &json!("growth@shop.example"),
-            &json!(["core=yes"])
-        )
+        (&json!("30d"), &json!("growth@shop.example"), &json!(["core=yes"]))
     );
     assert_eq!(
         activity["features"][0],
@@ -81,12 +73,8 @@ fn feast_registry_is_converted_to_valid_definitions() {
     assert_eq!(find("views", "item_popularity")["ttl"], "1h");
     assert_eq!(find("views", "every_type").get("ttl"), None);
     let types = find("views", "every_type")["features"].clone();
-    let types: Vec<&str> = types
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|one| one["type"].as_str().unwrap())
-        .collect();
+    let types: Vec<&str> =
+        types.as_array().unwrap().iter().map(|one| one["type"].as_str().unwrap()).collect();
     let expected = [
         "bool",
         "int32",
@@ -112,39 +100,27 @@ fn feast_registry_is_converted_to_valid_definitions() {
     let service = find("services", "recommendations_v1");
     assert_eq!(service["features"].as_array().unwrap().len(), 4);
     assert_eq!(imported.notes.len(), 1, "{:?}", imported.notes);
-    assert!(
-        imported.notes[0].contains("customer and item"),
-        "{:?}",
-        imported.notes
-    );
+    assert!(imported.notes[0].contains("customer and item"), "{:?}", imported.notes);
 }
 
 #[test]
 fn objects_of_other_projects_are_not_imported() {
     let imported = convert(recorded_registry(), "other");
     let json = serde_json::to_value(&imported.definitions).unwrap();
-    assert_eq!(
-        json,
-        json!({ "project": "other", "entities": [], "views": [], "services": [] })
-    );
+    assert_eq!(json, json!({ "project": "other", "entities": [], "views": [], "services": [] }));
 }
 
 /// Objects that cannot be converted completely.
 fn unsupported_objects() -> FeastRegistry {
-    let field = |name: &str, value_type| Field {
-        name: name.into(),
-        value_type,
-        ..Default::default()
-    };
+    let field =
+        |name: &str, value_type| Field { name: name.into(), value_type, ..Default::default() };
     let view = |name: &str, entities: &[&str], features: Vec<Field>| FeatureView {
         spec: Some(ViewSpec {
             name: name.into(),
             project: "shop".into(),
             entities: entities.iter().map(|entity| (*entity).to_owned()).collect(),
             features,
-            stream_source: Some(DataSource {
-                name: "clicks".into(),
-            }),
+            stream_source: Some(DataSource { name: "clicks".into() }),
             ..Default::default()
         }),
     };
@@ -165,26 +141,18 @@ fn unsupported_objects() -> FeastRegistry {
                 alias: "other".into(),
                 ..Default::default()
             },
-            Projection {
-                view: "global".into(),
-                ..Default::default()
-            },
+            Projection { view: "global".into(), ..Default::default() },
         ],
         ..Default::default()
     };
-    let name = UnsupportedObjectSpec {
-        name: "ratio".into(),
-        project: "shop".into(),
-    };
+    let name = UnsupportedObjectSpec { name: "ratio".into(), project: "shop".into() };
     FeastRegistry {
         entities: vec![FeastEntity { spec: Some(user) }],
         feature_views: vec![
             view("Clicks", &["user"], vec![field("a", 4), field("map", 20)]),
             view("global", &["__dummy"], vec![field("a", 4)]),
         ],
-        feature_services: vec![FeatureService {
-            spec: Some(service),
-        }],
+        feature_services: vec![FeatureService { spec: Some(service) }],
         on_demand_feature_views: vec![UnsupportedObject { spec: Some(name) }],
         ..Default::default()
     }
@@ -213,10 +181,7 @@ fn views_with_one_name_in_atoll_are_both_left_out() {
     registry.feature_views.push(twin);
     let imported = convert(registry, "shop");
     assert!(imported.definitions.is_empty());
-    let notes = imported
-        .notes
-        .iter()
-        .filter(|note| note.contains("also has the name clicks"));
+    let notes = imported.notes.iter().filter(|note| note.contains("also has the name clicks"));
     assert_eq!(notes.count(), 2, "{:?}", imported.notes);
 }
 
@@ -286,11 +251,5 @@ fn service_with_a_view_in_two_roles_is_left_out() {
     service.features[1].view = "Clicks".into();
     let imported = convert(registry, "shop");
     assert!(imported.definitions.services.is_empty());
-    assert!(
-        imported
-            .notes
-            .last()
-            .unwrap()
-            .ends_with("under several names")
-    );
+    assert!(imported.notes.last().unwrap().ends_with("under several names"));
 }

@@ -20,10 +20,7 @@ fn view_schema() -> ViewSchema {
             order_by: OrderBy::EventTime,
             features: vec![feature("orders", "int64"), feature("lda_00", "float64")],
         },
-        keys: vec![ClientJoinKey {
-            name: "customer_id".to_owned(),
-            ty: ScalarType::Int64,
-        }],
+        keys: vec![ClientJoinKey { name: "customer_id".to_owned(), ty: ScalarType::Int64 }],
     }
 }
 
@@ -50,12 +47,8 @@ fn columns_are_assigned_by_mapping_name_or_lower_case_name() {
     let columns = ["LDA_00", "id", "orders", "event_time"];
     let (_, targets) = bind(&["id=customer_id"], None, &columns).unwrap();
     let fields: Vec<_> = targets.iter().map(|target| target.value).collect();
-    let expected = [
-        Some(RowField::Feature(1)),
-        Some(RowField::Key(0)),
-        Some(RowField::Feature(0)),
-        None,
-    ];
+    let expected =
+        [Some(RowField::Feature(1)), Some(RowField::Key(0)), Some(RowField::Feature(0)), None];
     assert_eq!(fields, expected);
     assert!(targets[3].event_time);
 }
@@ -135,13 +128,7 @@ fn columns_of_times_are_proposed_as_event_time_unless_there_is_one() {
 
 #[test]
 fn index_of_pandas_is_ignored() {
-    let columns = [
-        "",
-        "Unnamed: 0",
-        "__index_level_0__",
-        "customer_id",
-        "orders",
-    ];
+    let columns = ["", "Unnamed: 0", "__index_level_0__", "customer_id", "orders"];
     let (_, targets) = bind(&[], None, &columns).unwrap();
     assert_eq!(targets[..3], [ColumnTarget::default(); 3]);
 }
@@ -205,16 +192,10 @@ fn values_in_the_path_are_the_same_in_all_rows() {
 #[test]
 fn column_is_mapped_or_excluded() {
     let mapped: ColumnMapping = "LDA 00=lda_00".parse().unwrap();
-    assert_eq!(
-        (mapped.column.as_str(), mapped.target.as_deref()),
-        ("LDA 00", Some("lda_00"))
-    );
+    assert_eq!((mapped.column.as_str(), mapped.target.as_deref()), ("LDA 00", Some("lda_00")));
     let left_out: ColumnMapping = "shares=-".parse().unwrap();
     assert_eq!(left_out.target, None);
     for bad in ["", "a", "=b", "a="] {
-        assert!(
-            bad.parse::<ColumnMapping>().is_err(),
-            "{bad:?} was accepted"
-        );
+        assert!(bad.parse::<ColumnMapping>().is_err(), "{bad:?} was accepted");
     }
 }

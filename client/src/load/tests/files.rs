@@ -100,10 +100,7 @@ async fn csv_of_pandas_is_loaded_as_it_is() {
 async fn evenly_spaced_index_of_pandas_is_a_join_key() {
     let test = LoadTest::new(ENTITY, VIEW, "rows.parquet").await;
     let index = r#"{"kind": "range", "name": "id", "start": 40, "stop": 60, "step": 5}"#;
-    let metadata = KeyValue::new(
-        "pandas".to_owned(),
-        format!("{{\"index_columns\": [{index}]}}"),
-    );
+    let metadata = KeyValue::new("pandas".to_owned(), format!("{{\"index_columns\": [{index}]}}"));
     let properties = WriterProperties::builder().set_key_value_metadata(Some(vec![metadata]));
     let counts: ArrayRef = Arc::new(Int64Array::from(vec![1, 2, 3, 4]));
     let batch = RecordBatch::try_from_iter([("count", counts)]).unwrap();
@@ -112,10 +109,7 @@ async fn evenly_spaced_index_of_pandas_is_a_join_key() {
     writer.write(&batch).unwrap();
     writer.close().unwrap();
     assert_eq!(test.load().await.unwrap().counts, super::counts(4, 0));
-    assert_eq!(
-        (test.cell("40", "count"), test.cell("55", "count")),
-        (int(1), int(4))
-    );
+    assert_eq!((test.cell("40", "count"), test.cell("55", "count")), (int(1), int(4)));
 }
 
 #[tokio::test]
@@ -134,10 +128,7 @@ async fn column_with_event_times_of_a_feature_restores_absent_values() {
     let summary = test.load().await.unwrap();
     assert_eq!(summary.counts, counts(2, 0), "rows of the file are counted");
     assert_eq!(summary.absent_features, ["ratio"]);
-    assert_eq!(
-        (test.cell("1", "count"), test.cell("1", "note")),
-        (int(1), text("a"))
-    );
+    assert_eq!((test.cell("1", "count"), test.cell("1", "note")), (int(1), text("a")));
     assert_eq!(test.cell("2", "count"), None, "it was never set");
     assert_eq!(test.cell("2", "note"), Some(CellInput::Null));
 }
@@ -171,54 +162,22 @@ fn wide_columns() -> Vec<(&'static str, ArrayRef)> {
         Some(vec![]),
     ]);
     let vectors = FixedSizeListArray::from_iter_primitive::<Float32Type, _, _>(
-        [
-            Some(vec![Some(1.0), Some(2.5)]),
-            Some(vec![Some(0.0), Some(-1.0)]),
-            None,
-        ],
+        [Some(vec![Some(1.0), Some(2.5)]), Some(vec![Some(0.0), Some(-1.0)]), None],
         2,
     );
     vec![
         ("id", Arc::new(UInt64Array::from(vec![1, 2, 3]))),
-        (
-            "flag",
-            Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)])),
-        ),
-        (
-            "small",
-            Arc::new(Int64Array::from(vec![Some(-7), None, Some(1 << 31)])),
-        ),
-        (
-            "big",
-            Arc::new(Int64Array::from(vec![
-                Some(i64::MAX),
-                Some((1 << 53) + 1),
-                Some(0),
-            ])),
-        ),
-        (
-            "single",
-            Arc::new(Float32Array::from(vec![0.1, f32::NAN, 1.0])),
-        ),
+        ("flag", Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)]))),
+        ("small", Arc::new(Int64Array::from(vec![Some(-7), None, Some(1 << 31)]))),
+        ("big", Arc::new(Int64Array::from(vec![Some(i64::MAX), Some((1 << 53) + 1), Some(0)]))),
+        ("single", Arc::new(Float32Array::from(vec![0.1, f32::NAN, 1.0]))),
         ("double", Arc::new(Int32Array::from(vec![3, 4, 5]))),
-        (
-            "label",
-            Arc::new(LargeStringArray::from(vec![Some("ä"), Some(""), None])),
-        ),
-        (
-            "blob",
-            Arc::new(BinaryArray::from_vec(vec![b"\x00\xff", b"", b"x"])),
-        ),
-        (
-            "day",
-            Arc::new(Date32Array::from(vec![Some(1), Some(-1), None])),
-        ),
+        ("label", Arc::new(LargeStringArray::from(vec![Some("ä"), Some(""), None]))),
+        ("blob", Arc::new(BinaryArray::from_vec(vec![b"\x00\xff", b"", b"x"]))),
+        ("day", Arc::new(Date32Array::from(vec![Some(1), Some(-1), None]))),
         ("items", Arc::new(lists)),
         ("embedding", Arc::new(vectors)),
-        (
-            "at",
-            Arc::new(TimestampNanosecondArray::from(vec![1_999, 2_000, 3_000])),
-        ),
+        ("at", Arc::new(TimestampNanosecondArray::from(vec![1_999, 2_000, 3_000]))),
     ]
 }
 
@@ -253,10 +212,7 @@ async fn parquet_values_arrive_exactly_and_typed() {
         value("1", "items"),
         TypedValue::List(vec![TypedValue::Int64(1), TypedValue::Int64(2)])
     );
-    assert_eq!(
-        value("1", "embedding"),
-        TypedValue::Float32Vector(vec![1.0, 2.5])
-    );
+    assert_eq!(value("1", "embedding"), TypedValue::Float32Vector(vec![1.0, 2.5]));
     for feature in ["flag", "small", "items"] {
         assert_eq!(test.cell("2", feature), Some(CellInput::Null), "{feature}");
     }
@@ -297,24 +253,9 @@ async fn files_that_do_not_match_the_view_are_refused_before_the_first_row() {
         assert!(message.contains(part), "{message}");
         assert_eq!(test.gateway.count(), 0);
     };
-    check(
-        "rows.csv",
-        "id\n1\n",
-        "no column for any feature of view things",
-    )
-    .await;
-    check(
-        "rows.csv",
-        "count,ratio,note\n1,1,a\n",
-        "no column for join key id",
-    )
-    .await;
-    check(
-        "rows.csv",
-        "id,count,ratio,note,more\n",
-        "leave it out with --map more=-",
-    )
-    .await;
+    check("rows.csv", "id\n1\n", "no column for any feature of view things").await;
+    check("rows.csv", "count,ratio,note\n1,1,a\n", "no column for join key id").await;
+    check("rows.csv", "id,count,ratio,note,more\n", "leave it out with --map more=-").await;
     check("rows.parquet", "not parquet", "cannot be read as Parquet").await;
     check("rows.txt", "", "must end in .parquet, .csv, .jsonl").await;
 }
@@ -342,10 +283,7 @@ async fn parquet_file_without_an_extension_and_with_an_index_of_times_needs_its_
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from(vec![1]))),
         ("count", Arc::new(Int64Array::from(vec![5]))),
-        (
-            "__index_level_0__",
-            Arc::new(TimestampNanosecondArray::from(vec![20_000])),
-        ),
+        ("__index_level_0__", Arc::new(TimestampNanosecondArray::from(vec![20_000]))),
     ];
     write_parquet(&test.path("000000_0"), columns);
     let error = test.load_error().await;
@@ -362,11 +300,7 @@ async fn column_of_times_is_recognized_by_its_values() {
     let line = r#"{"id": 1, "count": 5, "lastSeen": "2026-11-20T10:00:00Z"}"#;
     let test = LoadTest::with_text("rows.jsonl", line).await;
     test.load().await.unwrap();
-    assert!(
-        test.rejects()[0]
-            .to_string()
-            .contains("--event-time lastSeen")
-    );
+    assert!(test.rejects()[0].to_string().contains("--event-time lastSeen"));
 }
 
 #[tokio::test]

@@ -69,10 +69,7 @@ fn route_row(
     sharding: &Sharding,
     progress: &RestoreProgress,
 ) -> Result<RoutedRow, DecodeError> {
-    let malformed = |error| DecodeError {
-        format: "record of a backup",
-        fault: error,
-    };
+    let malformed = |error| DecodeError { format: "record of a backup", fault: error };
     let key = EntityKey::from_canonical(record.key());
     let shard = shard_of(view, &key, sharding);
     let local_record = with_local_regions(bytes, record, view, progress)?;
@@ -101,17 +98,11 @@ fn with_local_regions(
     view: &CatalogView,
     progress: &RestoreProgress,
 ) -> Result<Bytes, DecodeError> {
-    if progress
-        .region_ids
-        .iter()
-        .all(|(backup_region, local_region)| backup_region == local_region)
+    if progress.region_ids.iter().all(|(backup_region, local_region)| backup_region == local_region)
     {
         return Ok(bytes.clone());
     }
-    let malformed = |error| DecodeError {
-        format: "record of a backup",
-        fault: error,
-    };
+    let malformed = |error| DecodeError { format: "record of a backup", fault: error };
     let schema = view.schema(record.schema_version());
     let schema = schema.ok_or(malformed("its schema is not in the backup"))?;
     let row = record.to_row(schema)?;
@@ -200,15 +191,9 @@ views:
         };
         change(&mut backed_up, apply);
         let mut registry = initialized_registry(&["us", "eu"], 64);
-        let source = RestoreSource {
-            id: "a".into(),
-            part_count: 1,
-        };
+        let source = RestoreSource { id: "a".into(), part_count: 1 };
         let backup_registry = Box::new(Registry::from_backup(&backed_up.to_backup()).unwrap());
-        let restore = RegistryRequest::Restore {
-            source,
-            registry: backup_registry,
-        };
+        let restore = RegistryRequest::Restore { source, registry: backup_registry };
         change(&mut registry, restore);
         Catalog::from_registry(&registry, &Catalog::default())
     }
@@ -228,16 +213,9 @@ views:
         };
         let cell = match view {
             1 => Cell::Regional(smallvec![regional_value(1), regional_value(2)]),
-            _ => Cell::Latest {
-                version: version(2),
-                content: content(),
-            },
+            _ => Cell::Latest { version: version(2), content: content() },
         };
-        let row = Row {
-            deletion_mark: None,
-            deletion: None,
-            cells: vec![Some(cell)],
-        };
+        let row = Row { deletion_mark: None, deletion: None, cells: vec![Some(cell)] };
         let mut key = EntityKey::new();
         key.push_number(customer).unwrap();
         let schema = catalog.view(ViewId(view)).unwrap().newest_schema();
@@ -250,9 +228,8 @@ views:
     fn rows_are_routed_to_new_shards_with_the_region_ids_of_this_cluster() {
         let catalog = restored_catalog();
         let progress = catalog.registry().restore_progress.as_deref().unwrap();
-        let records: Vec<u8> = (0..100)
-            .flat_map(|customer| record(&catalog, 1, customer))
-            .collect();
+        let records: Vec<u8> =
+            (0..100).flat_map(|customer| record(&catalog, 1, customer)).collect();
         let rows = route_rows(&records.into(), &catalog, progress, RegionId(2)).unwrap();
         assert_eq!((rows.own_region.len(), rows.skipped), (100, 0));
         let shards: BTreeSet<u16> = rows.own_region.iter().map(|(_, row)| row.shard.0).collect();
@@ -284,13 +261,7 @@ views:
         let (us, eu) = (RegionId(1), RegionId(2));
         let rows = route_rows(&records, &catalog, progress, eu).unwrap();
         assert_eq!(rows.other_regions[&us], records);
-        assert_eq!(
-            route_rows(&records, &catalog, progress, us)
-                .unwrap()
-                .own_region
-                .len(),
-            1
-        );
+        assert_eq!(route_rows(&records, &catalog, progress, us).unwrap().own_region.len(), 1);
         let truncated = records.slice(..records.len() - 16);
         assert!(route_rows(&truncated, &catalog, progress, us).is_err());
     }

@@ -29,9 +29,7 @@ type Update = (u64, Vec<u16>);
 fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChange {
     let key = EntityKey::from_canonical(&[key]);
     let value = CellValue::Value(vec![u8::try_from(record).unwrap()].into());
-    let cells = features
-        .iter()
-        .map(|feature| (FeatureId(*feature), value.clone()));
+    let cells = features.iter().map(|feature| (FeatureId(*feature), value.clone()));
     let change = match features.as_slice() {
         [] => RowChange::Delete,
         _ => RowChange::Set(cells.collect()),
@@ -51,10 +49,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
                 hash: key.hash(ProjectId(1), EntityId(1)),
                 key,
                 event_time: Some(EventTime::saturating(*event_time)),
-                position: Some(ChangelogPosition {
-                    changelog: 1,
-                    offset: record as u64,
-                }),
+                position: Some(ChangelogPosition { changelog: 1, offset: record as u64 }),
                 change,
             },
         },
@@ -63,9 +58,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
 
 fn changes(updates: &[Update]) -> Vec<RecordChange> {
     let updates = updates.iter().enumerate();
-    updates
-        .map(|(record, update)| change(record, 1, update))
-        .collect()
+    updates.map(|(record, update)| change(record, 1, update)).collect()
 }
 
 /// The row that results if these parts are written one after the other.
@@ -92,12 +85,7 @@ fn apply(
             deletion: Some(version).filter(|_| !matches!(written.change, RowChange::Set(_))),
             ..Row::default()
         };
-        for (feature, content) in written
-            .change
-            .cells()
-            .into_iter()
-            .flat_map(CellList::to_values)
-        {
+        for (feature, content) in written.change.cells().into_iter().flat_map(CellList::to_values) {
             sent.set(feature, Cell::Latest { version, content });
         }
         if let Some(sent) = date_change(row, sent, version, written.position.unwrap()) {
@@ -116,10 +104,7 @@ fn values(row: &Row) -> Vec<Option<CellValue>> {
 
 fn durable(rejected: Vec<RowRejection>) -> WritePartOutcome {
     WritePartOutcome::Durable {
-        outcome: WriteOutcome {
-            rejected,
-            ..WriteOutcome::default()
-        },
+        outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
         copies: 1,
     }
 }
@@ -155,12 +140,7 @@ fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMa
 
 #[test]
 fn only_the_last_of_many_complete_updates_is_written() {
-    let updates = [
-        (5, vec![0, 1]),
-        (7, vec![0, 1]),
-        (6, vec![0]),
-        (7, vec![0, 1, 2]),
-    ];
+    let updates = [(5, vec![0, 1]), (7, vec![0, 1]), (6, vec![0]), (7, vec![0, 1, 2])];
     let mut pending = PendingWrite::new(changes(&updates));
     let parts = pending.take_parts();
     assert_eq!(parts.len(), 1);
@@ -187,23 +167,12 @@ fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
     let mut delayed = DelayedDeletions::default();
     // Reads a batch of one record, and returns the offsets that are written and the checkpoint's limit.
     let mut read = |offset: usize, key, features: Vec<u16>, now_micros| {
-        let record = transport::source_topic::TopicRecord {
-            offset: offset as u64,
-            ..Default::default()
-        };
-        let change = RecordChange {
-            record: 0,
-            ..change(offset, key, &(5, features))
-        };
-        let mut batch = DecodedBatch {
-            changes: vec![change],
-            ..Default::default()
-        };
+        let record =
+            transport::source_topic::TopicRecord { offset: offset as u64, ..Default::default() };
+        let change = RecordChange { record: 0, ..change(offset, key, &(5, features)) };
+        let mut batch = DecodedBatch { changes: vec![change], ..Default::default() };
         delayed.exchange(&[record], &mut batch, now_micros);
-        let offsets = batch
-            .changes
-            .iter()
-            .map(|change| change.row.row.position.unwrap().offset);
+        let offsets = batch.changes.iter().map(|change| change.row.row.position.unwrap().offset);
         (offsets.collect::<Vec<_>>(), delayed.first_offset())
     };
     assert_eq!(read(0, 1, vec![], 0), (vec![], Some(0)));
@@ -232,21 +201,10 @@ fn parts_without_an_outcome_are_repeated_with_their_numbers() {
     assert_eq!(parts.len(), 3);
     let retry_after = Some(Duration::from_millis(50));
     let error = RequestError::new(ErrorReason::NotReady, "the shard has no primary");
-    let outcomes = vec![
-        durable(Vec::new()),
-        WritePartOutcome::Refused {
-            error: error.clone(),
-            retry_after,
-        },
-    ];
+    let outcomes =
+        vec![durable(Vec::new()), WritePartOutcome::Refused { error: error.clone(), retry_after }];
     let after = pending.record_outcomes(&parts, outcomes, &mut RefusalMap::new());
-    assert_eq!(
-        after,
-        AttemptOutcome::Retry {
-            after: Duration::from_millis(50),
-            error
-        }
-    );
+    assert_eq!(after, AttemptOutcome::Retry { after: Duration::from_millis(50), error });
     assert!(pending.may_be_written());
     assert_eq!(pending.take_parts(), parts[1..]);
 }
@@ -264,22 +222,14 @@ fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
     assert_eq!(run.continue_with(&[Refused, Written], 0), Some(0));
     let mut next_batch = vec![Refused, Written];
     next_batch.extend([Refused; 100]);
-    assert_eq!(
-        ConsecutiveRejections::default().continue_with(&next_batch, 0),
-        Some(2)
-    );
-    assert_eq!(
-        ConsecutiveRejections::default().continue_with(&next_batch, 3),
-        None
-    );
+    assert_eq!(ConsecutiveRejections::default().continue_with(&next_batch, 0), Some(2));
+    assert_eq!(ConsecutiveRejections::default().continue_with(&next_batch, 3), None);
 }
 
 /// Keeps rows after a deletion from being both partial and out of order. A deletion stores one time
 /// for all features, so it cannot order such rows (decision 0152).
 fn make_orderable(updates: &mut [Update], are_rows_complete: bool) {
-    let rows = updates
-        .iter_mut()
-        .skip_while(|(_, features)| !features.is_empty());
+    let rows = updates.iter_mut().skip_while(|(_, features)| !features.is_empty());
     let mut newest = 0;
     for (time, features) in rows.filter(|(_, features)| !features.is_empty()) {
         newest = newest.max(*time);

@@ -53,11 +53,8 @@ pub enum InjectedError {
 }
 
 impl InjectedError {
-    pub const ALL: [Self; 3] = [
-        Self::UncheckedWrites,
-        Self::UncheckedCheckpoints,
-        Self::RepeatedWrites,
-    ];
+    pub const ALL: [Self; 3] =
+        [Self::UncheckedWrites, Self::UncheckedCheckpoints, Self::RepeatedWrites];
 }
 
 pub struct SimulatedRegion {
@@ -87,11 +84,7 @@ struct SimulatedNode {
 }
 
 fn replica(node: usize) -> ReplicaId {
-    ReplicaId {
-        node: NodeId(node as u64),
-        store: StoreId(node as u64),
-        process_run: None,
-    }
+    ReplicaId { node: NodeId(node as u64), store: StoreId(node as u64), process_run: None }
 }
 
 /// A region in which node 0 is the primary of every shard.
@@ -148,10 +141,7 @@ impl SimulatedRegion {
             random_numbers: AtomicU64::new(0),
             error,
             nodes: (0..NODES).map(new_node).collect(),
-            state: Mutex::new(RegionState {
-                placement,
-                logs: BTreeMap::new(),
-            }),
+            state: Mutex::new(RegionState { placement, logs: BTreeMap::new() }),
         });
         for node in 0..NODES {
             tokio::spawn(Arc::clone(&region).apply_placements(node));
@@ -261,9 +251,8 @@ impl SimulatedRegion {
             return refused(error, Some(Duration::from_millis(50)));
         }
         let log = state.logs.entry(part.shard).or_default();
-        let is_repeat = log
-            .iter()
-            .any(|logged| (logged.request, logged.number) == (batch.id, part.number));
+        let is_repeat =
+            log.iter().any(|logged| (logged.request, logged.number) == (batch.id, part.number));
         if is_repeat && self.error != Some(InjectedError::RepeatedWrites) {
             return written();
         }
@@ -284,11 +273,7 @@ impl SimulatedRegion {
         if self.nodes.iter().any(|node| epoch(node) > sent_to.epoch) {
             return WritePartOutcome::Unknown;
         }
-        log.push(LoggedPart {
-            request: batch.id,
-            number: part.number,
-            rows: part.rows.clone(),
-        });
+        log.push(LoggedPart { request: batch.id, number: part.number, rows: part.rows.clone() });
         written()
     }
 
@@ -298,9 +283,7 @@ impl SimulatedRegion {
             && let PlacementCommand::SaveCheckpoints { checkpoints } = &mut command
         {
             for update in checkpoints {
-                let reader = state
-                    .placement
-                    .reader_of_source(update.source, update.partition);
+                let reader = state.placement.reader_of_source(update.source, update.partition);
                 let (_, config) = reader.unwrap();
                 update.fence = (config.incarnation, config.epoch);
             }
@@ -324,10 +307,7 @@ const fn refused(error: RequestError, retry_after: Option<Duration>) -> WritePar
 }
 
 fn written() -> WritePartOutcome {
-    WritePartOutcome::Durable {
-        outcome: WriteOutcome::default(),
-        copies: 1,
-    }
+    WritePartOutcome::Durable { outcome: WriteOutcome::default(), copies: 1 }
 }
 
 /// Sends the writes of one node.

@@ -76,11 +76,8 @@ fn fetch() -> Arc<FetchRequest> {
 fn token(shards: &[u16]) -> ConsistencyToken {
     let mut token = ConsistencyToken::default();
     for shard in shards {
-        let stream = StreamId {
-            origin: RegionId(1),
-            shard: ShardId(*shard),
-            residency: ResidencyId(0),
-        };
+        let stream =
+            StreamId { origin: RegionId(1), shard: ShardId(*shard), residency: ResidencyId(0) };
         let position = StreamPosition {
             incarnation: Incarnation(1),
             sequence: Sequence(u64::from(*shard) * 3),
@@ -111,21 +108,13 @@ fn rows(layout: &Arc<RowLayout>, keys: usize) -> StagedRows {
 
 fn response_to(request: &NodeFetchRequest, is_read: [bool; 2]) -> NodeFetchResponse {
     let is_key_read = |index: &u16| is_read[request.shard_indexes.binary_search(index).unwrap()];
-    let groups = request
-        .fetch
-        .groups
-        .iter()
-        .zip(request.selection.key_indexes());
+    let groups = request.fetch.groups.iter().zip(request.selection.key_indexes());
     let groups = groups.map(|(group, keys)| {
         let keys = keys.iter().copied();
-        let keys: Vec<u32> = keys
-            .filter(|key| is_key_read(&group.shard_indexes[*key as usize]))
-            .collect();
+        let keys: Vec<u32> =
+            keys.filter(|key| is_key_read(&group.shard_indexes[*key as usize])).collect();
         let views = group.views.iter().map(|layout| rows(layout, keys.len()));
-        EntityRows {
-            views: views.collect(),
-            keys,
-        }
+        EntityRows { views: views.collect(), keys }
     });
     let shard = |is_read, coverage, staleness| ShardReadStatus {
         is_read,
@@ -137,15 +126,9 @@ fn response_to(request: &NodeFetchRequest, is_read: [bool; 2]) -> NodeFetchRespo
         ],
     };
     NodeFetchResponse {
-        rows: NodeRows {
-            groups: groups.collect(),
-        },
+        rows: NodeRows { groups: groups.collect() },
         shards: vec![
-            shard(
-                is_read[0],
-                TokenCoverage::NotYet,
-                Some(Duration::from_micros(9)),
-            ),
+            shard(is_read[0], TokenCoverage::NotYet, Some(Duration::from_micros(9))),
             shard(is_read[1], TokenCoverage::Lost, None),
         ],
         token: token(&[40, 60]),
@@ -170,10 +153,7 @@ fn request_survives_encoding() {
     assert_eq!(decoded_request.known_views, [vec![true, true], vec![true]]);
     let sent = &request.fetch.groups[0];
     let received = &fetch.groups[0];
-    assert_eq!(
-        (received.entity, &received.views),
-        (sent.entity, &sent.views)
-    );
+    assert_eq!((received.entity, &received.views), (sent.entity, &sent.views));
     assert_eq!(received.shard_indexes, [0, 1, 0]);
     for (index, key) in [0, 2, 3].into_iter().enumerate() {
         assert_eq!(received.keys.get(index), sent.keys.get(key));
@@ -191,9 +171,7 @@ fn response_survives_encoding_for_any_set_of_read_shards() {
         let bytes = encode_response(&response, &known_views, NEWEST, CLUSTER);
         let read = decode_response(&bytes, &request, CLUSTER).unwrap();
         assert_eq!(read, DecodedResponse::Rows(response));
-        let DecodedResponse::Rows(read) = read else {
-            unreachable!()
-        };
+        let DecodedResponse::Rows(read) = read else { unreachable!() };
         assert!(read.rows.matches_request(&request.fetch));
     }
 }
@@ -202,11 +180,7 @@ fn response_survives_encoding_for_any_set_of_read_shards() {
 #[test]
 fn response_has_the_version_that_the_caller_reads() {
     let node_fetch_request = sample_request();
-    let request = encode_request(
-        &node_fetch_request,
-        FetchVersion::OwnRegionStaleness,
-        CLUSTER,
-    );
+    let request = encode_request(&node_fetch_request, FetchVersion::OwnRegionStaleness, CLUSTER);
     assert_eq!(request[..2], [2, 0], "the version of earlier releases");
     let decoded_request = decode_request(&request, CLUSTER, &layouts(&[1, 2, 3])).unwrap();
     assert_eq!(decoded_request.version, FetchVersion::OwnRegionStaleness);
@@ -221,10 +195,8 @@ fn response_has_the_version_that_the_caller_reads() {
         assert_eq!(bytes[..2], (version as u16).to_le_bytes());
         decode_response(&bytes, &node_fetch_request, CLUSTER).unwrap()
     };
-    let (older, newer) = (
-        read(FetchVersion::OwnRegionStaleness),
-        read(FetchVersion::AllRegionsStaleness),
-    );
+    let (older, newer) =
+        (read(FetchVersion::OwnRegionStaleness), read(FetchVersion::AllRegionsStaleness));
     assert_eq!(newer, DecodedResponse::Rows(response.clone()));
     let shards = response.shards.iter_mut();
     shards.for_each(|shard| shard.staleness_by_origin.clear());
@@ -250,14 +222,8 @@ fn values_are_unavailable_if_the_callee_does_not_know_the_schema() {
     let unavailable = (0..3).map(|row| (row, ExceptionalRow::Unavailable));
     let unavailable: Vec<_> = unavailable.collect();
     assert_eq!(read.rows.groups[0].views[0].exceptional_rows(), unavailable);
-    assert_eq!(
-        read.rows.groups[0].views[1],
-        response.rows.groups[0].views[0]
-    );
-    assert_eq!(
-        read.rows.shards_with_unavailable_rows(&request.fetch),
-        [0, 2]
-    );
+    assert_eq!(read.rows.groups[0].views[1], response.rows.groups[0].views[0]);
+    assert_eq!(read.rows.shards_with_unavailable_rows(&request.fetch), [0, 2]);
 }
 
 #[test]
@@ -273,10 +239,7 @@ fn rows_larger_than_a_message_are_reported_as_too_large() {
     large.rows.groups[1].views[0] = rows;
     let bytes = encode_response(&large, &[vec![true, true], vec![true]], NEWEST, CLUSTER);
     assert!(bytes.len() < 64);
-    assert_eq!(
-        decode_response(&bytes, &request, CLUSTER),
-        Ok(DecodedResponse::TooLarge)
-    );
+    assert_eq!(decode_response(&bytes, &request, CLUSTER), Ok(DecodedResponse::TooLarge));
 }
 
 #[test]
@@ -291,9 +254,7 @@ fn changed_or_truncated_messages_are_rejected() {
         CLUSTER,
     );
     let layouts = layouts(&[1, 2, 3]);
-    check_rejects_changes(&request, |bytes| {
-        decode_request(bytes, CLUSTER, &layouts).is_ok()
-    });
+    check_rejects_changes(&request, |bytes| decode_request(bytes, CLUSTER, &layouts).is_ok());
     check_rejects_changes(&response, |bytes| {
         decode_response(bytes, &node_fetch_request, CLUSTER).is_ok()
     });
@@ -335,10 +296,7 @@ fn invalid_bytes_with_a_valid_checksum_never_panic() {
                 if let Ok(DecodedResponse::Rows(read)) =
                     decode_response(&damaged, &node_fetch_request, CLUSTER)
                 {
-                    assert!(
-                        read.rows.matches_request(&node_fetch_request.fetch),
-                        "byte {index}"
-                    );
+                    assert!(read.rows.matches_request(&node_fetch_request.fetch), "byte {index}");
                 }
             }
         }

@@ -96,9 +96,7 @@ impl<'a> LookupSink<'a> {
     /// Returns the view of a request, and the index of its row.
     fn find_row(&mut self, request_index: usize) -> (&mut ViewSink<'a>, usize) {
         self.is_staged[request_index] = true;
-        let next_view = self
-            .views
-            .partition_point(|view| view.first_request <= request_index);
+        let next_view = self.views.partition_point(|view| view.first_request <= request_index);
         let view = &mut self.views[next_view - 1];
         let row = request_index - view.first_request;
         (view, row)
@@ -106,12 +104,7 @@ impl<'a> LookupSink<'a> {
 
     pub(super) fn finish(mut self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
         self.count_memory();
-        for ViewSink {
-            first_request,
-            rows,
-            ..
-        } in &mut self.views
-        {
+        for ViewSink { first_request, rows, .. } in &mut self.views {
             for row in 0..rows.row_count() {
                 if !self.is_staged[*first_request + row] {
                     rows.set_absent(row);
@@ -125,19 +118,13 @@ impl<'a> LookupSink<'a> {
             views: views.by_ref().take(group.views.len()).collect(),
             keys: keys.clone(),
         });
-        let mut rows = NodeRows {
-            groups: groups.collect(),
-        };
+        let mut rows = NodeRows { groups: groups.collect() };
         let has_shard = |shard| self.shards.binary_search(shard).is_ok();
         let has_shard: Vec<bool> = fetch.shards.iter().map(has_shard).collect();
         if has_shard.contains(&false) {
             rows.retain_shards(fetch, |index| has_shard[usize::from(index)]);
         }
-        StoreRows {
-            rows,
-            has_shard,
-            watermarks: self.watermarks,
-        }
+        StoreRows { rows, has_shard, watermarks: self.watermarks }
     }
 }
 
@@ -149,12 +136,11 @@ impl RowSink for LookupSink<'_> {
     fn add_shard(&mut self, shard: ShardId, state: &ShardState) {
         self.shards.push(shard);
         let streams = state.streams.iter();
-        self.watermarks
-            .extend(streams.map(|(stream, watermark)| ReadWatermark {
-                shard,
-                stream: *stream,
-                watermark: *watermark,
-            }));
+        self.watermarks.extend(streams.map(|(stream, watermark)| ReadWatermark {
+            shard,
+            stream: *stream,
+            watermark: *watermark,
+        }));
     }
 
     /// Stages a row. A row that cannot be decoded is unavailable, never absent.

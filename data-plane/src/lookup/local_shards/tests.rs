@@ -104,15 +104,9 @@ impl LocalShardTest {
 }
 
 fn token(origin: RegionId, incarnation: u32, sequence: u64) -> ConsistencyToken {
-    let stream = StreamId {
-        origin,
-        shard: SHARD,
-        residency: RESIDENCY,
-    };
-    let position = StreamPosition {
-        incarnation: Incarnation(incarnation),
-        sequence: Sequence(sequence),
-    };
+    let stream = StreamId { origin, shard: SHARD, residency: RESIDENCY };
+    let position =
+        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) };
     let mut token = ConsistencyToken::default();
     token.advance(stream, position, Hlc(1));
     token
@@ -128,20 +122,13 @@ fn ended_incarnation(incarnation: u32, last_sequence: u64) -> EndedIncarnation {
 #[test]
 fn token_is_covered_up_to_the_applied_sequence() {
     let mut test = LocalShardTest::new();
-    assert_eq!(
-        test.coverage(1, 1),
-        TokenCoverage::NotYet,
-        "no entry is applied yet"
-    );
+    assert_eq!(test.coverage(1, 1), TokenCoverage::NotYet, "no entry is applied yet");
     test.apply(EntryKind::Start, 1, 1, &[]);
     test.apply(EntryKind::Remote, 1, 2, &[]);
     assert_eq!(test.coverage(1, 2), TokenCoverage::Covered);
     assert_eq!(test.coverage(1, 3), TokenCoverage::NotYet);
     let other_origin = token(AP, 1, 1);
-    assert_eq!(
-        test.reader.token_coverage(&other_origin, SHARD),
-        TokenCoverage::NotYet
-    );
+    assert_eq!(test.reader.token_coverage(&other_origin, SHARD), TokenCoverage::NotYet);
 }
 
 #[test]
@@ -150,32 +137,15 @@ fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
     test.apply(EntryKind::Start, 1, 1, &[]);
     (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 1, sequence, &[]));
     test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
-    assert_eq!(
-        test.coverage(1, 7),
-        TokenCoverage::Covered,
-        "up to the last retained sequence"
-    );
-    assert_eq!(
-        test.coverage(1, 8),
-        TokenCoverage::Lost,
-        "after the last retained sequence"
-    );
+    assert_eq!(test.coverage(1, 7), TokenCoverage::Covered, "up to the last retained sequence");
+    assert_eq!(test.coverage(1, 8), TokenCoverage::Lost, "after the last retained sequence");
     assert_eq!(test.coverage(2, 1), TokenCoverage::Covered);
     // Sequences of the later incarnation do not count for the earlier one.
     (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 2, sequence, &[]));
     assert_eq!(test.coverage(1, 8), TokenCoverage::Lost);
-    assert_eq!(
-        test.coverage(3, 1),
-        TokenCoverage::NotYet,
-        "the incarnation may still start"
-    );
+    assert_eq!(test.coverage(3, 1), TokenCoverage::NotYet, "the incarnation may still start");
 
-    test.apply(
-        EntryKind::Start,
-        4,
-        1,
-        &[ended_incarnation(1, 7), ended_incarnation(2, 5)],
-    );
+    test.apply(EntryKind::Start, 4, 1, &[ended_incarnation(1, 7), ended_incarnation(2, 5)]);
     let expected = [
         ((1, 7), TokenCoverage::Covered),
         ((2, 5), TokenCoverage::Covered),
@@ -196,10 +166,7 @@ fn lost_entries_of_one_stream_outweigh_missing_entries_of_another() {
     test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
     let mut consistency_token = token(US, 1, 8);
     consistency_token.merge(&token(AP, 1, 1));
-    assert_eq!(
-        test.reader.token_coverage(&consistency_token, SHARD),
-        TokenCoverage::Lost
-    );
+    assert_eq!(test.reader.token_coverage(&consistency_token, SHARD), TokenCoverage::Lost);
 }
 
 #[test]
@@ -209,10 +176,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         role: ReplicaRole::Secondary,
         is_readable: true,
         complete_as_of: Some(MonotonicMicros(NOW_MICROS - 1_000)),
-        origins: vec![
-            (US, Some(MonotonicMicros(NOW_MICROS - 200_000))),
-            (AP, None),
-        ],
+        origins: vec![(US, Some(MonotonicMicros(NOW_MICROS - 200_000))), (AP, None)],
     };
     test.table.write([(SHARD, status)].into_iter().collect());
     let fetch = Arc::new(FetchRequest {
@@ -233,8 +197,5 @@ fn response_has_the_staleness_relative_to_each_region() {
     let expected = [(US, micros(200_000 + 200 + 1)), (AP, None)];
     assert_eq!(response.shards[0].staleness_by_origin, expected);
     assert_eq!(response.shards[1].staleness, None);
-    assert!(
-        response.shards[1].staleness_by_origin.is_empty(),
-        "this node does not hold the shard"
-    );
+    assert!(response.shards[1].staleness_by_origin.is_empty(), "this node does not hold the shard");
 }

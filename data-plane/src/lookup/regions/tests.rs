@@ -37,11 +37,7 @@ fn founding(regions: &[&str]) -> RegistryRequest {
         kafka: None,
         objects: None,
     };
-    let sharding = Sharding {
-        shards: 4,
-        seed: 1,
-        algorithm: ShardHashAlgorithm::Xxh3Multiply,
-    };
+    let sharding = Sharding { shards: 4, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply };
     RegistryRequest::CreateCluster {
         settings: region::ClusterSettings {
             id: ClusterId(1),
@@ -133,13 +129,9 @@ fn check(catalog: &Catalog, views: &[&str], expected: &[(u16, &str)]) {
     let views: Vec<ViewId> = views.iter().map(id).collect();
     let origins = OriginRegions::for_fetch(&fetch(&views), catalog, RegionId(1), "eu".into());
     let expected = expected.iter();
-    let expected: Vec<(RegionId, String)> = expected
-        .map(|(id, name)| (RegionId(*id), (*name).to_owned()))
-        .collect();
-    assert_eq!(
-        (origins.own_region, origins.other_regions),
-        (Some("eu".into()), expected)
-    );
+    let expected: Vec<(RegionId, String)> =
+        expected.map(|(id, name)| (RegionId(*id), (*name).to_owned())).collect();
+    assert_eq!((origins.own_region, origins.other_regions), (Some("eu".into()), expected));
 }
 
 #[test]
@@ -169,20 +161,13 @@ fn regions_without_the_view_do_not_count_and_lost_regions_are_excluded() {
     let catalog = catalog(&["eu", "us", "ap"], transitions);
     let view = |name: &str| {
         let mut views = catalog.views();
-        views
-            .find(|view| view.view.name.as_str() == name)
-            .unwrap()
-            .view
-            .id
+        views.find(|view| view.view.name.as_str() == name).unwrap().view.id
     };
     let origins_of = |name: &str| {
         OriginRegions::for_fetch(&fetch(&[view(name)]), &catalog, RegionId(2), "us".into())
     };
     let regions = origins_of("eu_only");
-    assert_eq!(
-        (regions.own_region, regions.excluded_regions),
-        (None, Vec::new())
-    );
+    assert_eq!((regions.own_region, regions.excluded_regions), (None, Vec::new()));
     assert_eq!(regions.other_regions, [(RegionId(1), "eu".to_owned())]);
     let all = origins_of("all");
     assert_eq!(
@@ -207,9 +192,7 @@ fn fetch_with_keys(catalog: &Catalog, views: &[&str]) -> Arc<FetchRequest> {
     let mut request = fetch(&[]);
     request.groups.clear();
     for (index, name) in (0..).zip(views) {
-        let found = catalog
-            .views()
-            .find(|view| view.view.name.as_str() == *name);
+        let found = catalog.views().find(|view| view.view.name.as_str() == *name);
         let mut group = fetch(&[found.unwrap().view.id]).groups.remove(0);
         group.keys.push(&EntityKey::new());
         group.hashes.push(KeyHash(0));
@@ -227,11 +210,7 @@ fn split(catalog: &Catalog, views: &[&str], own: u16) -> Vec<(bool, Vec<u16>, Ve
     let summaries = parts.iter().map(|(fetch, regions)| {
         let others = regions.other_regions.iter().map(|region| region.0);
         let shards = fetch.shards.iter().map(|shard| shard.0);
-        (
-            regions.includes_own_region,
-            others.collect(),
-            shards.collect(),
-        )
+        (regions.includes_own_region, others.collect(), shards.collect())
     });
     summaries.collect()
 }
@@ -241,14 +220,8 @@ fn local_views_are_read_locally_and_others_in_regions_that_hold_them() {
     let catalog = catalog(&REGIONS, ALL_ACTIVE);
     assert_eq!(split(&catalog, &["all"], 2), [(true, vec![1, 3], vec![10])]);
     assert_eq!(split(&catalog, &["eu_us"], 2), [(true, vec![1], vec![10])]);
-    assert_eq!(
-        split(&catalog, &["eu_fetch"], 2),
-        [(false, vec![1], vec![10])]
-    );
-    assert_eq!(
-        split(&catalog, &["eu_fetch"], 1),
-        [(true, vec![], vec![10])]
-    );
+    assert_eq!(split(&catalog, &["eu_fetch"], 2), [(false, vec![1], vec![10])]);
+    assert_eq!(split(&catalog, &["eu_fetch"], 1), [(true, vec![], vec![10])]);
 }
 
 #[test]
@@ -260,17 +233,12 @@ fn lookup_of_several_residencies_is_split_into_parts_that_match_the_full_lookup(
         let groups = fetch.groups.iter();
         groups.map(|group| group.keys.len()).collect()
     };
-    let summaries: Vec<_> = parts
-        .iter()
-        .map(|(fetch, _)| (keys(fetch), fetch.shards.clone()))
-        .collect();
+    let summaries: Vec<_> =
+        parts.iter().map(|(fetch, _)| (keys(fetch), fetch.shards.clone())).collect();
     let shard_ids = |shards: &[u16]| shards.iter().copied().map(ShardId).collect::<Vec<_>>();
     assert_eq!(
         summaries,
-        [
-            (vec![0, 1, 0], shard_ids(&[11])),
-            (vec![1, 0, 1], shard_ids(&[10, 12]))
-        ]
+        [(vec![0, 1, 0], shard_ids(&[11])), (vec![1, 0, 1], shard_ids(&[10, 12]))]
     );
     assert_eq!(parts[1].0.groups[2].shard_indexes, [1]);
 }
@@ -278,16 +246,10 @@ fn lookup_of_several_residencies_is_split_into_parts_that_match_the_full_lookup(
 #[test]
 fn view_without_remote_reads_is_refused_with_the_regions_that_hold_it() {
     let catalog = catalog(&REGIONS, ALL_ACTIVE);
-    let result = split_by_residency(
-        &fetch_with_keys(&catalog, &["all", "eu_only"]),
-        &catalog,
-        RegionId(3),
-    );
+    let result =
+        split_by_residency(&fetch_with_keys(&catalog, &["all", "eu_only"]), &catalog, RegionId(3));
     let error = result.unwrap_err();
-    assert_eq!(
-        (error.reason, &*error.field),
-        (ErrorReason::NotHeldHere, "eu_only@1")
-    );
+    assert_eq!((error.reason, &*error.field), (ErrorReason::NotHeldHere, "eu_only@1"));
     assert!(error.message.contains("held only by eu"), "{error}");
     assert!(!own_region_has_all_rows(
         &fetch_with_keys(&catalog, &["eu_only"]),
@@ -311,11 +273,7 @@ fn regions_without_all_rows_are_not_eligible() {
     // Region 3 is still joining.
     assert_eq!(split(&catalog, &["all"], 2), [(true, vec![], vec![10])]);
     assert_eq!(split(&catalog, &["all"], 3), [(false, vec![2], vec![10])]);
-    assert!(!own_region_has_all_rows(
-        &fetch_with_keys(&catalog, &["all"]),
-        &catalog,
-        RegionId(3)
-    ));
+    assert!(!own_region_has_all_rows(&fetch_with_keys(&catalog, &["all"]), &catalog, RegionId(3)));
 }
 
 #[test]

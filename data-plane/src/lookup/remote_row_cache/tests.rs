@@ -27,10 +27,7 @@ struct ManualClock(Arc<Lock<Duration>>);
 
 impl Clock for ManualClock {
     fn now(&self) -> ClockReading {
-        ClockReading {
-            monotonic: *self.0.lock(),
-            ..SystemClock.now()
-        }
+        ClockReading { monotonic: *self.0.lock(), ..SystemClock.now() }
     }
 }
 
@@ -44,10 +41,7 @@ impl CacheTest {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let clock = ManualClock(Arc::new(Lock::new(Duration::from_secs(1_000))));
-        let capacity = RemoteRowCacheCapacity {
-            memory_bytes: 1 << 20,
-            disk_bytes: 64 << 20,
-        };
+        let capacity = RemoteRowCacheCapacity { memory_bytes: 1 << 20, disk_bytes: 64 << 20 };
         let cache = RemoteRowCache::new(
             capacity,
             folder.path().join("cache"),
@@ -55,11 +49,7 @@ impl CacheTest {
             Arc::new(clock.clone()),
             CLUSTER,
         );
-        Self {
-            cache,
-            clock,
-            folder,
-        }
+        Self { cache, clock, folder }
     }
 
     fn advance_clock(&self, seconds: u64) {
@@ -122,21 +112,12 @@ fn response_to(fetch: &FetchRequest, complete_as_of: Option<u64>) -> FetchRespon
     }
     let mut applied_token = ConsistencyToken::default();
     for shard in &fetch.shards {
-        let stream = StreamId {
-            origin: RegionId(1),
-            shard: *shard,
-            residency: ResidencyId(0),
-        };
-        let position = StreamPosition {
-            incarnation: Incarnation(1),
-            sequence: Sequence(9),
-        };
+        let stream = StreamId { origin: RegionId(1), shard: *shard, residency: ResidencyId(0) };
+        let position = StreamPosition { incarnation: Incarnation(1), sequence: Sequence(9) };
         applied_token.advance(stream, position, Hlc(5));
     }
-    let groups = vec![EntityRows {
-        keys: (0..group.keys.len() as u32).collect(),
-        views: vec![rows],
-    }];
+    let groups =
+        vec![EntityRows { keys: (0..group.keys.len() as u32).collect(), views: vec![rows] }];
     FetchResponse {
         node_rows: vec![NodeRows { groups }],
         failed_shards: Vec::new(),
@@ -164,108 +145,54 @@ async fn cached_rows_are_served_with_their_staleness_until_they_are_too_old() {
     let fetched_at = test.now_micros();
     // Only four of the six customers are cached.
     let cached_request = fetch(0..4);
-    test.cache
-        .insert(
-            &cached_request,
-            &response_to(&cached_request, Some(fetched_at)),
-        )
-        .await;
+    test.cache.insert(&cached_request, &response_to(&cached_request, Some(fetched_at))).await;
 
     test.advance_clock(9);
     let cache_lookup = test.cache.lookup(&request, &origins()).await;
     let misses = cache_lookup.misses.unwrap();
     assert_eq!(misses.fetch.groups[0].hashes, [KeyHash(4), KeyHash(5)]);
     let hits = cache_lookup.hits.unwrap();
-    assert_eq!(
-        hits.complete_as_of,
-        [("eu".to_owned(), Some(MonotonicInstant(fetched_at)))]
-    );
+    assert_eq!(hits.complete_as_of, [("eu".to_owned(), Some(MonotonicInstant(fetched_at)))]);
     assert_eq!(hits.regions, ["eu"]);
     let expected = response_to(&cached_request, Some(fetched_at));
-    assert_eq!(
-        (&hits.node_rows, &hits.token),
-        (&expected.node_rows, &expected.token)
-    );
+    assert_eq!((&hits.node_rows, &hits.token), (&expected.node_rows, &expected.token));
     // The keys of the fetched rows are indexes in the full lookup.
     let fetched = misses.expand_to_full_fetch(response_to(&misses.fetch, Some(test.now_micros())));
     assert_eq!(fetched.node_rows[0].groups[0].keys, [4, 5]);
     assert!(fetched.node_rows[0].matches_request(&request));
 
     test.advance_clock(2);
-    assert_eq!(
-        count_misses(&test.cache.lookup(&request, &origins()).await),
-        6
-    );
+    assert_eq!(count_misses(&test.cache.lookup(&request, &origins()).await), 6);
     let with_max_staleness = |seconds| {
         Arc::new(FetchRequest {
             max_staleness: Some(Duration::from_secs(seconds)),
             ..(*request).clone()
         })
     };
-    assert_eq!(
-        count_misses(
-            &test
-                .cache
-                .lookup(&with_max_staleness(3_600), &origins())
-                .await
-        ),
-        2
-    );
-    assert_eq!(
-        count_misses(&test.cache.lookup(&with_max_staleness(5), &origins()).await),
-        6
-    );
+    assert_eq!(count_misses(&test.cache.lookup(&with_max_staleness(3_600), &origins()).await), 2);
+    assert_eq!(count_misses(&test.cache.lookup(&with_max_staleness(5), &origins()).await), 6);
     test.advance_clock(60);
-    assert_eq!(
-        count_misses(
-            &test
-                .cache
-                .lookup(&with_max_staleness(3_600), &origins())
-                .await
-        ),
-        6
-    );
+    assert_eq!(count_misses(&test.cache.lookup(&with_max_staleness(3_600), &origins()).await), 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_staleness_tokens_and_new_origins_bypass_the_cache() {
     let test = CacheTest::new();
     let request = fetch(0..2);
-    test.cache
-        .insert(&request, &response_to(&request, None))
-        .await;
-    assert_eq!(
-        count_misses(&test.cache.lookup(&request, &origins()).await),
-        2
-    );
-    test.cache
-        .insert(&request, &response_to(&request, Some(test.now_micros())))
-        .await;
-    assert_eq!(
-        count_misses(&test.cache.lookup(&request, &origins()).await),
-        0
-    );
-    let with_token = Arc::new(FetchRequest {
-        token: Bytes::from_static(b"token"),
-        ..(*request).clone()
-    });
-    assert_eq!(
-        count_misses(&test.cache.lookup(&with_token, &origins()).await),
-        2
-    );
+    test.cache.insert(&request, &response_to(&request, None)).await;
+    assert_eq!(count_misses(&test.cache.lookup(&request, &origins()).await), 2);
+    test.cache.insert(&request, &response_to(&request, Some(test.now_micros()))).await;
+    assert_eq!(count_misses(&test.cache.lookup(&request, &origins()).await), 0);
+    let with_token =
+        Arc::new(FetchRequest { token: Bytes::from_static(b"token"), ..(*request).clone() });
+    assert_eq!(count_misses(&test.cache.lookup(&with_token, &origins()).await), 2);
     let mut more_origins = origins();
     more_origins.other_regions.push((RegionId(2), "us".into()));
-    assert_eq!(
-        count_misses(&test.cache.lookup(&request, &more_origins).await),
-        2
-    );
+    assert_eq!(count_misses(&test.cache.lookup(&request, &more_origins).await), 2);
     // The files are recreated, so that bytes of erased rows disappear.
     assert!(test.folder.path().join("cache").exists());
     test.advance_clock(1_801);
     let response = response_to(&request, Some(test.now_micros()));
     test.cache.insert(&request, &response).await;
-    assert_eq!(
-        count_misses(&test.cache.lookup(&request, &origins()).await),
-        0
-    );
+    assert_eq!(count_misses(&test.cache.lookup(&request, &origins()).await), 0);
 }

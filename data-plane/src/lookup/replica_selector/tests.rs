@@ -46,13 +46,8 @@ fn region(candidates: &[&[u64]]) -> TestReplicas {
 
 /// The commands as (attempt, node, shards).
 fn summarize(commands: &[FetchCommand]) -> Vec<(usize, u64, Vec<u16>)> {
-    let summary = |command: &FetchCommand| {
-        (
-            command.attempt,
-            command.node.0,
-            command.shard_indexes.clone(),
-        )
-    };
+    let summary =
+        |command: &FetchCommand| (command.attempt, command.node.0, command.shard_indexes.clone());
     commands.iter().map(summary).collect()
 }
 
@@ -80,11 +75,7 @@ fn refused_or_failed_shard_goes_to_the_next_candidate() {
     let (mut selector, _) = start_lookup(&mut region);
     let next = selector.handle_response(0, &[ResponseQuality::Refused, GOOD], MS);
     assert_eq!(summarize(&next), [(1, 2, vec![0])]);
-    assert_eq!(
-        selector.handle_failure(1, 2 * MS),
-        [],
-        "no candidate is left"
-    );
+    assert_eq!(selector.handle_failure(1, 2 * MS), [], "no candidate is left");
     assert!(!selector.is_settled(), "the shard is retried once");
     assert_eq!(selector.next_timeout(), 27 * MS);
     let retries = selector.handle_timeout(27 * MS, &mut region);
@@ -92,10 +83,7 @@ fn refused_or_failed_shard_goes_to_the_next_candidate() {
     let next = selector.handle_failure(2, 28 * MS);
     assert_eq!(summarize(&next), [(3, 2, vec![0])]);
     selector.handle_failure(3, 29 * MS);
-    assert!(
-        selector.is_settled(),
-        "a shard is given up after two refused rounds"
-    );
+    assert!(selector.is_settled(), "a shard is given up after two refused rounds");
     assert_eq!(selector.best_attempts(), [None, Some(0)]);
 }
 
@@ -146,10 +134,7 @@ fn slow_node_is_hedged_for_unanswered_shards_and_the_first_response_is_used() {
     assert!(selector.is_settled());
     assert_eq!(selector.best_attempts(), [Some(2), Some(0), Some(1)]);
     assert_eq!(selector.overdue_attempts().collect::<Vec<_>>(), []);
-    assert_eq!(
-        region.hedges, 4,
-        "hedging one attempt takes one hedge, even if it asks two nodes"
-    );
+    assert_eq!(region.hedges, 4, "hedging one attempt takes one hedge, even if it asks two nodes");
 }
 
 #[test]
@@ -158,10 +143,7 @@ fn hedged_node_is_reported_as_overdue() {
     let (mut selector, _) = start_lookup(&mut region);
     selector.handle_timeout(10 * MS, &mut region);
     selector.handle_response(1, &[GOOD], 11 * MS);
-    assert_eq!(
-        selector.overdue_attempts().collect::<Vec<_>>(),
-        [(NodeId(1), 0)]
-    );
+    assert_eq!(selector.overdue_attempts().collect::<Vec<_>>(), [(NodeId(1), 0)]);
 }
 
 #[test]
@@ -194,33 +176,19 @@ fn replica_that_is_behind_is_followed_by_the_primary_which_may_wait() {
     let mut region = region(&[&[1, 2, 9]]);
     let mut selector = ReplicaSelector::new(&[true], DEADLINE);
     let first = selector.start(0, &mut region);
-    assert_eq!(
-        first[0].wait_micros, 0,
-        "another replica may be further ahead"
-    );
+    assert_eq!(first[0].wait_micros, 0, "another replica may be further ahead");
     let next = selector.handle_response(0, &[ResponseQuality::Behind], MS);
     assert_eq!(summarize(&next), [(1, 9, vec![0])]);
     assert_eq!(next[0].wait_micros, TOKEN_WAIT_MICROS);
     let next = selector.handle_response(1, &[ResponseQuality::Behind], 60 * MS);
     assert_eq!(summarize(&next), [(2, 2, vec![0])]);
-    assert_eq!(
-        selector.handle_response(2, &[ResponseQuality::Behind], 120 * MS),
-        []
-    );
-    assert_eq!(
-        selector.best_attempts(),
-        [Some(2)],
-        "the latest of the responses that are behind"
-    );
+    assert_eq!(selector.handle_response(2, &[ResponseQuality::Behind], 120 * MS), []);
+    assert_eq!(selector.best_attempts(), [Some(2)], "the latest of the responses that are behind");
     for round in 0..3 {
         let now = selector.next_timeout();
         assert!(!selector.is_settled() && now < DEADLINE, "round {round}");
         let retries = selector.handle_timeout(now, &mut region);
-        assert_eq!(
-            summarize(&retries)[0].1,
-            1,
-            "a shard that is behind is retried"
-        );
+        assert_eq!(summarize(&retries)[0].1, 1, "a shard that is behind is retried");
         let attempt = retries[0].attempt;
         assert_eq!(
             selector.handle_response(attempt, &[ResponseQuality::Behind], now)[0].node,

@@ -56,15 +56,8 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
 
 fn applied_token(shard: u16, sequence: u64) -> ConsistencyToken {
     let mut token = ConsistencyToken::default();
-    let stream = StreamId {
-        origin: RegionId(1),
-        shard: ShardId(shard),
-        residency: ResidencyId(0),
-    };
-    let position = StreamPosition {
-        incarnation: Incarnation(1),
-        sequence: Sequence(sequence),
-    };
+    let stream = StreamId { origin: RegionId(1), shard: ShardId(shard), residency: ResidencyId(0) };
+    let position = StreamPosition { incarnation: Incarnation(1), sequence: Sequence(sequence) };
     token.advance(stream, position, Hlc(sequence));
     token
 }
@@ -119,10 +112,7 @@ fn response_with(
             keys.push(u32::from(*index));
         }
     }
-    let groups = vec![EntityRows {
-        keys,
-        views: vec![rows],
-    }];
+    let groups = vec![EntityRows { keys, views: vec![rows] }];
     let response = NodeFetchResponse {
         rows: NodeRows { groups },
         shards: shards.to_vec(),
@@ -140,25 +130,15 @@ fn response_with(
 #[test]
 fn staleness_counts_from_the_request_and_is_the_maximum_of_all_shards() {
     let fetch = fetch(None);
-    let with_staleness = |micros| ShardReadStatus {
-        staleness: Some(Duration::from_micros(micros)),
-        ..READ
-    };
+    let with_staleness =
+        |micros| ShardReadStatus { staleness: Some(Duration::from_micros(micros)), ..READ };
     let origins = single_region();
     let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
-    merger.add(
-        response_with(
-            &fetch,
-            &[0, 2],
-            &[with_staleness(30), with_staleness(400)],
-            1,
-        ),
-        |_| true,
-    );
-    merger.add(
-        response_with(&fetch, &[1], &[with_staleness(50)], 2),
-        |_| true,
-    );
+    merger
+        .add(response_with(&fetch, &[0, 2], &[with_staleness(30), with_staleness(400)], 1), |_| {
+            true
+        });
+    merger.add(response_with(&fetch, &[1], &[with_staleness(50)], 2), |_| true);
     let fetched = merger.finish(CLUSTER);
     let expected = [("eu".to_owned(), Some(MonotonicInstant(600)))];
     assert_eq!(fetched.complete_as_of, expected);
@@ -168,10 +148,7 @@ fn staleness_counts_from_the_request_and_is_the_maximum_of_all_shards() {
 #[test]
 fn staleness_is_unknown_if_that_of_one_shard_is() {
     let fetch = fetch(None);
-    let unknown = ShardReadStatus {
-        staleness: None,
-        ..READ
-    };
+    let unknown = ShardReadStatus { staleness: None, ..READ };
     let complete_as_of = |shards: &[ShardReadStatus; 3]| {
         let origins = single_region();
         let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
@@ -180,10 +157,7 @@ fn staleness_is_unknown_if_that_of_one_shard_is() {
     };
     assert_eq!(complete_as_of(&[READ; 3]), Some(MonotonicInstant(970)));
     assert_eq!(complete_as_of(&[READ, unknown, READ]), None);
-    let unread = ShardReadStatus {
-        is_read: false,
-        ..READ
-    };
+    let unread = ShardReadStatus { is_read: false, ..READ };
     assert_eq!(complete_as_of(&[READ, unread, READ]), None);
 }
 
@@ -192,24 +166,13 @@ fn merged_response_has_the_rows_of_the_selected_attempt_for_each_shard() {
     let fetch = fetch(None);
     let origins = single_region();
     let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
-    merger.add(response_with(&fetch, &[0, 1, 2], &[READ; 3], 7), |index| {
-        index == 1
-    });
-    merger.add(response_with(&fetch, &[0, 2], &[READ; 2], 8), |index| {
-        index != 1
-    });
+    merger.add(response_with(&fetch, &[0, 1, 2], &[READ; 3], 7), |index| index == 1);
+    merger.add(response_with(&fetch, &[0, 2], &[READ; 2], 8), |index| index != 1);
     let fetched = merger.finish(CLUSTER);
-    let keys: Vec<_> = fetched
-        .node_rows
-        .iter()
-        .map(|part| &part.groups[0].keys)
-        .collect();
+    let keys: Vec<_> = fetched.node_rows.iter().map(|part| &part.groups[0].keys).collect();
     assert_eq!(keys, [&vec![1], &vec![0, 2]]);
-    let values: Vec<_> = fetched
-        .node_rows
-        .iter()
-        .map(|part| part.groups[0].views[0].fixed_bytes()[0])
-        .collect();
+    let values: Vec<_> =
+        fetched.node_rows.iter().map(|part| part.groups[0].views[0].fixed_bytes()[0]).collect();
     assert_eq!(values, [7, 8]);
     assert_eq!(fetched.token, applied_token(10, 8).encode(CLUSTER));
 }
@@ -224,26 +187,14 @@ fn shard_that_does_not_cover_its_token_makes_the_response_stale() {
         let fetched = merger.finish(CLUSTER);
         (fetched.is_stale, fetched.failed_shards.len())
     };
-    let not_yet = ShardReadStatus {
-        coverage: TokenCoverage::NotYet,
-        ..READ
-    };
-    let lost = ShardReadStatus {
-        coverage: TokenCoverage::Lost,
-        ..READ
-    };
-    let unread = ShardReadStatus {
-        is_read: false,
-        ..READ
-    };
+    let not_yet = ShardReadStatus { coverage: TokenCoverage::NotYet, ..READ };
+    let lost = ShardReadStatus { coverage: TokenCoverage::Lost, ..READ };
+    let unread = ShardReadStatus { is_read: false, ..READ };
     let token = applied_token(11, 5);
     assert_eq!(merge_statuses(&token, &[READ; 3]), (false, 0));
     assert_eq!(merge_statuses(&token, &[READ, not_yet, READ]), (true, 0));
     assert_eq!(merge_statuses(&token, &[READ, lost, READ]), (true, 0));
-    assert_eq!(
-        merge_statuses(&token, &[READ, unread.clone(), READ]),
-        (true, 1)
-    );
+    assert_eq!(merge_statuses(&token, &[READ, unread.clone(), READ]), (true, 1));
     assert_eq!(merge_statuses(&token, &[unread, READ, READ]), (false, 1));
 }
 
@@ -253,19 +204,10 @@ fn quality_depends_on_rows_staleness_and_token_coverage() {
         response_with(&fetch(limit), &[0, 1, 2], shards, 1).evaluate(&single_region(), now)
     };
     let good = ResponseQuality::Good;
-    let unknown = ShardReadStatus {
-        staleness: None,
-        ..READ
-    };
-    assert_eq!(
-        qualities(None, &[READ, unknown.clone(), READ], 9_000),
-        [good; 3]
-    );
+    let unknown = ShardReadStatus { staleness: None, ..READ };
+    assert_eq!(qualities(None, &[READ, unknown.clone(), READ], 9_000), [good; 3]);
     assert_eq!(qualities(Some(100), &[READ; 3], 1_070), [good; 3]);
-    assert_eq!(
-        qualities(Some(100), &[READ; 3], 1_071),
-        [ResponseQuality::Behind; 3]
-    );
+    assert_eq!(qualities(Some(100), &[READ; 3], 1_071), [ResponseQuality::Behind; 3]);
     let with_unknown = qualities(Some(100), &[READ, unknown, READ], 1_000);
     assert_eq!(with_unknown, [good, ResponseQuality::Behind, good]);
     let unread = ShardReadStatus {
@@ -274,10 +216,7 @@ fn quality_depends_on_rows_staleness_and_token_coverage() {
         staleness: None,
         staleness_by_origin: Vec::new(),
     };
-    let lost = ShardReadStatus {
-        coverage: TokenCoverage::Lost,
-        ..READ
-    };
+    let lost = ShardReadStatus { coverage: TokenCoverage::Lost, ..READ };
     let mixed = qualities(None, &[unread, lost, READ], 1_000);
     assert_eq!(mixed, [ResponseQuality::Refused, good, good]);
 }
@@ -295,17 +234,11 @@ fn staleness_relative_to_each_origin_is_the_maximum_of_all_shards() {
         let named = [("eu", Some(970)), ("us", us), ("ap", ap)];
         named.map(|(name, at)| (name.to_owned(), instant(at)))
     };
-    let (fresh, stale) = (
-        status_with_staleness(Some(5), Some(100)),
-        status_with_staleness(Some(300), Some(7)),
-    );
+    let (fresh, stale) =
+        (status_with_staleness(Some(5), Some(100)), status_with_staleness(Some(300), Some(7)));
     let all = [fresh.clone(), stale.clone(), fresh.clone()];
     assert_eq!(complete_as_of(&all), expected(Some(700), Some(900)));
-    let unknown = [
-        fresh.clone(),
-        status_with_staleness(None, Some(7)),
-        stale.clone(),
-    ];
+    let unknown = [fresh.clone(), status_with_staleness(None, Some(7)), stale.clone()];
     assert_eq!(complete_as_of(&unknown), expected(None, Some(900)));
     // A node of an earlier release does not report other origins, so their staleness is
     // unknown.
@@ -324,29 +257,17 @@ fn quality_depends_on_the_largest_staleness_of_all_origins() {
     assert_eq!(quality(limit, status(100, 100)), ResponseQuality::Good);
     assert_eq!(quality(limit, status(101, 5)), ResponseQuality::Behind);
     assert_eq!(quality(limit, status(5, 101)), ResponseQuality::Behind);
-    assert_eq!(
-        quality(limit, status_with_staleness(None, Some(5))),
-        ResponseQuality::Behind
-    );
+    assert_eq!(quality(limit, status_with_staleness(None, Some(5))), ResponseQuality::Behind);
     assert_eq!(quality(limit, READ), ResponseQuality::Behind);
-    assert_eq!(
-        quality(None, status_with_staleness(None, None)),
-        ResponseQuality::Good
-    );
+    assert_eq!(quality(None, status_with_staleness(None, None)), ResponseQuality::Good);
 }
 
 fn token_of_shards(shards: &[u16]) -> ConsistencyToken {
     let mut token = ConsistencyToken::default();
     for shard in shards {
-        let stream = StreamId {
-            origin: RegionId(1),
-            shard: ShardId(*shard),
-            residency: ResidencyId(0),
-        };
-        let position = StreamPosition {
-            incarnation: Incarnation(1),
-            sequence: Sequence(7),
-        };
+        let stream =
+            StreamId { origin: RegionId(1), shard: ShardId(*shard), residency: ResidencyId(0) };
+        let position = StreamPosition { incarnation: Incarnation(1), sequence: Sequence(7) };
         token.advance(stream, position, Hlc(9));
     }
     token
@@ -375,22 +296,12 @@ fn fetch_response(
 #[test]
 fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
     let first = fetch_response(1, "us", &[("us", Some(9)), ("eu", Some(5)), ("sa", None)]);
-    let second = fetch_response(
-        2,
-        "eu",
-        &[("eu", Some(3)), ("sa", Some(8)), ("af", Some(1))],
-    );
+    let second = fetch_response(2, "eu", &[("eu", Some(3)), ("sa", Some(8)), ("af", Some(1))]);
     let merged = merge_fetch_responses(vec![first, second], CLUSTER);
     let complete_as_of = merged.complete_as_of.iter();
-    let complete_as_of: Vec<_> = complete_as_of
-        .map(|(origin, at)| (&**origin, at.map(|at| at.0)))
-        .collect();
-    let expected = [
-        ("us", Some(9)),
-        ("eu", Some(3)),
-        ("sa", None),
-        ("af", Some(1)),
-    ];
+    let complete_as_of: Vec<_> =
+        complete_as_of.map(|(origin, at)| (&**origin, at.map(|at| at.0))).collect();
+    let expected = [("us", Some(9)), ("eu", Some(3)), ("sa", None), ("af", Some(1))];
     assert_eq!(complete_as_of, expected);
     assert!(merged.is_stale);
     assert_eq!(merged.regions, ["us", "eu"]);

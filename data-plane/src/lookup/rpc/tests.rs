@@ -40,10 +40,7 @@ impl PeerCallHandler for FakeFetchHandler {
     async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
         let number = u16::from_le_bytes([payload[0], payload[1]]);
         self.received_versions.lock().push(number);
-        let version = self
-            .supported_versions
-            .iter()
-            .find(|supported| **supported as u16 == number);
+        let version = self.supported_versions.iter().find(|supported| **supported as u16 == number);
         let version = version.ok_or_else(|| PeerHandlerError("unknown version".into()))?;
         Ok(encode_response(&response(), &[], *version, CLUSTER))
     }
@@ -93,10 +90,7 @@ async fn fetch_from(
         received_versions: Mutex::default(),
     });
     let dispatcher = peers();
-    dispatcher.register(
-        PeerCall::Fetch,
-        Arc::clone(&handler) as Arc<dyn PeerCallHandler>,
-    );
+    dispatcher.register(PeerCall::Fetch, Arc::clone(&handler) as Arc<dyn PeerCallHandler>);
     tokio::spawn(serve(listener, local_node(2), Arc::new(dispatcher), 16));
     let mesh = Mesh::new(local_node(1), Arc::new(TcpNetwork), Arc::new(peers()));
     mesh.set_addresses([(NodeId(2), address)].into());
@@ -118,22 +112,12 @@ async fn fetch_from(
     let shard = response.unwrap().shards.remove(0);
     assert_eq!(shard.staleness, Some(STALENESS));
     let received_versions = handler.received_versions.lock().clone();
-    (
-        received_versions,
-        shard
-            .staleness_by_origin
-            .iter()
-            .map(|(origin, _)| *origin)
-            .collect(),
-    )
+    (received_versions, shard.staleness_by_origin.iter().map(|(origin, _)| *origin).collect())
 }
 
 #[tokio::test]
 async fn node_of_an_earlier_release_gets_the_request_in_its_version() {
-    let both_versions = [
-        FetchVersion::OwnRegionStaleness,
-        FetchVersion::AllRegionsStaleness,
-    ];
+    let both_versions = [FetchVersion::OwnRegionStaleness, FetchVersion::AllRegionsStaleness];
     let us = RegionId(2);
     assert_eq!(
         fetch_from(&both_versions, FetchVersion::AllRegionsStaleness).await,
@@ -153,11 +137,7 @@ async fn node_of_an_earlier_release_gets_the_request_in_its_version() {
 fn layouts() -> LayoutCache<SchemaMap> {
     let mut schemas = SchemaMap::default();
     let columns = ["int64", "string"].map(|ty| Column::new(ty.parse().unwrap()));
-    schemas.insert(RowSchema::new(
-        ViewId(1),
-        SchemaVersion(3),
-        columns.to_vec(),
-    ));
+    schemas.insert(RowSchema::new(ViewId(1), SchemaVersion(3), columns.to_vec()));
     LayoutCache::new(Arc::new(schemas))
 }
 

@@ -66,9 +66,7 @@ pub(super) fn compare_digests(
         ..DigestComparison::default()
     };
     if digests.is_empty() {
-        comparison
-            .incomplete_reasons
-            .insert(0, "no replica answers".into());
+        comparison.incomplete_reasons.insert(0, "no replica answers".into());
         return comparison;
     }
     for (residency, regions) in regions_by_residency {
@@ -79,10 +77,8 @@ pub(super) fn compare_digests(
                     .any(|range_digest| range_digest.rows > 0)
         });
         if let Some((replica, _)) = with_misplaced_rows {
-            let reason = format!(
-                "{} has rows of views that its region does not hold",
-                replica.name
-            );
+            let reason =
+                format!("{} has rows of views that its region does not hold", replica.name);
             comparison.misplaced_rows_reason = Some(reason);
         }
         let compared = digests
@@ -101,9 +97,7 @@ pub(super) fn compare_digests(
             comparison.incomplete_reasons.push(reason);
         }
         if !are_equal(compared.iter().map(|(_, digest)| digest.revision)) {
-            comparison
-                .incomplete_reasons
-                .push(DIFFERENT_DEFINITIONS.into());
+            comparison.incomplete_reasons.push(DIFFERENT_DEFINITIONS.into());
             continue;
         }
         let range_digests: Vec<Vec<RowSetDigest>> = compared
@@ -129,9 +123,7 @@ fn are_equal<T: PartialEq>(mut values: impl Iterator<Item = T>) -> bool {
 
 fn residency_digests(digest: &ShardDigest, residency: ResidencyId) -> Vec<RowSetDigest> {
     let digests = digest.digests.get(&residency);
-    digests
-        .cloned()
-        .unwrap_or_else(|| vec![RowSetDigest::default(); HASH_RANGES])
+    digests.cloned().unwrap_or_else(|| vec![RowSetDigest::default(); HASH_RANGES])
 }
 
 /// Returns the hash ranges whose digests differ between replicas, in groups that can be listed at
@@ -139,11 +131,7 @@ fn residency_digests(digest: &ShardDigest, residency: ResidencyId) -> Vec<RowSet
 fn group_differing_ranges(replicas: &[Vec<RowSetDigest>]) -> Vec<HashRangeSet> {
     let (mut groups, mut group, mut group_rows) = (Vec::new(), Vec::new(), 0);
     for hash_range in 0..=u8::MAX {
-        let range_digests = || {
-            replicas
-                .iter()
-                .map(|digests| digests[usize::from(hash_range)])
-        };
+        let range_digests = || replicas.iter().map(|digests| digests[usize::from(hash_range)]);
         if are_equal(range_digests()) {
             continue;
         }
@@ -169,17 +157,13 @@ pub(super) fn compare_rows(
     if !are_equal(listings.values().map(|listing| listing.revision)) {
         return Err(DIFFERENT_DEFINITIONS.into());
     }
-    let watermarks = listings
-        .iter()
-        .map(|(replica, listing)| TombstoneWatermarks {
-            complete: complete_through(replica, listing, listings),
-            collected: listing.collected,
-        });
+    let watermarks = listings.iter().map(|(replica, listing)| TombstoneWatermarks {
+        complete: complete_through(replica, listing, listings),
+        collected: listing.collected,
+    });
     let comparer = RowComparer::from_watermarks(watermarks, BugInjection::NONE);
-    let mut comparison = ListingComparison {
-        compared_through: comparer.through(),
-        ..ListingComparison::default()
-    };
+    let mut comparison =
+        ListingComparison { compared_through: comparer.through(), ..ListingComparison::default() };
     let hashes = listings.values().flat_map(|listing| listing.rows.keys());
     let hashes: BTreeSet<u64> = hashes.copied().collect();
     for hash in hashes {
@@ -202,15 +186,10 @@ fn complete_through(
     listing: &RowListing,
     listings: &BTreeMap<ReplicaNode, RowListing>,
 ) -> Hlc {
-    let region_listings = listings
-        .iter()
-        .filter(|(other, _)| other.region == replica.region);
+    let region_listings = listings.iter().filter(|(other, _)| other.region == replica.region);
     let reported = region_listings.filter_map(|(_, region_listing)| region_listing.complete);
     let applied = reported.filter(|complete| complete.applied <= listing.applied);
-    applied
-        .map(|complete| complete.through)
-        .max()
-        .unwrap_or_default()
+    applied.map(|complete| complete.through).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -223,11 +202,7 @@ mod tests {
     const EU_ONLY: ResidencyId = ResidencyId(1);
 
     fn replica(region: &str, node: u64) -> ReplicaNode {
-        ReplicaNode {
-            region: region.into(),
-            name: format!("{region}-{node}"),
-            node: NodeId(node),
-        }
+        ReplicaNode { region: region.into(), name: format!("{region}-{node}"), node: NodeId(node) }
     }
 
     fn regions_by_residency() -> RegionsByResidency {
@@ -250,10 +225,7 @@ mod tests {
         ShardDigest {
             revision: Revision(3),
             in_sync: BTreeSet::new(),
-            digests: [(ALL, range_digests(hash))]
-                .into_iter()
-                .chain(eu_only)
-                .collect(),
+            digests: [(ALL, range_digests(hash))].into_iter().chain(eu_only).collect(),
         }
     }
 
@@ -261,15 +233,9 @@ mod tests {
         let digests = (0..).zip(replicas);
         let digests =
             digests.map(|(node, (region, digest))| (replica(region, node), digest.clone()));
-        let unavailable_reasons: Vec<String> = unavailable
-            .iter()
-            .map(|reason| (*reason).to_owned())
-            .collect();
-        compare_digests(
-            &digests.collect(),
-            &regions_by_residency(),
-            &unavailable_reasons,
-        )
+        let unavailable_reasons: Vec<String> =
+            unavailable.iter().map(|reason| (*reason).to_owned()).collect();
+        compare_digests(&digests.collect(), &regions_by_residency(), &unavailable_reasons)
     }
 
     #[test]
@@ -288,21 +254,11 @@ mod tests {
             ["us-2: unavailable"]
         );
         assert_eq!(compare(&[], &[]).incomplete_reasons, ["no replica answers"]);
-        let older = ShardDigest {
-            revision: Revision(2),
-            ..one.clone()
-        };
-        assert_eq!(
-            compare(&both(&one, &older), &[]).incomplete_reasons,
-            [DIFFERENT_DEFINITIONS]
-        );
+        let older = ShardDigest { revision: Revision(2), ..one.clone() };
+        assert_eq!(compare(&both(&one, &older), &[]).incomplete_reasons, [DIFFERENT_DEFINITIONS]);
         let mut three = both(&one, &one).to_vec();
         three.push(("old", other));
-        assert_eq!(
-            compare(&three, &[]),
-            DigestComparison::default(),
-            "region old is not compared"
-        );
+        assert_eq!(compare(&three, &[]), DigestComparison::default(), "region old is not compared");
     }
 
     #[test]
@@ -334,11 +290,7 @@ mod tests {
         let range_digests = |hash| vec![RowSetDigest { rows: 9_000, hash }; HASH_RANGES];
         let groups = group_differing_ranges(&[range_digests(1), range_digests(2)]);
         assert_eq!(groups.len(), HASH_RANGES / 2);
-        assert!(
-            groups
-                .iter()
-                .all(|hash_ranges| hash_ranges.iter().count() == 2)
-        );
+        assert!(groups.iter().all(|hash_ranges| hash_ranges.iter().count() == 2));
     }
 
     fn listing(applied: u64, complete: Option<u64>, rows: &[(u64, u64, u64)]) -> RowListing {
@@ -369,25 +321,16 @@ mod tests {
         let primary = listing(40, Some(10), &[(1, 5, 3), (2, 9, 4)]);
         let comparison = compare(primary.clone(), listing(41, None, &[(1, 5, 3), (2, 6, 4)]));
         assert_eq!(comparison.divergent, [2].into());
-        assert_eq!(
-            (comparison.in_transit, comparison.compared_through),
-            (1, Hlc(10))
-        );
+        assert_eq!((comparison.in_transit, comparison.compared_through), (1, Hlc(10)));
         let behind = compare(primary, listing(39, None, &[(1, 5, 3)]));
         assert_eq!((behind.divergent.len(), behind.in_transit), (0, 2));
     }
 
     #[test]
     fn rows_with_different_definitions_are_not_compared() {
-        let listing_with = |revision| RowListing {
-            revision: Revision(revision),
-            ..RowListing::default()
-        };
-        let two = [
-            (replica("eu", 1), listing_with(3)),
-            (replica("us", 2), listing_with(4)),
-        ]
-        .into();
+        let listing_with =
+            |revision| RowListing { revision: Revision(revision), ..RowListing::default() };
+        let two = [(replica("eu", 1), listing_with(3)), (replica("us", 2), listing_with(4))].into();
         assert_eq!(compare_rows(&two), Err(DIFFERENT_DEFINITIONS.into()));
     }
 }

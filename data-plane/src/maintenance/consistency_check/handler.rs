@@ -48,13 +48,8 @@ impl ConsistencyChecker {
         if node == self.region.node_id() {
             return self.handle(shard, consistency_request.clone()).await;
         }
-        let (call, payload) = (
-            PeerCall::Digest as u8,
-            encode(&(shard, consistency_request)),
-        );
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Bulk, call, payload, RESPONSE_TIMEOUT);
+        let (call, payload) = (PeerCall::Digest as u8, encode(&(shard, consistency_request)));
+        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, RESPONSE_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string());
         let response =
             response.and_then(|response| decode(&response).map_err(|error| error.to_string()));
@@ -72,29 +67,18 @@ impl ConsistencyChecker {
             return ConsistencyResponse::NoReadableReplica;
         };
         let response = match request {
-            ConsistencyRequest::Digests { ignore_cache } => self
-                .digests(shard, ignore_cache)
-                .await
-                .map(ConsistencyResponse::Digests),
-            ConsistencyRequest::Rows {
-                residency,
-                hash_ranges,
-            } => self
-                .rows(shard, residency, hash_ranges)
-                .await
-                .map(ConsistencyResponse::Rows),
+            ConsistencyRequest::Digests { ignore_cache } => {
+                self.digests(shard, ignore_cache).await.map(ConsistencyResponse::Digests)
+            }
+            ConsistencyRequest::Rows { residency, hash_ranges } => {
+                self.rows(shard, residency, hash_ranges).await.map(ConsistencyResponse::Rows)
+            }
             ConsistencyRequest::Records { residency, hashes } => {
                 let hashes = hashes.into_iter().collect();
                 let read_records = move |rows: &LocalRows| rows.records(residency, &hashes);
-                self.read(shard, read_records)
-                    .await
-                    .map(ConsistencyResponse::Records)
+                self.read(shard, read_records).await.map(ConsistencyResponse::Records)
             }
-            ConsistencyRequest::Repair {
-                residency,
-                complete_through,
-                records,
-            } => {
+            ConsistencyRequest::Repair { residency, complete_through, records } => {
                 let to_event = |done| {
                     RegionLinkEvent::RepairRows(RowRepairCommand {
                         shard,
@@ -105,9 +89,7 @@ impl ConsistencyChecker {
                     })
                 };
                 let repaired = self.send_event(to_event).await;
-                repaired
-                    .and_then(|merged| merged)
-                    .map(|()| ConsistencyResponse::Repaired)
+                repaired.and_then(|merged| merged).map(|()| ConsistencyResponse::Repaired)
             }
         };
         if !readable.is_unchanged() {
@@ -144,19 +126,15 @@ impl ConsistencyChecker {
         hash_ranges: HashRangeSet,
     ) -> Result<RowListing, String> {
         // This is determined before the first row is read, so the rows contain all of these writes.
-        let complete = self
-            .send_event(|reply| RegionLinkEvent::GetCompletePosition { shard, reply })
-            .await?;
+        let complete =
+            self.send_event(|reply| RegionLinkEvent::GetCompletePosition { shard, reply }).await?;
         let list_rows = move |rows: &LocalRows| rows.rows(residency, hash_ranges);
         let listing = self.read(shard, list_rows).await?;
         // With newer definitions, rows below a raised expiry watermark may already be missing.
         if self.reader.catalog().revision() != listing.revision {
             return Err("the definitions changed during the check; try again".into());
         }
-        Ok(RowListing {
-            complete,
-            ..listing
-        })
+        Ok(RowListing { complete, ..listing })
     }
 
     /// Runs `read` on this node's rows of a shard, on a thread for blocking work.
@@ -165,11 +143,8 @@ impl ConsistencyChecker {
         shard: ShardId,
         read: impl FnOnce(&LocalRows) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let rows = LocalRows {
-            store: Arc::clone(&self.store),
-            catalog: self.reader.catalog(),
-            shard,
-        };
+        let rows =
+            LocalRows { store: Arc::clone(&self.store), catalog: self.reader.catalog(), shard };
         self.blocking.run(move || read(&rows)).await
     }
 
@@ -179,10 +154,7 @@ impl ConsistencyChecker {
         to_event: impl FnOnce(oneshot::Sender<T>) -> RegionLinkEvent,
     ) -> Result<T, String> {
         let (reply, response) = oneshot::channel();
-        let sent = self
-            .shard_events
-            .send(ShardDriverEvent::Link(to_event(reply)))
-            .await;
+        let sent = self.shard_events.send(ShardDriverEvent::Link(to_event(reply))).await;
         let stopped = || "the node stops".to_owned();
         sent.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())

@@ -74,10 +74,7 @@ impl DigestCache {
     /// The hash ranges without cached digests.
     fn missing_ranges(&self) -> Vec<u8> {
         let ranges = (0..=u8::MAX).zip(&self.ranges);
-        ranges
-            .filter(|(_, digests)| digests.is_none())
-            .map(|(hash_range, _)| hash_range)
-            .collect()
+        ranges.filter(|(_, digests)| digests.is_none()).map(|(hash_range, _)| hash_range).collect()
     }
 
     fn by_residency(&self) -> BTreeMap<ResidencyId, Vec<RowSetDigest>> {
@@ -113,10 +110,7 @@ impl LocalRows {
                     range_digests
                         .entry(residency)
                         .or_default()
-                        .add(RowSetDigest {
-                            rows: 1,
-                            hash: row_digest.digest,
-                        });
+                        .add(RowSetDigest { rows: 1, hash: row_digest.digest });
                 }
                 true
             })?;
@@ -125,11 +119,7 @@ impl LocalRows {
                 cache.ranges[usize::from(hash_range)] = Some(HashRangeDigests { applied, digests });
             }
         }
-        Ok(ShardDigest {
-            revision,
-            in_sync: BTreeSet::new(),
-            digests: cache.by_residency(),
-        })
+        Ok(ShardDigest { revision, in_sync: BTreeSet::new(), digests: cache.by_residency() })
     }
 
     /// Lists all rows of some hash ranges.
@@ -192,10 +182,7 @@ impl LocalRows {
         mut scan: ViewScan,
         mut visit: impl FnMut(ResidencyId, u64, RowDigest, &RecordView<'_>) -> bool,
     ) -> Result<(), String> {
-        while let Some(page) = scan
-            .next_records(PAGE_BYTES)
-            .map_err(|error| error.to_string())?
-        {
+        while let Some(page) = scan.next_records(PAGE_BYTES).map_err(|error| error.to_string())? {
             let mut rest = &page[..];
             while !rest.is_empty() {
                 let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
@@ -204,12 +191,7 @@ impl LocalRows {
                 let Some((view, hash)) = view.zip(row_hash(&record, &self.catalog)) else {
                     continue;
                 };
-                if !visit(
-                    view.view.residency,
-                    hash,
-                    digest_row(&record, view)?,
-                    &record,
-                ) {
+                if !visit(view.view.residency, hash, digest_row(&record, view)?, &record) {
                     return Ok(());
                 }
             }
@@ -248,8 +230,5 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, 
             hasher.digest().max(1)
         }
     };
-    Ok(RowDigest {
-        digest,
-        newest: newest_write_time,
-    })
+    Ok(RowDigest { digest, newest: newest_write_time })
 }

@@ -35,12 +35,7 @@ pub(super) struct ShardRepair {
 
 impl ShardRepair {
     pub(super) const fn new(shard: ShardId) -> Self {
-        Self {
-            shard,
-            rows: BTreeSet::new(),
-            views: BTreeSet::new(),
-            error: None,
-        }
+        Self { shard, rows: BTreeSet::new(), views: BTreeSet::new(), error: None }
     }
 
     /// The number of rows that differed between replicas.
@@ -105,16 +100,8 @@ impl ConsistencyChecker {
         hashes: Vec<u64>,
         shard_repair: &mut ShardRepair,
     ) -> Result<(), String> {
-        let DivergentRows {
-            residency,
-            replicas,
-            primaries,
-            comparison,
-        } = divergent_rows;
-        let request = ConsistencyRequest::Records {
-            residency: *residency,
-            hashes,
-        };
+        let DivergentRows { residency, replicas, primaries, comparison } = divergent_rows;
+        let request = ConsistencyRequest::Records { residency: *residency, hashes };
         let mut records_by_node = Vec::new();
         for node in replicas {
             match self.request(*node, shard_repair.shard, &request).await {
@@ -127,9 +114,7 @@ impl ConsistencyChecker {
             let versions = self.describe_versions(*hash, &records_by_node);
             tracing::error!(shard = %shard_repair.shard, versions, "versions of a differing row on each replica");
         }
-        let views = records_by_node
-            .iter()
-            .flat_map(|(_, records)| self.view_names(records));
+        let views = records_by_node.iter().flat_map(|(_, records)| self.view_names(records));
         shard_repair.views.extend(views);
         records_by_node.retain(|(_, records)| !records.is_empty());
         for node in primaries {
@@ -169,10 +154,7 @@ impl ConsistencyChecker {
                 record.to_row(view.schema(record.schema_version())?).ok()
             });
             let state = row.map_or_else(|| "no row".to_owned(), |row| describe_row(&row));
-            nodes_by_state
-                .entry(state)
-                .or_default()
-                .push(node.to_string());
+            nodes_by_state.entry(state).or_default().push(node.to_string());
         }
         let descriptions = nodes_by_state.into_iter();
         let descriptions = descriptions.map(|(row, nodes)| format!("{}: {row}", nodes.join(", ")));
@@ -182,32 +164,16 @@ impl ConsistencyChecker {
 
 fn describe_row(row: &Row) -> String {
     let describe_version = |version: CellVersion| {
-        let CellVersion {
-            event_time,
-            write_time,
-            origin,
-        } = version;
-        format!(
-            "event time {}, write time {write_time}, region {origin}",
-            event_time.micros()
-        )
+        let CellVersion { event_time, write_time, origin } = version;
+        format!("event time {}, write time {write_time}, region {origin}", event_time.micros())
     };
-    let deletion = row
-        .deletion
-        .map(|version| format!("deleted at {}", describe_version(version)));
+    let deletion = row.deletion.map(|version| format!("deleted at {}", describe_version(version)));
     let cells = (0..).zip(&row.cells);
     let cells = cells.filter_map(|(feature, cell)| {
         let version = cell.as_ref()?.version();
-        Some(format!(
-            "feature {feature} at {}",
-            describe_version(version)
-        ))
+        Some(format!("feature {feature} at {}", describe_version(version)))
     });
-    deletion
-        .into_iter()
-        .chain(cells)
-        .collect::<Vec<_>>()
-        .join(", ")
+    deletion.into_iter().chain(cells).collect::<Vec<_>>().join(", ")
 }
 
 fn parse_records(records: &Bytes) -> impl Iterator<Item = RecordView<'_>> {
@@ -245,11 +211,7 @@ mod tests {
         assert!(repaired.reason.ends_with("are equal now"));
         let not_repaired = result_of_repair(VerifyResult::Different, Some("no primary"));
         assert_eq!((not_repaired.differences, not_repaired.repaired), (2, 0));
-        assert!(
-            not_repaired
-                .reason
-                .ends_with("could not be merged: no primary")
-        );
+        assert!(not_repaired.reason.ends_with("could not be merged: no primary"));
         let no_differences = ShardRepair::new(ShardId(4)).into_result(v1::VerifiedShard::default());
         assert_eq!(no_differences, v1::VerifiedShard::default());
     }

@@ -40,15 +40,8 @@ fn local_rows(cluster: &TestCluster, node: &TestNode) -> LocalRows {
 
 async fn complete_position(node: &TestNode) -> Option<CompletePosition> {
     let (reply, response) = oneshot::channel();
-    let event = RegionLinkEvent::GetCompletePosition {
-        shard: SHARD,
-        reply,
-    };
-    let sent = node
-        .running()
-        .event_sender
-        .send(ShardDriverEvent::Link(event))
-        .await;
+    let event = RegionLinkEvent::GetCompletePosition { shard: SHARD, reply };
+    let sent = node.running().event_sender.send(ShardDriverEvent::Link(event)).await;
     assert!(sent.is_ok());
     response.await.unwrap()
 }
@@ -59,21 +52,13 @@ async fn compare_all_replicas(regions: &LinkedTestRegions) -> ListingComparison 
     for (name, cluster) in [("eu", &regions.eu), ("us", &regions.us)] {
         for node in &cluster.nodes[..2] {
             let complete = complete_position(node).await;
-            let listing = local_rows(cluster, node)
-                .rows(ALL_REGIONS, HashRangeSet::ALL)
-                .unwrap();
+            let listing = local_rows(cluster, node).rows(ALL_REGIONS, HashRangeSet::ALL).unwrap();
             let replica = ReplicaNode {
                 region: name.into(),
                 name: format!("{name}-{}", node.id),
                 node: node.id,
             };
-            listings.insert(
-                replica,
-                RowListing {
-                    complete,
-                    ..listing
-                },
-            );
+            listings.insert(replica, RowListing { complete, ..listing });
         }
     }
     compare_rows(&listings).unwrap()
@@ -83,9 +68,7 @@ async fn compare_all_replicas(regions: &LinkedTestRegions) -> ListingComparison 
 fn fabricate_newer_row(cluster: &TestCluster) -> (u64, Bytes) {
     let (hash, bytes) = cluster.nodes[0].rows().pop_first().unwrap();
     let record = RecordView::parse(&bytes).unwrap();
-    let schema = cluster
-        .catalog
-        .schema(record.view(), record.schema_version());
+    let schema = cluster.catalog.schema(record.view(), record.schema_version());
     let schema = schema.unwrap();
     let mut row = record.to_row(schema).unwrap();
     for cell in row.cells.iter_mut().flatten() {
@@ -109,10 +92,7 @@ async fn repair(cluster: &TestCluster, records: &Bytes, through: Hlc) -> Result<
     };
     let inputs = &cluster.nodes[cluster.primary()].running().event_sender;
     assert!(
-        inputs
-            .send(ShardDriverEvent::Link(RegionLinkEvent::RepairRows(command)))
-            .await
-            .is_ok()
+        inputs.send(ShardDriverEvent::Link(RegionLinkEvent::RepairRows(command))).await.is_ok()
     );
     merged.await.unwrap()
 }
@@ -126,9 +106,7 @@ async fn row_that_only_one_region_has_is_found_and_repaired() {
     assert_eq!(compare_all_replicas(&regions).await.divergent.len(), 0);
 
     let (hash, fabricated) = fabricate_newer_row(&regions.eu);
-    repair(&regions.eu, &fabricated, Hlc(u64::MAX))
-        .await
-        .unwrap();
+    repair(&regions.eu, &fabricated, Hlc(u64::MAX)).await.unwrap();
     // Writes in transit do not count as differences.
     let batch = regions.us.batch(200..210);
     regions.us.send(&batch).await;
@@ -137,27 +115,20 @@ async fn row_that_only_one_region_has_is_found_and_repaired() {
         sleep(Duration::from_millis(100)).await;
         comparison = compare_all_replicas(&regions).await;
         assert!(
-            comparison
-                .divergent
-                .iter()
-                .all(|divergent_hash| *divergent_hash == hash),
+            comparison.divergent.iter().all(|divergent_hash| *divergent_hash == hash),
             "{comparison:?}"
         );
     }
     assert_eq!(comparison.divergent, [hash].into());
 
-    repair(&regions.us, &fabricated, comparison.compared_through)
-        .await
-        .unwrap();
+    repair(&regions.us, &fabricated, comparison.compared_through).await.unwrap();
     regions.settle().await;
     let comparison = compare_all_replicas(&regions).await;
     assert_eq!((comparison.divergent.len(), comparison.in_transit), (0, 0));
 
     // The primary logs a row even if it already has it, because a secondary may lack it.
     let applied = regions.us.nodes[1].running().store.applied_position(SHARD);
-    repair(&regions.us, &fabricated, comparison.compared_through)
-        .await
-        .unwrap();
+    repair(&regions.us, &fabricated, comparison.compared_through).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     assert!(regions.us.nodes[1].running().store.applied_position(SHARD) > applied);
 }
@@ -173,30 +144,20 @@ async fn digest_is_cached_until_a_row_in_its_hash_range_is_written() {
     ];
     let mut cache = DigestCache::default();
     let first = replicas[0].digests(&mut cache).unwrap();
-    assert_eq!(
-        first,
-        replicas[1].digests(&mut DigestCache::default()).unwrap()
-    );
+    assert_eq!(first, replicas[1].digests(&mut DigestCache::default()).unwrap());
     assert_eq!(first.total().rows, 200);
 
     let batch = regions.eu.batch(7..8);
     regions.eu.send(&batch).await;
     regions.settle().await;
     let changed = replicas[0].digests(&mut cache).unwrap();
-    assert_eq!(
-        changed,
-        replicas[1].digests(&mut DigestCache::default()).unwrap()
-    );
-    let range_digests = first.digests[&ALL_REGIONS]
-        .iter()
-        .zip(&changed.digests[&ALL_REGIONS]);
+    assert_eq!(changed, replicas[1].digests(&mut DigestCache::default()).unwrap());
+    let range_digests = first.digests[&ALL_REGIONS].iter().zip(&changed.digests[&ALL_REGIONS]);
     let changed_ranges: Vec<usize> = range_digests
         .enumerate()
         .filter(|(_, (before, after))| before != after)
         .map(|(hash_range, _)| hash_range)
         .collect();
-    let hash = batch.parts[0].rows[0]
-        .hash
-        .with_view(batch.parts[0].rows[0].view);
+    let hash = batch.parts[0].rows[0].hash.with_view(batch.parts[0].rows[0].view);
     assert_eq!(changed_ranges, [usize::from(hash_range_of(hash))]);
 }

@@ -43,11 +43,7 @@ impl RepairHandler {
     /// Creates a handler that reads the copies from this node's store.
     #[must_use]
     pub fn new(store: Arc<Store>, executor: BlockingExecutor) -> Self {
-        Self {
-            store,
-            blocking: executor,
-            concurrency_limit: Semaphore::new(CONCURRENT_CALLS),
-        }
+        Self { store, blocking: executor, concurrency_limit: Semaphore::new(CONCURRENT_CALLS) }
     }
 }
 
@@ -60,16 +56,10 @@ impl PeerCallHandler for RepairHandler {
                 "a repair requests at most {ROWS_PER_REQUEST} rows"
             )));
         }
-        let _permit = self
-            .concurrency_limit
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
+        let _permit =
+            self.concurrency_limit.acquire().await.expect("the semaphore is never closed");
         let store = Arc::clone(&self.store);
-        let copies = self
-            .blocking
-            .run(move || read_copies(&store, &request))
-            .await;
+        let copies = self.blocking.run(move || read_copies(&store, &request)).await;
         let copies = copies.map_err(|error| PeerHandlerError(error.to_string()))?;
         Ok(encode(&copies))
     }

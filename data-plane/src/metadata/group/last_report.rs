@@ -42,12 +42,7 @@ impl<S: StateMachine> LastReportFile<S> {
             tracing::warn!(directory, %error, "{FILE_NAME} cannot be read, and will be written again");
             LastReport::default()
         });
-        Self {
-            disk,
-            directory,
-            blocking,
-            report: Mutex::new(report),
-        }
+        Self { disk, directory, blocking, report: Mutex::new(report) }
     }
 
     pub(super) fn report(&self) -> LastReport<S> {
@@ -66,11 +61,7 @@ impl<S: StateMachine> LastReportFile<S> {
         let response = MetadataStateResponse::new(info.clone(), state.as_deref());
         let json = serde_json::to_vec(&StoredReport { revision, response })
             .expect("a report is plain data");
-        *self.report.lock() = LastReport {
-            info,
-            revision,
-            state,
-        };
+        *self.report.lock() = LastReport { info, revision, state };
         let (disk, directory) = (Arc::clone(&self.disk), self.directory.clone());
         let write = move || {
             disk.create_dir(&directory)?;
@@ -88,9 +79,5 @@ fn read<S: StateMachine>(disk: &dyn Disk, directory: &str) -> io::Result<LastRep
     };
     let StoredReport { revision, response } = serde_json::from_slice(&json)?;
     let (info, state) = response.into_parts().map_err(io::Error::other)?;
-    Ok(LastReport {
-        info,
-        revision,
-        state: state.map(Arc::new),
-    })
+    Ok(LastReport { info, revision, state: state.map(Arc::new) })
 }

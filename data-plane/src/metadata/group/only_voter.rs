@@ -31,9 +31,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             known: self.latest().revision(),
             wait: Duration::ZERO,
             timeout: ANSWER_TIMEOUT,
-            caller: Some(StateCaller::OnlyVoter(
-                member.committed_state().state.revision(),
-            )),
+            caller: Some(StateCaller::OnlyVoter(member.committed_state().state.revision())),
         };
         let (info, state) = self.query_peer(node, query).await?;
         if let Some(state) = state {
@@ -75,10 +73,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         let report = self.0.last_report.report();
         let voters = self.member().map(RaftGroup::voters).unwrap_or_default();
         let info = if voters.contains_key(&self.0.me) {
-            GroupInfo {
-                voters,
-                ..GroupInfo::default()
-            }
+            GroupInfo { voters, ..GroupInfo::default() }
         } else if report.revision >= stored {
             report.info
         } else {
@@ -86,9 +81,6 @@ impl<S: StateMachine> MetadataGroup<S> {
         };
         let states = report.state.into_iter().chain([self.latest()]);
         let newest = states.max_by_key(|state| state.revision());
-        MetadataStateResponse::new(
-            info,
-            newest.as_deref().filter(|state| state.revision() > known),
-        )
+        MetadataStateResponse::new(info, newest.as_deref().filter(|state| state.revision() > known))
     }
 }

@@ -72,11 +72,8 @@ impl<S: StateMachine> MetadataGroup<S> {
         let (survivor, description) = members.max_by_key(|(_, member)| member.last_log)?;
         let mut lost_nodes: BTreeSet<NodeId> = description.voters.keys().copied().collect();
         lost_nodes.extend(nodes.keys());
-        lost_nodes.retain(|node| {
-            !answers
-                .iter()
-                .any(|(it, answer)| it == node && answer.is_some())
-        });
+        lost_nodes
+            .retain(|node| !answers.iter().any(|(it, answer)| it == node && answer.is_some()));
         Some(RebuildPlan {
             survivor,
             address: nodes[&survivor].clone(),
@@ -148,10 +145,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             address: plan.address.clone(),
             commands: state.into_iter().chain(command).collect(),
         };
-        match self
-            .call_member(plan.survivor, &plan.address, request)
-            .await?
-        {
+        match self.call_member(plan.survivor, &plan.address, request).await? {
             RaftResponse::Rebuild(result) => result?,
             _ => return Err("its response is of another kind".into()),
         }

@@ -62,9 +62,7 @@ impl RegionDirectory {
         };
         let newer = self.all_regions().into_iter().filter(is_newer);
         DirectoryResponse {
-            newer: newer
-                .map(|region_members| (*region_members).clone())
-                .collect(),
+            newer: newer.map(|region_members| (*region_members).clone()).collect(),
             known: self.versions(),
         }
     }
@@ -121,8 +119,7 @@ impl RegionDirectory {
         };
         let known_version = known_versions.get(&members.region);
         if known_version.is_none_or(|known_version| *known_version < members.version) {
-            self.request_members(mesh, node, Some((*members).clone()))
-                .await?;
+            self.request_members(mesh, node, Some((*members).clone())).await?;
         }
         Ok(())
     }
@@ -134,19 +131,10 @@ impl RegionDirectory {
         node: NodeId,
         members: Option<RegionMembers>,
     ) -> Result<BTreeMap<RegionId, RegionMembersVersion>, String> {
-        let request = DirectoryRequest {
-            known: self.versions(),
-            own: members,
-        };
+        let request = DirectoryRequest { known: self.versions(), own: members };
         let payload = serde_json::to_vec(&request).expect("a request is plain data");
         let call = PeerCall::ExchangeDirectory as u8;
-        let response = mesh.call(
-            node,
-            TrafficClass::Metadata,
-            call,
-            payload.into(),
-            CALL_TIMEOUT,
-        );
+        let response = mesh.call(node, TrafficClass::Metadata, call, payload.into(), CALL_TIMEOUT);
         let response = response.await.map_err(|error| error.to_string())?;
         let response: DirectoryResponse =
             serde_json::from_slice(&response).map_err(|error| error.to_string())?;

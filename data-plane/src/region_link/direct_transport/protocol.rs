@@ -61,11 +61,7 @@ pub(super) enum ServerFrame {
     /// This variant stays last: serde counts a skipped variant when it encodes, but not when it
     /// decodes.
     #[serde(skip)]
-    Record {
-        shard: ShardId,
-        position: u64,
-        record: Bytes,
-    },
+    Record { shard: ShardId, position: u64, record: Bytes },
 }
 
 impl ReaderFrame {
@@ -81,12 +77,7 @@ impl ReaderFrame {
 impl ServerFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         encode_frame(out, |out| {
-            let Self::Record {
-                shard,
-                position,
-                record,
-            } = self
-            else {
+            let Self::Record { shard, position, record } = self else {
                 return out.extend_from_slice(&encode_unversioned(self));
             };
             out.put_u8(RECORD);
@@ -188,12 +179,8 @@ mod tests {
             ServerFrame::Redirect(ShardId(1), String::new()),
         ];
         let mut out = BytesMut::new();
-        reader_frames
-            .iter()
-            .for_each(|frame| frame.encode(&mut out));
-        server_frames
-            .iter()
-            .for_each(|frame| frame.encode(&mut out));
+        reader_frames.iter().for_each(|frame| frame.encode(&mut out));
+        server_frames.iter().for_each(|frame| frame.encode(&mut out));
         // The pipe passes a few bytes at a time.
         let (mut sender, receiver) = tokio::io::duplex(7);
         let bytes = out.to_vec();
@@ -202,16 +189,10 @@ mod tests {
         });
         let mut frames = FrameReader::new(receiver);
         for frame in reader_frames {
-            assert_eq!(
-                ReaderFrame::decode(&frames.next().await.unwrap()),
-                Ok(frame)
-            );
+            assert_eq!(ReaderFrame::decode(&frames.next().await.unwrap()), Ok(frame));
         }
         for server_frame in server_frames {
-            assert_eq!(
-                ServerFrame::decode(&frames.next().await.unwrap()),
-                Ok(server_frame)
-            );
+            assert_eq!(ServerFrame::decode(&frames.next().await.unwrap()), Ok(server_frame));
         }
         let end = frames.next().await.unwrap_err();
         assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
@@ -220,19 +201,13 @@ mod tests {
     #[tokio::test]
     async fn too_long_and_truncated_frames_are_refused() {
         let length_prefix = ((MAX_FRAME_BYTES + 1) as u32).to_le_bytes();
-        let error = FrameReader::new(&length_prefix[..])
-            .next()
-            .await
-            .unwrap_err();
+        let error = FrameReader::new(&length_prefix[..]).next().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         let mut out = BytesMut::new();
         ReaderFrame::Read(ShardId(1), ReadStart::Beginning).encode(&mut out);
         let frame = out.split_off(4).freeze();
         for length in 0..frame.len() {
-            assert!(
-                ReaderFrame::decode(&frame.slice(..length)).is_err(),
-                "{length}"
-            );
+            assert!(ReaderFrame::decode(&frame.slice(..length)).is_err(), "{length}");
         }
     }
 }

@@ -133,10 +133,7 @@ impl DirectLogReader {
                 sleep(ReceiveBacklog::PAUSE).await;
             }
             let (mut log_events, mut bytes) = (Vec::new(), 0);
-            let first = timeout(COMMAND_INTERVAL, session_events.recv())
-                .await
-                .ok()
-                .flatten();
+            let first = timeout(COMMAND_INTERVAL, session_events.recv()).await.ok().flatten();
             let mut next = first;
             while let Some((session, event)) = next {
                 bytes += self.handle_session_event(&session, event, &mut log_events);
@@ -203,31 +200,22 @@ impl DirectLogReader {
             })
         };
         let missing = self.next_starts.keys().filter(|shard| !is_requested(shard));
-        let missing: Vec<ShardId> = missing
-            .filter(|shard| !was_just_requested(shard))
-            .copied()
-            .collect();
+        let missing: Vec<ShardId> =
+            missing.filter(|shard| !was_just_requested(shard)).copied().collect();
         if missing.is_empty() {
             return;
         }
         let Some(region_members) = self.logs.region_directory.members_of(self.origin) else {
             return;
         };
-        let store_nodes = region_members
-            .members
-            .values()
-            .filter(|member| member.store.is_some());
-        let addresses: Vec<String> = store_nodes
-            .map(|member| member.addresses.link.clone())
-            .collect();
+        let store_nodes = region_members.members.values().filter(|member| member.store.is_some());
+        let addresses: Vec<String> =
+            store_nodes.map(|member| member.addresses.link.clone()).collect();
         self.request_rounds += 1;
         for shard in missing {
             let next_address = addresses
                 .get((self.request_rounds + usize::from(shard.0)) % addresses.len().max(1));
-            let Some(address) = self
-                .leader_hints
-                .remove(&shard)
-                .or_else(|| next_address.cloned())
+            let Some(address) = self.leader_hints.remove(&shard).or_else(|| next_address.cloned())
             else {
                 continue;
             };
@@ -267,10 +255,7 @@ impl DirectLogReader {
             residency: self.residency,
         };
         self.last_session += 1;
-        let session_id = SessionId {
-            address: address.to_owned(),
-            number: self.last_session,
-        };
+        let session_id = SessionId { address: address.to_owned(), number: self.last_session };
         let endpoint = Arc::clone(&self.logs.endpoint);
         let (session, reader_frames) = OpenSession::new(self.last_session);
         tokio::spawn(run_session(
@@ -304,14 +289,9 @@ impl DirectLogReader {
         };
         let bytes = frame.len();
         match ServerFrame::decode(&frame) {
-            Ok(ServerFrame::Record {
-                shard,
-                position,
-                record,
-            }) => {
+            Ok(ServerFrame::Record { shard, position, record }) => {
                 if self.is_current(shard, session) {
-                    self.next_starts
-                        .insert(shard, ReadStart::Position(position));
+                    self.next_starts.insert(shard, ReadStart::Position(position));
                     log_events.push(RemoteLogEvent::Record {
                         partition: LogPartition(shard.0),
                         position,
@@ -319,10 +299,9 @@ impl DirectLogReader {
                     });
                 }
             }
-            Ok(ServerFrame::Heartbeat {
-                positions,
-                heartbeat,
-            }) => self.handle_heartbeat(session, positions, &heartbeat, log_events),
+            Ok(ServerFrame::Heartbeat { positions, heartbeat }) => {
+                self.handle_heartbeat(session, positions, &heartbeat, log_events)
+            }
             Ok(ServerFrame::Started(shard)) => {
                 if let Some(session) = self.find_open_session(session) {
                     session.record_start(shard);
@@ -356,9 +335,8 @@ impl DirectLogReader {
     ) {
         let address = &session.address;
         positions.retain(|(shard, _)| self.is_current(*shard, session));
-        let is_unresponsive = self
-            .find_open_session(session)
-            .is_some_and(OpenSession::count_heartbeat);
+        let is_unresponsive =
+            self.find_open_session(session).is_some_and(OpenSession::count_heartbeat);
         if is_unresponsive {
             self.sessions.remove(address);
             let reason =
@@ -366,8 +344,7 @@ impl DirectLogReader {
             log_events.push(RemoteLogEvent::Warning(reason));
         }
         for (shard, position) in &positions {
-            self.next_starts
-                .insert(*shard, ReadStart::Position(*position));
+            self.next_starts.insert(*shard, ReadStart::Position(*position));
         }
         match decode(heartbeat) {
             Ok(LinkRecord::Heartbeat(heartbeat)) => {
@@ -404,8 +381,7 @@ impl DirectLogReader {
         if leader.is_empty() || leader == address {
             // No node leads the shard now, so the reader waits before it asks again.
             let requested_at = request.map_or(Duration::ZERO, |(_, requested_at)| requested_at);
-            self.requested
-                .insert(shard, (SessionId::empty(), requested_at));
+            self.requested.insert(shard, (SessionId::empty(), requested_at));
         } else {
             self.leader_hints.insert(shard, leader);
         }

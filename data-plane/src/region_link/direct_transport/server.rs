@@ -88,13 +88,7 @@ impl DirectLogServer {
         let mut frames = FrameReader::new(read);
         let hello = timeout(HELLO_TIMEOUT, frames.next()).await??;
         let hello = ReaderFrame::decode(&hello).map_err(io::Error::other)?;
-        let ReaderFrame::Hello {
-            version: VERSION,
-            cluster,
-            region,
-            residency,
-        } = hello
-        else {
+        let ReaderFrame::Hello { version: VERSION, cluster, region, residency } = hello else {
             return Err(io::Error::other(
                 "the first frame is not a hello of this protocol version; run the same release in all regions",
             ));
@@ -182,11 +176,7 @@ impl DirectLogServer {
         residency: ResidencyId,
         after: Position,
     ) -> Option<LogBatch> {
-        let mut batch = LogBatch {
-            frames: Vec::new(),
-            read_through: after,
-            bytes: 0,
-        };
+        let mut batch = LogBatch { frames: Vec::new(), read_through: after, bytes: 0 };
         let applied = self.store.applied_position(shard);
         let entries = match self.store.read_log(shard, after.next(), MAX_BATCH_BYTES) {
             Ok(LogReadOutcome::Entries(entries)) => entries,
@@ -211,11 +201,7 @@ impl DirectLogServer {
             let record = is_shipped.then(|| encode_entry(self.cluster, &view));
             if let Some(record) = record.flatten() {
                 let position = batch.read_through.0;
-                batch.frames.push(ServerFrame::Record {
-                    shard,
-                    position,
-                    record,
-                });
+                batch.frames.push(ServerFrame::Record { shard, position, record });
             }
         }
         Some(batch)
@@ -291,9 +277,7 @@ impl ReaderSession<'_> {
             }
             ReaderFrame::Read(shard, from) => {
                 if usize::from(shard.0) >= usize::from(SHARDS) * 2 {
-                    return Err(io::Error::other(
-                        "the node requested a shard that does not exist",
-                    ));
+                    return Err(io::Error::other("the node requested a shard that does not exist"));
                 }
                 self.start_shard(shard, from).await?;
             }
@@ -323,10 +307,7 @@ impl ReaderSession<'_> {
                 self.server.clone().position_before_first_entry(shard).await
             }
         };
-        let cursor = ShardCursor {
-            read_through: through,
-            is_flowing: true,
-        };
+        let cursor = ShardCursor { read_through: through, is_flowing: true };
         self.cursors.insert(shard, cursor);
         Ok(())
     }
@@ -336,8 +317,7 @@ impl ReaderSession<'_> {
         let placement = self.server.region.placement();
         let member = target.and_then(|target| placement.nodes.get(&target.primary.node));
         let address = member.map(|member| member.addresses.link.clone());
-        self.send_frames(&[ServerFrame::Redirect(shard, address.unwrap_or_default())])
-            .await
+        self.send_frames(&[ServerFrame::Redirect(shard, address.unwrap_or_default())]).await
     }
 
     /// Sends a batch of the shards that have new entries. Returns whether there may be more.
@@ -346,17 +326,12 @@ impl ReaderSession<'_> {
         if shards.is_empty() {
             return Ok(false);
         }
-        let batches = self
-            .server
-            .clone()
-            .read_batches(self.residency, shards)
-            .await;
+        let batches = self.server.clone().read_batches(self.residency, shards).await;
         for (shard, batch) in batches {
             self.last_served = shard;
             let Some(batch) = batch else {
                 self.cursors.remove(&shard);
-                self.send_frames(&[ServerFrame::PositionUnavailable(shard)])
-                    .await?;
+                self.send_frames(&[ServerFrame::PositionUnavailable(shard)]).await?;
                 continue;
             };
             self.send_frames(&batch.frames).await?;
@@ -378,9 +353,7 @@ impl ReaderSession<'_> {
     /// after the last one served come first.
     async fn shards_with_new_entries(&mut self) -> io::Result<Vec<(ShardId, Position)>> {
         let table = &self.server.table;
-        let no_longer_led = self
-            .cursors
-            .extract_if(.., |shard, _| !table.is_leading(*shard));
+        let no_longer_led = self.cursors.extract_if(.., |shard, _| !table.is_leading(*shard));
         for (shard, _) in no_longer_led.collect::<Vec<_>>() {
             self.redirect(shard).await?;
         }
@@ -388,9 +361,7 @@ impl ReaderSession<'_> {
             cursor.is_flowing && self.server.store.applied_position(**shard) > cursor.read_through
         };
         let due = self.cursors.iter().filter(has_more);
-        let mut due: Vec<_> = due
-            .map(|(shard, cursor)| (*shard, cursor.read_through))
-            .collect();
+        let mut due: Vec<_> = due.map(|(shard, cursor)| (*shard, cursor.read_through)).collect();
         let served_count = due.partition_point(|(shard, _)| *shard <= self.last_served);
         due.rotate_left(served_count);
         Ok(due)
@@ -410,10 +381,7 @@ impl ReaderSession<'_> {
             )
         };
         heartbeat.closed_timestamps = self.cursors.iter().filter_map(closed_timestamp).collect();
-        let positions = self
-            .cursors
-            .iter()
-            .map(|(shard, cursor)| (*shard, cursor.read_through.0));
+        let positions = self.cursors.iter().map(|(shard, cursor)| (*shard, cursor.read_through.0));
         let frame = ServerFrame::Heartbeat {
             positions: positions.collect(),
             heartbeat: heartbeat.encode(),

@@ -32,10 +32,7 @@ pub(super) struct SessionId {
 impl SessionId {
     /// An id that no session has.
     pub const fn empty() -> Self {
-        Self {
-            address: String::new(),
-            number: 0,
-        }
+        Self { address: String::new(), number: 0 }
     }
 }
 
@@ -136,9 +133,8 @@ pub(super) async fn run_session(
         }
         Err(error) => Err(error),
     };
-    let reason = result
-        .err()
-        .map_or_else(|| "the connection ended".into(), |error| error.to_string());
+    let reason =
+        result.err().map_or_else(|| "the connection ended".into(), |error| error.to_string());
     // This fails only if the reader has stopped.
     let _ = events.send((session_id, SessionEvent::Ended(reason))).await;
 }
@@ -195,10 +191,7 @@ mod tests {
                 && session.request_shard(SHARD, ReadStart::Position(7))
         );
         session.record_start(SHARD);
-        assert!(
-            !session.has_started(SHARD),
-            "this answers the first request"
-        );
+        assert!(!session.has_started(SHARD), "this answers the first request");
         session.record_start(SHARD);
         assert!(session.has_started(SHARD));
         // A start that nobody requested changes nothing.

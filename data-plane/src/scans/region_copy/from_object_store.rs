@@ -61,10 +61,7 @@ impl RegionCopyFetcher {
             return Ok(None);
         };
         // A snapshot that did not close the gap the first time does not close it the second time.
-        let previous = self
-            .last_merged_snapshots
-            .lock()
-            .insert(command, began_at_us);
+        let previous = self.last_merged_snapshots.lock().insert(command, began_at_us);
         if previous == Some(began_at_us) {
             return Ok(None);
         }
@@ -72,10 +69,9 @@ impl RegionCopyFetcher {
         let Some(watermark) = stored.stream(command.origin, command.residency) else {
             return Ok(None);
         };
-        let own_watermark = self.store.applied_watermark(
-            command.shard,
-            StreamKey::new(command.origin, command.residency),
-        );
+        let own_watermark = self
+            .store
+            .applied_watermark(command.shard, StreamKey::new(command.origin, command.residency));
         let applied = own_watermark.map_or_else(StreamPosition::default, |own| StreamPosition {
             incarnation: own.incarnation,
             sequence: own.sequence,
@@ -87,12 +83,7 @@ impl RegionCopyFetcher {
         let since_millis = watermark.hlc.millis().saturating_sub(slack);
         let logs = logs.clone();
         let has_records = move || {
-            logs.has_records_since(
-                command.origin,
-                command.residency,
-                command.shard,
-                since_millis,
-            )
+            logs.has_records_since(command.origin, command.residency, command.shard, since_millis)
         };
         let covers_gap = tokio::task::spawn_blocking(has_records).await;
         let covers_gap = covers_gap.map_err(|error| error.to_string())??;

@@ -46,8 +46,7 @@ impl ShardDriver {
         let part_id = self.next_part_id;
         self.next_part_id += 1;
         let pieces = PartPieces::default();
-        self.pending_parts
-            .insert(part_id, Box::new(PendingPart { write, pieces }));
+        self.pending_parts.insert(part_id, Box::new(PendingPart { write, pieces }));
         self.submit_pieces(part_id);
     }
 
@@ -76,27 +75,15 @@ impl ShardDriver {
                 retry_after: None,
             });
         }
-        let hashes: Vec<u64> = part
-            .rows
-            .iter()
-            .map(|row| row.hash.with_view(row.view))
-            .collect();
+        let hashes: Vec<u64> = part.rows.iter().map(|row| row.hash.with_view(row.view)).collect();
         let own_disk_check = self.writer.store().check_write(part.shard, &hashes);
-        let configuration = self
-            .replicas
-            .get(&part.shard)
-            .and_then(ReplicaProtocol::configuration);
-        let other_disks_check = configuration.map_or(Ok(()), |configuration| {
-            self.disk_space.check(self.host.node, configuration)
-        });
+        let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
+        let other_disks_check = configuration
+            .map_or(Ok(()), |configuration| self.disk_space.check(self.host.node, configuration));
         let has_new_key = || self.writer.store().has_new_key(part.shard, &hashes);
-        let quota_check = self
-            .storage_quotas
-            .check(write.batch.project, part, has_new_key);
-        if let Err(error) = own_disk_check
-            .map_err(RequestError::from)
-            .and(other_disks_check)
-            .and(quota_check)
+        let quota_check = self.storage_quotas.check(write.batch.project, part, has_new_key);
+        if let Err(error) =
+            own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
             return Err(PartWriteResponse::Refused {
                 error,
@@ -119,10 +106,7 @@ impl ShardDriver {
     /// Whether the region is in the residency of the part's rows. All rows of a part have the same
     /// residency. An unknown view counts as resident, because the schema check refuses it later.
     fn is_resident(&self, part: &WritePart) -> bool {
-        let view = part
-            .rows
-            .first()
-            .and_then(|row| self.catalog.view(row.view));
+        let view = part.rows.first().and_then(|row| self.catalog.view(row.view));
         view.is_none_or(|view| view.regions.contains(&self.host.region))
     }
 
@@ -164,14 +148,11 @@ impl ShardDriver {
                 "the stored row is damaged and waits for repair from another replica; try again",
             );
             if let Some(part) = self.pending_parts.get_mut(&part_id) {
-                part.pieces
-                    .add_response(PieceResponse::Refused(error, Some(RETRY_AFTER)));
+                part.pieces.add_response(PieceResponse::Refused(error, Some(RETRY_AFTER)));
             }
             return rows.len();
         }
-        let row_count = logged_rows
-            .unwrap_or(prepared.row_count)
-            .clamp(1, rows.len().max(1));
+        let row_count = logged_rows.unwrap_or(prepared.row_count).clamp(1, rows.len().max(1));
         let pending = PendingPiece {
             part_id,
             piece_index,
@@ -189,11 +170,7 @@ impl ShardDriver {
     fn waits_for_repair(&self, prepared: &PreparedPart, write: &PartWriteRequest) -> bool {
         let is_damaged = |row: &RowRejection| row.error.reason == ErrorReason::Damaged;
         let has_time = || {
-            let remaining = write
-                .batch
-                .deadline
-                .0
-                .saturating_sub(self.now.monotonic_micros());
+            let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
             // The reader of a topic tries again after the deadline, and must not skip the row.
             Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.reader.is_some()
         };
@@ -233,9 +210,7 @@ impl ShardDriver {
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
         let is_committed = |row: &WriteRow| {
             let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
-            self.writer
-                .newest_uncommitted(shard, view, hash, key)
-                .is_none()
+            self.writer.newest_uncommitted(shard, view, hash, key).is_none()
         };
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late
@@ -280,10 +255,7 @@ impl ShardDriver {
             residency: part_write.part().residency,
             rows: prepared.rows,
             outcome: prepared.outcome,
-            fingerprint: RequestFingerprint {
-                revision: part_write.batch.revision,
-                digest,
-            },
+            fingerprint: RequestFingerprint { revision: part_write.batch.revision, digest },
             max_write_time: prepared.max_write_time.unwrap_or(Hlc(u64::MAX)),
         };
         let shard = part_write.part().shard;
@@ -354,10 +326,7 @@ impl ShardDriver {
             return;
         };
         let copies = self.in_sync_count(part.write.part().shard);
-        let part = self
-            .pending_parts
-            .get_mut(&part_id)
-            .expect("it was just found");
+        let part = self.pending_parts.get_mut(&part_id).expect("it was just found");
         if let Some(response) = part.pieces.take_response(copies)
             && let Some(part) = self.pending_parts.remove(&part_id)
         {
@@ -366,10 +335,7 @@ impl ShardDriver {
     }
 
     fn in_sync_count(&self, shard: ShardId) -> u32 {
-        let configuration = self
-            .replicas
-            .get(&shard)
-            .and_then(ReplicaProtocol::configuration);
+        let configuration = self.replicas.get(&shard).and_then(ReplicaProtocol::configuration);
         configuration.map_or(0, |configuration| configuration.in_sync.len() as u32)
     }
 }
@@ -382,10 +348,7 @@ pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
 ) -> Result<(), PartWriteResponse> {
-    let fence = FencingToken {
-        incarnation: reader.incarnation,
-        epoch: reader.epoch,
-    };
+    let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
     let current = fences.get(&reader.shard).copied().unwrap_or_default();
     let (reason, message, retry_after) = match fence.cmp(&current) {
         Ordering::Equal => return Ok(()),
@@ -400,10 +363,7 @@ pub fn check_reader(
             Some(RETRY_AFTER),
         ),
     };
-    Err(PartWriteResponse::Refused {
-        error: RequestError::new(reason, message),
-        retry_after,
-    })
+    Err(PartWriteResponse::Refused { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Returns the time by which event times are admitted.
@@ -413,11 +373,7 @@ pub fn check_reader(
 /// ahead, that clock was wrong, and all events of the present would be refused.
 fn min_write_time(clock: &HybridClock, wall_millis: u64, complete: Hlc) -> Hlc {
     let next = Hlc(clock.last().0 + 1).max(Hlc::from_millis(wall_millis));
-    if complete.ahead_of(wall_millis) <= max_clock_lead(clock) {
-        next.max(complete)
-    } else {
-        next
-    }
+    if complete.ahead_of(wall_millis) <= max_clock_lead(clock) { next.max(complete) } else { next }
 }
 
 /// Returns the key under which the shard deduplicates a piece.

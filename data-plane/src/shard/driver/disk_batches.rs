@@ -59,11 +59,7 @@ impl ShardDriver {
 
     /// Records a log write, so that its replica learns when the write group is written and durable.
     pub(super) fn track_log_write(&mut self, group: u64, shard: ShardId, write_id: LogWriteId) {
-        let write = PendingLogWrite {
-            group,
-            shard,
-            write_id,
-        };
+        let write = PendingLogWrite { group, shard, write_id };
         self.unsynced_log_writes.push_back(write);
         if self.disk_schedule.reports_written_batches() {
             self.unwritten_log_writes.push_back(write);
@@ -71,8 +67,7 @@ impl ShardDriver {
     }
 
     pub(super) fn handle_written_batch(&mut self, mut batch: StoreWriteBatch) {
-        self.disk_schedule
-            .finish_write(batch.bytes(), self.now.monotonic_micros());
+        self.disk_schedule.finish_write(batch.bytes(), self.now.monotonic_micros());
         let group = batch.last_group();
         if let Some(earlier) = self.unsynced_batch.take() {
             batch.merge(earlier);

@@ -49,10 +49,7 @@ impl ShardDriver {
             let never_ended = state == DrainState::default() && !target.is_ended;
             replica.can_append() && state.revision < target.revision && !never_ended
         };
-        let behind = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| is_behind(replica));
+        let behind = self.replicas.iter().filter(|(_, replica)| is_behind(replica));
         let behind: Vec<ShardId> = behind.map(|(shard, _)| *shard).collect();
         for shard in behind {
             self.step(shard, ReplicaEvent::DrainStateChanged(target, ALL_REGIONS));

@@ -36,9 +36,7 @@ impl ShardDriver {
             ReplicaEffect::Truncate { write_id, after } => {
                 let role = self.replicas.get(&shard).map(ReplicaProtocol::role);
                 tracing::info!(%shard, %after, ?role, "an uncommitted log tail was truncated");
-                self.writer
-                    .truncate(shard, after)
-                    .map_err(|error| error.to_string())?;
+                self.writer.truncate(shard, after).map_err(|error| error.to_string())?;
                 self.track_write_in_last_group(shard, write_id);
                 Ok(())
             }
@@ -73,22 +71,9 @@ impl ShardDriver {
                 self.read_log_for_replica(shard, peer, from, bytes);
                 Ok(())
             }
-            ReplicaEffect::StartSnapshot {
-                to,
-                process_run,
-                fence,
-                session,
-            } => {
-                let snapshot = SnapshotId {
-                    shard,
-                    fence,
-                    session,
-                };
-                self.snapshots.send_request(SnapshotRequest {
-                    snapshot,
-                    to,
-                    process_run,
-                });
+            ReplicaEffect::StartSnapshot { to, process_run, fence, session } => {
+                let snapshot = SnapshotId { shard, fence, session };
+                self.snapshots.send_request(SnapshotRequest { snapshot, to, process_run });
                 Ok(())
             }
             ReplicaEffect::CloseRoundCompleted { round, sent_at } => {
@@ -133,14 +118,8 @@ impl ShardDriver {
         entry: &LogEntry,
     ) -> Result<(), String> {
         let hashes = index_hashes(entry, &self.catalog)?;
-        let new_entry = NewEntry {
-            bytes: entry.bytes().clone(),
-            hashes: &hashes,
-        };
-        let appended = self
-            .writer
-            .append(&[new_entry])
-            .map_err(|error| error.to_string())?;
+        let new_entry = NewEntry { bytes: entry.bytes().clone(), hashes: &hashes };
+        let appended = self.writer.append(&[new_entry]).map_err(|error| error.to_string())?;
         self.status_table.add_appended_bytes(entry.bytes().len());
         self.track_log_write(appended.group, shard, write_id);
         Ok(())
@@ -152,10 +131,8 @@ impl ShardDriver {
     }
 
     fn raise_clock_bound(&mut self, above: Hlc) -> Result<(), String> {
-        let new_bound = self
-            .clock
-            .next_bound(self.now.wall_millis(), HEADROOM)
-            .max(Hlc(above.0 + 1));
+        let new_bound =
+            self.clock.next_bound(self.now.wall_millis(), HEADROOM).max(Hlc(above.0 + 1));
         self.bound
             .write(new_bound)
             .map_err(|error| format!("the clock's bound could not be written: {error}"))?;
@@ -223,9 +200,7 @@ pub(super) fn max_clock_lead(clock: &HybridClock) -> Duration {
 /// Returns the index hashes of an entry's indexed records.
 fn index_hashes(entry: &LogEntry, catalog: &Catalog) -> Result<Vec<u64>, String> {
     let view = EntryView::parse(entry.bytes()).map_err(|error| error.to_string())?;
-    let indexed = view
-        .records()
-        .filter(|(_, record)| record.kind().is_indexed());
+    let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
     let hash = |(_, record): (usize, proto::record::RecordView<'_>)| {
         row_hash(&record, catalog).ok_or_else(|| {
             let view = record.view();
@@ -243,10 +218,7 @@ pub(super) fn has_known_schemas(message: &ReplicaMessage, catalog: &Catalog) -> 
     append.entries.iter().all(|entry| {
         let view =
             EntryView::parse(entry.bytes()).expect("entries are validated when they are received");
-        view.records().all(|(_, record)| {
-            catalog
-                .schema(record.view(), record.schema_version())
-                .is_some()
-        })
+        view.records()
+            .all(|(_, record)| catalog.schema(record.view(), record.schema_version()).is_some())
     })
 }

@@ -28,29 +28,18 @@ impl ShardDriver {
         let now = step_time(self.now);
         let is_unused =
             |(_, replica): &(&ShardId, &ReplicaProtocol)| replica.can_be_dropped(now.monotonic);
-        let Some(shard) = self
-            .replicas
-            .iter()
-            .find(is_unused)
-            .map(|(shard, _)| *shard)
-        else {
+        let Some(shard) = self.replicas.iter().find(is_unused).map(|(shard, _)| *shard) else {
             return;
         };
         let replica = self.replicas.remove(&shard).expect("it was just found");
         let mut effects = Vec::new();
-        let mut context = StepContext {
-            now,
-            clock: &mut self.clock,
-            budget: &mut self.budget,
-        };
+        let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
         // An unused replica has no waiting callers, so no effect must be carried out.
         replica.retire(&mut context, &mut effects);
         // If the shard returns, its new replica protocol numbers its log writes from the start, so
         // the old numbers must not be reported to it.
-        self.unsynced_log_writes
-            .retain(|write| write.shard != shard);
-        self.unwritten_log_writes
-            .retain(|write| write.shard != shard);
+        self.unsynced_log_writes.retain(|write| write.shard != shard);
+        self.unwritten_log_writes.retain(|write| write.shard != shard);
         if let Err(error) = self.writer.drop_shard(shard) {
             self.fatal_error = Some(error.to_string());
             return;

@@ -96,13 +96,8 @@ impl RegionLinks {
         node: NodeId,
         process_run: ProcessRunId,
     ) -> Self {
-        let RegionLinkDependencies {
-            cluster,
-            logs,
-            own_streams,
-            copy_commands,
-            confirmations,
-        } = dependencies;
+        let RegionLinkDependencies { cluster, logs, own_streams, copy_commands, confirmations } =
+            dependencies;
         Self {
             cluster,
             logs,
@@ -154,11 +149,9 @@ impl ShardDriver {
                     outgoing_log.unavailable = Some(reason.into());
                 }
             }
-            RegionLinkEvent::CopyProgress {
-                command,
-                event,
-                reply,
-            } => self.handle_copy_event(command, event, reply),
+            RegionLinkEvent::CopyProgress { command, event, reply } => {
+                self.handle_copy_event(command, event, reply)
+            }
             RegionLinkEvent::GetCompletePosition { shard, reply } => {
                 let _ = reply.send(self.complete_position(shard));
             }
@@ -187,10 +180,7 @@ impl ShardDriver {
             return;
         }
         self.links.ticks += 1;
-        let led_shards = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.can_append());
+        let led_shards = self.replicas.iter().filter(|(_, replica)| replica.can_append());
         let newly_led: Vec<ShardId> = led_shards
             .map(|(shard, _)| *shard)
             .filter(|shard| !self.links.shards.contains_key(shard))
@@ -224,15 +214,11 @@ impl ShardDriver {
     }
 
     fn open_links(&mut self, shard: ShardId) {
-        let mut links = ShardLinks {
-            incoming_streams: BTreeMap::new(),
-            outgoing_streams: BTreeMap::new(),
-        };
+        let mut links =
+            ShardLinks { incoming_streams: BTreeMap::new(), outgoing_streams: BTreeMap::new() };
         let streams = self.links.streams.clone();
         for residency in streams.own_residencies() {
-            links
-                .outgoing_streams
-                .insert(residency, self.open_outgoing_stream(shard, residency));
+            links.outgoing_streams.insert(residency, self.open_outgoing_stream(shard, residency));
             if self.links.has_shared_log() {
                 self.open_writer(residency);
             }
@@ -252,8 +238,7 @@ impl ShardDriver {
         let links = self.links.shards.get(&shard).into_iter();
         let streams = links.flat_map(|links| links.incoming_streams.keys().copied());
         for stream in streams.collect::<Vec<_>>() {
-            self.links
-                .set_partition_flow(shard, stream, PartitionFlow::Open);
+            self.links.set_partition_flow(shard, stream, PartitionFlow::Open);
         }
         let Some(links) = self.links.shards.remove(&shard) else {
             return;
@@ -261,8 +246,7 @@ impl ShardDriver {
         self.links.own_streams.stop_leading(shard);
         self.links.paused_shards.remove(&shard);
         for residency in links.outgoing_streams.keys() {
-            self.log_retention
-                .release_stream(self.writer.store(), shard, *residency);
+            self.log_retention.release_stream(self.writer.store(), shard, *residency);
         }
         for stream in links.incoming_streams.keys() {
             self.stop_unused_reader(*stream, shard);

@@ -22,16 +22,11 @@ impl ShardDriver {
         max_bytes: usize,
     ) {
         let now = step_time(self.now).monotonic;
-        self.log_retention
-            .hold_for_reader(self.writer.store(), shard, peer, from, now);
+        self.log_retention.hold_for_reader(self.writer.store(), shard, peer, from, now);
         let Some(replica) = self.replicas.get(&shard) else {
             return;
         };
-        let reader = LogRequester::Replica {
-            peer,
-            fence: replica.fence(),
-            max_bytes,
-        };
+        let reader = LogRequester::Replica { peer, fence: replica.fence(), max_bytes };
         self.request_log_read(shard, from, reader);
     }
 
@@ -44,10 +39,7 @@ impl ShardDriver {
         after: StreamPosition,
         from: Position,
     ) {
-        let stream = LocalStreamId {
-            region: self.host.region,
-            residency,
-        };
+        let stream = LocalStreamId { region: self.host.region, residency };
         self.request_log_read(shard, from, LogRequester::OtherRegions { stream, after });
     }
 
@@ -58,11 +50,7 @@ impl ShardDriver {
         let through = self.replicas.get(&shard).map(ReplicaProtocol::committed);
         waiting.push_back(LogRead {
             store: Arc::clone(self.writer.store()),
-            range: CommittedRange {
-                shard,
-                from,
-                through: through.unwrap_or_default().position,
-            },
+            range: CommittedRange { shard, from, through: through.unwrap_or_default().position },
             reader,
         });
     }
@@ -80,12 +68,7 @@ impl ShardDriver {
 
     pub(super) fn handle_log_read(&mut self, result: LogReadResult) {
         self.log_reads.is_reading = false;
-        let LogReadResult {
-            range,
-            reader,
-            entries,
-            next,
-        } = result;
+        let LogReadResult { range, reader, entries, next } = result;
         let (shard, from) = (range.shard, range.from);
         match reader {
             LogRequester::Replica { peer, fence, .. } => {
@@ -102,11 +85,7 @@ impl ShardDriver {
                     }
                     None => ReadLogResponse::Compacted,
                 };
-                let event = ReplicaEvent::LogRead {
-                    peer,
-                    from,
-                    response,
-                };
+                let event = ReplicaEvent::LogRead { peer, from, response };
                 self.step(shard, event);
             }
             LogRequester::OtherRegions { stream, after } => {

@@ -14,15 +14,10 @@ use store::StoredWatermark;
 impl ShardDriver {
     /// Returns the report for all shards that this node leads.
     pub(super) fn replication_status(&self) -> NodeStreamReport {
-        let primaries = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.can_append());
+        let primaries = self.replicas.iter().filter(|(_, replica)| replica.can_append());
         NodeStreamReport {
             revision: self.catalog.revision(),
-            shards: primaries
-                .map(|(shard, replica)| self.shard_status(*shard, replica))
-                .collect(),
+            shards: primaries.map(|(shard, replica)| self.shard_status(*shard, replica)).collect(),
         }
     }
 
@@ -30,10 +25,7 @@ impl ShardDriver {
         let links = self.link_reports(shard).into_iter();
         let link_states: BTreeMap<StreamKey, LinkState> = links
             .map(|link| {
-                let stream = StreamKey {
-                    origin: link.origin,
-                    residency: link.residency,
-                };
+                let stream = StreamKey { origin: link.origin, residency: link.residency };
                 (stream, link.state)
             })
             .collect();

@@ -30,11 +30,7 @@ impl ShardDriver {
     /// that an idle node needs no further tick for them, and otherwise with the next tick.
     pub(super) fn publish_changes(&mut self) {
         let now = MonotonicMicros(self.now.monotonic_micros());
-        let UnpublishedChanges {
-            published_at,
-            has_new_state,
-            has_new_staleness,
-        } = self.changes;
+        let UnpublishedChanges { published_at, has_new_state, has_new_staleness } = self.changes;
         if has_new_state || has_new_staleness && now.since(published_at) < PUBLISH_INTERVAL {
             self.request_tick();
         } else if has_new_staleness {
@@ -45,10 +41,7 @@ impl ShardDriver {
     /// Publishes the state of all shards to readers.
     pub(super) fn publish_status(&mut self) {
         let now = MonotonicMicros(self.now.monotonic_micros());
-        self.changes = UnpublishedChanges {
-            published_at: now,
-            ..UnpublishedChanges::default()
-        };
+        self.changes = UnpublishedChanges { published_at: now, ..UnpublishedChanges::default() };
         let to_status = |shard: ShardId, replica: &ReplicaProtocol| ReplicaStatus {
             role: replica.role(),
             is_readable: replica.is_readable(),
@@ -67,10 +60,7 @@ impl ShardDriver {
     /// was acknowledged can read it.
     pub(super) fn publish_newly_readable(&mut self, shard: ShardId) {
         if !self.status_table.is_readable(shard)
-            && self
-                .replicas
-                .get(&shard)
-                .is_some_and(ReplicaProtocol::is_readable)
+            && self.replicas.get(&shard).is_some_and(ReplicaProtocol::is_readable)
         {
             self.publish_status();
         }
@@ -89,10 +79,8 @@ impl ShardDriver {
             outboxes: self.outbox_reports(*shard),
         };
         let now_micros = self.now.monotonic_micros();
-        let disk_busy_micros = self
-            .disk_schedule
-            .busy_since_micros()
-            .map(|since| now_micros.saturating_sub(since));
+        let disk_busy_micros =
+            self.disk_schedule.busy_since_micros().map(|since| now_micros.saturating_sub(since));
         NodeReport {
             shards: self.replicas.iter().map(report).collect(),
             disk_busy_for: Duration::from_micros(disk_busy_micros.unwrap_or_default()),

@@ -35,11 +35,7 @@ enum DeferredReply {
 
 impl PendingSnapshots {
     pub(super) fn new(requests: mpsc::UnboundedSender<SnapshotRequest>) -> Self {
-        Self {
-            requests,
-            reset_shards: BTreeMap::new(),
-            deferred_replies: Vec::new(),
-        }
+        Self { requests, reset_shards: BTreeMap::new(), deferred_replies: Vec::new() }
     }
 
     /// Queues a request. The queue needs no limit, because a replica protocol has at most one
@@ -63,21 +59,15 @@ impl ShardDriver {
             }
             SnapshotEvent::Ended(request) => {
                 let (peer, now) = (request.to, step_time(self.now).monotonic);
-                self.log_retention
-                    .start_expiry(request.snapshot.shard, peer, now);
+                self.log_retention.start_expiry(request.snapshot.shard, peer, now);
                 self.step(request.snapshot.shard, ReplicaEvent::SnapshotEnded { peer });
             }
-            SnapshotEvent::Begin {
-                snapshot,
-                process_run,
-                reply,
-            } => self.begin_install(snapshot, process_run, reply),
-            SnapshotEvent::Finish {
-                snapshot,
-                installer,
-                checkpoint,
-                reply,
-            } => self.finish_install(snapshot, installer, checkpoint, reply),
+            SnapshotEvent::Begin { snapshot, process_run, reply } => {
+                self.begin_install(snapshot, process_run, reply)
+            }
+            SnapshotEvent::Finish { snapshot, installer, checkpoint, reply } => {
+                self.finish_install(snapshot, installer, checkpoint, reply)
+            }
             SnapshotEvent::Aborted(snapshot) => self.abort_install(snapshot),
         }
     }
@@ -93,8 +83,7 @@ impl ShardDriver {
         let header = reader.next_chunk(0).map_err(|error| error.to_string())?;
         let checkpoint = replica.checkpoint().clone();
         let from = checkpoint.committed.position.next();
-        self.log_retention
-            .hold_for_snapshot(self.writer.store(), shard, request.to, from);
+        self.log_retention.hold_for_snapshot(self.writer.store(), shard, request.to, from);
         Ok(OpenSnapshot {
             rows: self.writer.store().row_count(shard) as u64,
             checkpoint,
@@ -109,16 +98,8 @@ impl ShardDriver {
         process_run: ProcessRunId,
         reply: oneshot::Sender<Result<Box<SnapshotInstaller>, String>>,
     ) {
-        let SnapshotId {
-            shard,
-            fence,
-            session,
-        } = snapshot;
-        let event = ReplicaEvent::SnapshotBegun {
-            fence,
-            process_run,
-            session,
-        };
+        let SnapshotId { shard, fence, session } = snapshot;
+        let event = ReplicaEvent::SnapshotBegun { fence, process_run, session };
         self.step(shard, event);
         let Some(installer) = self.snapshots.reset_shards.remove(&shard) else {
             let error = format!("shard {shard} on this node does not expect this snapshot");
@@ -126,11 +107,7 @@ impl ShardDriver {
             return;
         };
         let group = installer.reset_group();
-        let deferred = DeferredReply::Begun {
-            snapshot,
-            installer,
-            reply,
-        };
+        let deferred = DeferredReply::Begun { snapshot, installer, reply };
         self.snapshots.deferred_replies.push((group, deferred));
     }
 
@@ -143,14 +120,8 @@ impl ShardDriver {
     ) {
         match self.writer.finish_install(*installer) {
             Ok(installed) => {
-                let deferred = DeferredReply::Installed {
-                    snapshot,
-                    checkpoint,
-                    reply,
-                };
-                self.snapshots
-                    .deferred_replies
-                    .push((installed.group, deferred));
+                let deferred = DeferredReply::Installed { snapshot, checkpoint, reply };
+                self.snapshots.deferred_replies.push((installed.group, deferred));
             }
             Err(error) => {
                 let _ = reply.send(Err(error.to_string()));
@@ -168,31 +139,16 @@ impl ShardDriver {
         let due: Vec<(u64, DeferredReply)> = due;
         for (_, deferred) in due {
             match deferred {
-                DeferredReply::Begun {
-                    snapshot,
-                    installer,
-                    reply,
-                } => {
+                DeferredReply::Begun { snapshot, installer, reply } => {
                     if reply.send(Ok(installer)).is_err() {
                         self.abort_install(snapshot);
                     }
                 }
-                DeferredReply::Installed {
-                    snapshot,
-                    checkpoint,
-                    reply,
-                } => {
-                    let SnapshotId {
-                        shard,
-                        fence,
-                        session,
-                    } = snapshot;
+                DeferredReply::Installed { snapshot, checkpoint, reply } => {
+                    let SnapshotId { shard, fence, session } = snapshot;
                     tracing::info!(%shard, "a snapshot is installed");
-                    let event = ReplicaEvent::SnapshotInstalled {
-                        fence,
-                        session,
-                        base: *checkpoint,
-                    };
+                    let event =
+                        ReplicaEvent::SnapshotInstalled { fence, session, base: *checkpoint };
                     self.step(shard, event);
                     let _ = reply.send(Ok(()));
                 }
@@ -203,11 +159,7 @@ impl ShardDriver {
     /// Empties a shard whose snapshot failed, if its replica protocol still waits for that
     /// snapshot.
     fn abort_install(&mut self, snapshot: SnapshotId) {
-        let SnapshotId {
-            shard,
-            fence,
-            session,
-        } = snapshot;
+        let SnapshotId { shard, fence, session } = snapshot;
         let replica = self.replicas.get(&shard);
         if !replica.is_some_and(|replica| replica.is_installing_snapshot(fence, session)) {
             return;

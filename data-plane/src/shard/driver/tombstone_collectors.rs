@@ -40,10 +40,8 @@ impl TombstoneCollectorMap {
     pub(super) fn update_catalog(&mut self, catalog: &Catalog, own_region_id: RegionId) {
         self.remote_regions = catalog.registry().residency_regions(ALL_REGIONS);
         self.remote_regions.remove(&own_region_id);
-        let max_lates: Vec<Duration> = catalog
-            .views()
-            .filter_map(|view| view.view.longest_lateness())
-            .collect();
+        let max_lates: Vec<Duration> =
+            catalog.views().filter_map(|view| view.view.longest_lateness()).collect();
         let shortest = max_lates.iter().filter(|late| !late.is_zero()).min();
         self.lateness = max_lates.iter().max().map(|longest| LatenessBounds {
             shortest: shortest.copied().unwrap_or(Duration::MAX),
@@ -137,8 +135,6 @@ impl ShardDriver {
         let replica = self.replicas.get(&shard)?;
         let is_complete = replica.can_append() && !self.is_recovering(shard);
         let led_shard = self.tombstone_collectors.shards.get(&shard);
-        led_shard
-            .filter(|_| is_complete)
-            .map(|led_shard| led_shard.closed_timestamp)
+        led_shard.filter(|_| is_complete).map(|led_shard| led_shard.closed_timestamp)
     }
 }

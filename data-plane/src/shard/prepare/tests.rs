@@ -168,10 +168,7 @@ pub fn row(
 /// Sets features by their ids.
 pub fn set(cells: &[(u16, i64)]) -> RowChange {
     let cell = |(feature, value): &(u16, i64)| {
-        (
-            FeatureId(*feature),
-            CellValue::Value(value.to_le_bytes().to_vec().into()),
-        )
+        (FeatureId(*feature), CellValue::Value(value.to_le_bytes().to_vec().into()))
     };
     RowChange::Set(cells.iter().map(cell).collect())
 }
@@ -217,14 +214,11 @@ fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -
 fn cells(catalog: &Catalog, rows: &TestRows, name: &str) -> Vec<Option<i64>> {
     let id = view(catalog, name);
     let record = RecordView::parse(&rows.records[&id.0]).unwrap();
-    let row = record
-        .to_row(catalog.view(id).unwrap().newest_schema())
-        .unwrap();
+    let row = record.to_row(catalog.view(id).unwrap().newest_schema()).unwrap();
     let value = |cell: &Option<Cell>| match cell {
-        Some(Cell::Latest {
-            content: CellValue::Value(bytes),
-            ..
-        }) => Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap())),
+        Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
+            Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap()))
+        }
         _ => None,
     };
     row.cells.iter().map(value).collect()
@@ -314,13 +308,9 @@ fn copied_row_removes_no_newer_cell() {
         let content = CellValue::Value(8_i64.to_le_bytes().to_vec().into());
         copied.set(FeatureId(feature), Cell::Latest { version, content });
     }
-    let record = encode_row(
-        &copied,
-        RecordKind::Image,
-        key.as_bytes(),
-        catalog_view.newest_schema(),
-    )
-    .unwrap();
+    let record =
+        encode_row(&copied, RecordKind::Image, key.as_bytes(), catalog_view.newest_schema())
+            .unwrap();
     let record_view = RecordView::parse(&record.bytes).unwrap();
     let merged = merge_row(
         &record_view,
@@ -389,11 +379,7 @@ fn deletion_that_leaves_newer_values_is_superseded() {
         let outcome = prepare_one(&catalog, deletion, &rows).outcome;
         assert_eq!(
             (outcome.accepted, outcome.superseded, outcome.superseded_by),
-            (
-                1,
-                u32::from(superseded_by.is_some()),
-                superseded_by.map(EventTime::saturating)
-            )
+            (1, u32::from(superseded_by.is_some()), superseded_by.map(EventTime::saturating))
         );
     }
 }
@@ -422,12 +408,7 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
     let (catalog, mut rows) = (catalog(), TestRows::default());
     let ahead = EVENT_MICROS + 299_000_000;
     let write = |rows: &mut TestRows, position, event_micros, change| {
-        write(
-            &catalog,
-            rows,
-            position,
-            new_write(&catalog, "facts", event_micros, change),
-        )
+        write(&catalog, rows, position, new_write(&catalog, "facts", event_micros, change))
     };
     write(&mut rows, 1, ahead, set(&[(0, 1), (1, 2)]));
     write(&mut rows, 2, EVENT_MICROS, RowChange::Delete);
@@ -447,12 +428,7 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
 fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
     let (catalog, mut rows) = (catalog(), TestRows::default());
     let write = |rows: &mut TestRows, position, event_micros, change| {
-        write(
-            &catalog,
-            rows,
-            position,
-            new_write(&catalog, "facts", event_micros, change),
-        )
+        write(&catalog, rows, position, new_write(&catalog, "facts", event_micros, change))
     };
     write(&mut rows, 1, EVENT_MICROS, RowChange::Delete);
     write(&mut rows, 2, EVENT_MICROS + 1, set(&[(0, 1)]));
@@ -461,10 +437,7 @@ fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
         RecordView::parse(bytes).unwrap().is_full()
     };
     write(&mut rows, 3, EVENT_MICROS + 2, set(&[(0, 1), (1, 2)]));
-    assert!(
-        !is_full(&rows),
-        "an event from before the deletion may still arrive"
-    );
+    assert!(!is_full(&rows), "an event from before the deletion may still arrive");
     rows.tombstone_watermark = Hlc::from_millis(NOW_MILLIS + 3_600_001);
     write(&mut rows, 4, EVENT_MICROS + 3, set(&[(0, 1), (1, 2)]));
     assert!(is_full(&rows));
@@ -473,35 +446,18 @@ fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
 #[test]
 fn later_write_wins_under_write_time_order() {
     let (catalog, mut rows) = (catalog(), TestRows::default());
-    write(
-        &catalog,
-        &mut rows,
-        1,
-        new_write(&catalog, "log", EVENT_MICROS + 500, set(&[(0, 1)])),
-    );
-    write(
-        &catalog,
-        &mut rows,
-        2,
-        new_write(&catalog, "log", EVENT_MICROS - 500, set(&[(0, 2)])),
-    );
+    write(&catalog, &mut rows, 1, new_write(&catalog, "log", EVENT_MICROS + 500, set(&[(0, 1)])));
+    write(&catalog, &mut rows, 2, new_write(&catalog, "log", EVENT_MICROS - 500, set(&[(0, 2)])));
     assert_eq!(cells(&catalog, &rows, "log"), [Some(2)]);
 }
 
 #[test]
 fn combined_feature_is_written_as_a_regional_value() {
     let (catalog, mut rows) = (catalog(), TestRows::default());
-    write(
-        &catalog,
-        &mut rows,
-        1,
-        new_write(&catalog, "counts", EVENT_MICROS, set(&[(0, 5)])),
-    );
+    write(&catalog, &mut rows, 1, new_write(&catalog, "counts", EVENT_MICROS, set(&[(0, 5)])));
     let id = view(&catalog, "counts");
     let record = RecordView::parse(&rows.records[&id.0]).unwrap();
-    let row = record
-        .to_row(catalog.view(id).unwrap().newest_schema())
-        .unwrap();
+    let row = record.to_row(catalog.view(id).unwrap().newest_schema()).unwrap();
     assert!(
         matches!(row.cell(FeatureId(0)), Some(Cell::Regional(values)) if values[0].region == RegionId(1))
     );
@@ -510,16 +466,10 @@ fn combined_feature_is_written_as_a_regional_value() {
 #[test]
 fn row_without_an_event_time_gets_that_of_the_primary() {
     let catalog = catalog();
-    let row = WriteRow {
-        event_time: None,
-        ..new_write(&catalog, "facts", 0, set(&[(0, 1)]))
-    };
+    let row = WriteRow { event_time: None, ..new_write(&catalog, "facts", 0, set(&[(0, 1)])) };
     let prepared = prepare_one(&catalog, row, &TestRows::default());
     let record = RecordView::parse(&prepared.rows[0].records[0].bytes).unwrap();
-    assert_eq!(
-        record.version().event_time.micros(),
-        (NOW_MILLIS + 7) * 1_000
-    );
+    assert_eq!(record.version().event_time.micros(), (NOW_MILLIS + 7) * 1_000);
 }
 
 #[test]
@@ -540,10 +490,7 @@ fn rows_with_event_times_out_of_bounds_are_rejected() {
         Some(ErrorReason::EventTimeInFuture)
     );
     assert_eq!(rejection_reason(EVENT_MICROS - hour), None);
-    assert_eq!(
-        rejection_reason(EVENT_MICROS - hour - 1_000),
-        Some(ErrorReason::EventTimeTooOld)
-    );
+    assert_eq!(rejection_reason(EVENT_MICROS - hour - 1_000), Some(ErrorReason::EventTimeTooOld));
 }
 
 #[test]
@@ -553,10 +500,7 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
     write(&catalog, &mut rows, 1, newer);
     let two_hours_ago = EVENT_MICROS - 7_200_000_000;
     let replayed = WriteRow {
-        position: Some(proto::version::ChangelogPosition {
-            changelog: 1,
-            offset: 5,
-        }),
+        position: Some(proto::version::ChangelogPosition { changelog: 1, offset: 5 }),
         ..new_write(&catalog, "facts", two_hours_ago, RowChange::Delete)
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;

@@ -45,10 +45,7 @@ impl ReceiveBacklog {
     #[must_use]
     pub fn add(&self, bytes: usize) -> BacklogPermit {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        BacklogPermit {
-            backlog: self.clone(),
-            bytes,
-        }
+        BacklogPermit { backlog: self.clone(), bytes }
     }
 }
 

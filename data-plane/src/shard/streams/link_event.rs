@@ -47,10 +47,7 @@ pub enum RegionLinkEvent {
     },
     /// Requests how far a shard has all writes of all regions. The response is `None` if another
     /// node leads the shard.
-    GetCompletePosition {
-        shard: ShardId,
-        reply: oneshot::Sender<Option<CompletePosition>>,
-    },
+    GetCompletePosition { shard: ShardId, reply: oneshot::Sender<Option<CompletePosition>> },
     /// Repairs rows that differ between replicas.
     RepairRows(RowRepairCommand),
 }
@@ -99,15 +96,9 @@ impl RemoteLogEvent {
     #[must_use]
     pub fn from_read_event(event: LogReadEvent) -> Self {
         match event {
-            LogReadEvent::Record {
-                partition,
-                position,
-                record,
-            } => Self::Record {
-                partition,
-                position,
-                record: proto::link::decode(&record),
-            },
+            LogReadEvent::Record { partition, position, record } => {
+                Self::Record { partition, position, record: proto::link::decode(&record) }
+            }
             LogReadEvent::PositionUnavailable(partition) => Self::PositionUnavailable(partition),
             LogReadEvent::Warning(error) => Self::Warning(error),
         }

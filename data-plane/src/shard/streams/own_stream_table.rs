@@ -148,13 +148,7 @@ impl OwnStreamTable {
         } else {
             (round.hlc, elapsed_micros)
         };
-        Some(HeartbeatClosedTimestamp {
-            shard,
-            residency,
-            position,
-            hlc,
-            elapsed_micros,
-        })
+        Some(HeartbeatClosedTimestamp { shard, residency, position, hlc, elapsed_micros })
     }
 
     /// Records that a region was sent the log up to a position, and the number of entries sent.
@@ -168,11 +162,7 @@ impl OwnStreamTable {
     ) {
         let mut content = self.0.content.write();
         content.sent_entry_count += entry_count as u64;
-        content
-            .sent_through
-            .entry((shard, residency))
-            .or_default()
-            .insert(region, through);
+        content.sent_through.entry((shard, residency)).or_default().insert(region, through);
     }
 
     /// Returns the number of entries sent since the last call.
@@ -210,11 +200,7 @@ impl Confirmations {
     /// Records that another region has stored an own stream up to `stored_through`.
     pub fn record(&self, stream: OwnStreamKey, region: RegionId, stored_through: StreamPosition) {
         let mut known_positions = self.0.write();
-        let known_position = known_positions
-            .entry(stream)
-            .or_default()
-            .entry(region)
-            .or_default();
+        let known_position = known_positions.entry(stream).or_default().entry(region).or_default();
         *known_position = (*known_position).max(stored_through);
     }
 
@@ -244,10 +230,7 @@ mod tests {
     const STREAM: OwnStreamKey = (ShardId(3), ResidencyId(0));
 
     fn position(incarnation: u32, sequence: u64) -> StreamPosition {
-        StreamPosition {
-            incarnation: Incarnation(incarnation),
-            sequence: Sequence(sequence),
-        }
+        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
     }
 
     #[test]
@@ -258,22 +241,10 @@ mod tests {
         // A late report with a lower position changes nothing.
         confirmations.record(STREAM, us, position(1, 5));
         confirmations.record(STREAM, ap, position(2, 1));
-        assert_eq!(
-            confirmations.regions_holding(STREAM, position(1, 9)),
-            BTreeSet::from([us])
-        );
-        assert_eq!(
-            confirmations.regions_holding(STREAM, position(1, 10)),
-            BTreeSet::new()
-        );
-        assert_eq!(
-            confirmations.regions_holding(STREAM, position(2, 1)),
-            BTreeSet::from([ap])
-        );
+        assert_eq!(confirmations.regions_holding(STREAM, position(1, 9)), BTreeSet::from([us]));
+        assert_eq!(confirmations.regions_holding(STREAM, position(1, 10)), BTreeSet::new());
+        assert_eq!(confirmations.regions_holding(STREAM, position(2, 1)), BTreeSet::from([ap]));
         let other = (ShardId(4), ResidencyId(0));
-        assert_eq!(
-            confirmations.regions_holding(other, position(1, 1)),
-            BTreeSet::new()
-        );
+        assert_eq!(confirmations.regions_holding(other, position(1, 1)), BTreeSet::new());
     }
 }

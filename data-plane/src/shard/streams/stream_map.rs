@@ -49,10 +49,7 @@ impl StreamMap {
     /// Returns the streams of other regions.
     pub fn remote_streams(&self) -> impl Iterator<Item = StreamKey> + '_ {
         self.0.iter().flat_map(|(residency, regions)| {
-            regions.iter().map(|origin| StreamKey {
-                origin: *origin,
-                residency: *residency,
-            })
+            regions.iter().map(|origin| StreamKey { origin: *origin, residency: *residency })
         })
     }
 

@@ -57,11 +57,7 @@ pub(in crate::shard) struct StreamProgress {
 
 impl StreamProgress {
     pub(in crate::shard) const fn new(now: MonotonicMicros) -> Self {
-        Self {
-            received_at: now,
-            blocked_since: None,
-            refused: None,
-        }
+        Self { received_at: now, blocked_since: None, refused: None }
     }
 
     pub(in crate::shard) fn record_state(&mut self, state: LinkState, now: MonotonicMicros) {

@@ -72,12 +72,8 @@ impl TestCluster {
         topics: &Topics,
         copy_commands: mpsc::Sender<RegionCopyCommand>,
     ) -> Self {
-        let environment = TestNodeEnvironment {
-            region,
-            catalog,
-            topics: Some(topics.clone()),
-            copy_commands,
-        };
+        let environment =
+            TestNodeEnvironment { region, catalog, topics: Some(topics.clone()), copy_commands };
         Self::with_environment(2, 64 << 10, &TestNetwork::new(), clock, environment).await
     }
 
@@ -91,10 +87,7 @@ impl TestCluster {
         let mut nodes: Vec<TestNode> = (1..=3)
             .map(|id| TestNode::new(id, segment_bytes, network, clock, &environment))
             .collect();
-        let in_sync: Vec<_> = nodes[..replica_count]
-            .iter()
-            .map(TestNode::member)
-            .collect();
+        let in_sync: Vec<_> = nodes[..replica_count].iter().map(TestNode::member).collect();
         let process_run = proto::id::ProcessRunId(nodes[0].process_run.0 + 1);
         let region = TestRegionalGroup::new(&in_sync, process_run);
         for node in &mut nodes {
@@ -123,10 +116,7 @@ impl TestCluster {
 
     pub async fn promote(&self, index: usize) {
         let node = &self.nodes[index];
-        let primary = PrimaryId {
-            node: node.id,
-            process_run: node.process_run,
-        };
+        let primary = PrimaryId { node: node.id, process_run: node.process_run };
         self.region.promote(primary).await;
     }
 
@@ -176,9 +166,7 @@ impl TestCluster {
     pub async fn update_catalog(&self, nodes: &[usize], catalog: &Arc<Catalog>) {
         for index in nodes {
             let inputs = &self.nodes[*index].running().event_sender;
-            let sent = inputs
-                .send(ShardDriverEvent::Catalog(Arc::clone(catalog)))
-                .await;
+            let sent = inputs.send(ShardDriverEvent::Catalog(Arc::clone(catalog))).await;
             assert!(sent.is_ok());
         }
     }
@@ -207,10 +195,7 @@ impl TestCluster {
             reply,
         };
         let primary = self.nodes[self.primary()].running.as_ref()?;
-        let _ = primary
-            .event_sender
-            .send(ShardDriverEvent::Write(write))
-            .await;
+        let _ = primary.event_sender.send(ShardDriverEvent::Write(write)).await;
         let response = timeout(Duration::from_secs(2), response).await;
         response.ok()?.ok()
     }
@@ -233,17 +218,9 @@ impl TestCluster {
         event: RegionCopyEvent,
     ) -> Result<(), RegionCopyError> {
         let (reply, response) = oneshot::channel();
-        let event = RegionLinkEvent::CopyProgress {
-            command,
-            event,
-            reply,
-        };
+        let event = RegionLinkEvent::CopyProgress { command, event, reply };
         let primary = &self.nodes[self.primary()];
-        let sent = primary
-            .running()
-            .event_sender
-            .send(ShardDriverEvent::Link(event))
-            .await;
+        let sent = primary.running().event_sender.send(ShardDriverEvent::Link(event)).await;
         assert!(sent.is_ok());
         response.await.unwrap()
     }
@@ -315,17 +292,12 @@ impl TestCluster {
         let content = |node: NodeId| {
             let node = &self.nodes[(node.0 - 1) as usize];
             let status = node.running.as_ref()?.table.read().get(SHARD).cloned()?;
-            status
-                .is_readable
-                .then(|| (node.running().store.applied_position(SHARD), node.rows()))
+            status.is_readable.then(|| (node.running().store.applied_position(SHARD), node.rows()))
         };
         let configuration = self.region.configuration();
         let expected = content(configuration.primary.node);
         expected.is_some()
-            && configuration
-                .in_sync
-                .iter()
-                .all(|member| content(member.node) == expected)
+            && configuration.in_sync.iter().all(|member| content(member.node) == expected)
     }
 
     /// Returns the nodes' monotonic clock in microseconds.

@@ -41,22 +41,11 @@ async fn tombstones_are_collected_once_no_older_event_can_arrive() {
     sleep(WATERMARK_INTERVAL).await;
     assert_eq!(collect_tombstones(&cluster), [5, 5]);
     assert_eq!(cluster.rows()[0].len(), 15);
-    let hlc = cluster.nodes[1]
-        .running()
-        .store
-        .tombstone_watermarks(SHARD)
-        .collected;
+    let hlc = cluster.nodes[1].running().store.tombstone_watermarks(SHARD).collected;
     assert!(hlc > Hlc::ZERO);
     cluster.nodes[1].crash();
     cluster.start(1).await;
-    assert!(
-        cluster.nodes[1]
-            .running()
-            .store
-            .tombstone_watermarks(SHARD)
-            .collected
-            >= hlc
-    );
+    assert!(cluster.nodes[1].running().store.tombstone_watermarks(SHARD).collected >= hlc);
     // The files still have the tombstones.
     assert_eq!(cluster.nodes[1].collect_tombstones(), 5);
     cluster.settle().await;
@@ -72,11 +61,7 @@ async fn no_region_collects_tombstones_that_another_region_may_lack() {
     // Both regions share one clock.
     regions.eu.clock.advance(MAX_LATE);
     sleep(2 * WATERMARK_INTERVAL).await;
-    assert_eq!(
-        collect_tombstones(&regions.eu),
-        [0, 0],
-        "us has not received the deletions yet"
-    );
+    assert_eq!(collect_tombstones(&regions.eu), [0, 0], "us has not received the deletions yet");
     assert_eq!(collect_tombstones(&regions.us), [0, 0]);
     regions.topics.set_hidden(EU, false);
     sleep(2 * WATERMARK_INTERVAL).await;
@@ -97,10 +82,7 @@ async fn copy_deletes_rows_whose_tombstones_the_source_has_collected() {
     let deleted: Vec<u64> = rows.keys().copied().take(10).collect();
     rows.retain(|hash, _| !deleted.contains(hash));
     let now = regions.us.nodes[0].running().store.largest_hlc();
-    let source_watermarks = TombstoneWatermarks {
-        complete: now,
-        collected: now,
-    };
+    let source_watermarks = TombstoneWatermarks { complete: now, collected: now };
     // Writes that this region accepts in the meantime are newer than the copy.
     regions.eu.write_all(1).await;
     let command = RegionCopyCommand {
@@ -115,10 +97,8 @@ async fn copy_deletes_rows_whose_tombstones_the_source_has_collected() {
         source_watermarks,
         BTreeSet::from([EU, US]),
     );
-    let event = RegionCopyEvent::MissingAtSource {
-        rows: Vec::new(),
-        copy: Arc::new(copy.unwrap()),
-    };
+    let event =
+        RegionCopyEvent::MissingAtSource { rows: Vec::new(), copy: Arc::new(copy.unwrap()) };
     assert!(regions.eu.send_copy_event(command, event).await.is_err());
     apply_copy(&regions.eu, command, (stream, rows, source_watermarks)).await;
     sleep(Duration::from_secs(2)).await;
@@ -173,9 +153,7 @@ async fn erased_values_are_in_no_file_after_erase_within() {
         cluster.clock.advance(erase_within / 8);
         for _ in 0..3 {
             sleep(Duration::from_secs(2)).await;
-            cluster.nodes[..2]
-                .iter()
-                .for_each(TestNode::run_maintenance);
+            cluster.nodes[..2].iter().for_each(TestNode::run_maintenance);
         }
     }
     assert_eq!(found(&cluster), [0, 0]);

@@ -44,11 +44,7 @@ pub struct LinkedTestRegions {
 }
 
 /// A copy of a shard: the position of a stream, all rows, and the tombstone watermarks.
-pub type TestRegionCopy = (
-    CopiedStreamPosition,
-    BTreeMap<u64, Vec<u8>>,
-    TombstoneWatermarks,
-);
+pub type TestRegionCopy = (CopiedStreamPosition, BTreeMap<u64, Vec<u8>>, TombstoneWatermarks);
 
 /// Applies a copy in the region that requested it, in the same steps as a fetched copy.
 pub async fn apply_copy(
@@ -63,35 +59,24 @@ pub async fn apply_copy(
     let copy = Arc::new(copy);
     let clone_copy = || Arc::clone(&copy);
     while copy.removes_missing_rows()
-        && cluster
-            .send_copy_event(command, RegionCopyEvent::Begin(clone_copy()))
-            .await
-            .is_err()
+        && cluster.send_copy_event(command, RegionCopyEvent::Begin(clone_copy())).await.is_err()
     {
         sleep(Duration::from_millis(20)).await;
     }
-    let missing_rows = own_node
-        .rows()
-        .into_iter()
-        .filter(|(hash, _)| !rows.contains_key(hash));
+    let missing_rows = own_node.rows().into_iter().filter(|(hash, _)| !rows.contains_key(hash));
     let missing_at_source = RegionCopyEvent::MissingAtSource {
         rows: missing_rows.map(|(_, row)| row.into()).collect(),
         copy: clone_copy(),
     };
-    let page = RegionCopyEvent::Rows {
-        page: rows.into_values().flatten().collect(),
-        copy: clone_copy(),
-    };
+    let page =
+        RegionCopyEvent::Rows { page: rows.into_values().flatten().collect(), copy: clone_copy() };
     let complete = RegionCopyEvent::Complete {
         streams: vec![stream],
         tombstone_watermarks: copy.finish(source_watermarks).unwrap(),
         copy: clone_copy(),
     };
     let missing_at_source = copy.removes_missing_rows().then_some(missing_at_source);
-    for event in [Some(page), missing_at_source, Some(complete)]
-        .into_iter()
-        .flatten()
-    {
+    for event in [Some(page), missing_at_source, Some(complete)].into_iter().flatten() {
         cluster.send_copy_event(command, event).await.unwrap();
     }
 }
@@ -119,10 +104,7 @@ impl LinkedTestRegions {
         let mut replicas = Vec::new();
         for _ in 0..600 {
             sleep(Duration::from_millis(100)).await;
-            replicas = [&self.eu, &self.us]
-                .iter()
-                .flat_map(|cluster| cluster.rows())
-                .collect();
+            replicas = [&self.eu, &self.us].iter().flat_map(|cluster| cluster.rows()).collect();
             if replicas.len() == 4 && replicas.windows(2).all(|pair| pair[0] == pair[1]) {
                 return replicas.swap_remove(0);
             }
@@ -221,10 +203,7 @@ async fn staleness_is_small_while_streams_flow_and_grows_while_they_stop() {
     regions.us.write_all(10).await;
     for staleness in staleness_per_node(&regions) {
         let staleness = staleness.expect("a known staleness stays known");
-        assert!(
-            staleness >= 5_000_000,
-            "{staleness} µs, although nothing arrived for 5 s"
-        );
+        assert!(staleness >= 5_000_000, "{staleness} µs, although nothing arrived for 5 s");
     }
     // The primary also says why it is so old.
     sleep(Duration::from_secs(6)).await;
@@ -260,10 +239,7 @@ async fn records_truncated_before_they_were_read_arrive_by_a_copy() {
     let rows = regions.settle().await;
     assert_eq!(rows.len(), 100);
     sleep(Duration::from_secs(2)).await;
-    assert!(
-        regions.eu.nodes[0].origin_complete_as_of(US).is_some(),
-        "the link is live again"
-    );
+    assert!(regions.eu.nodes[0].origin_complete_as_of(US).is_some(), "the link is live again");
     // The stream continues after the copy, also after a failover.
     regions.us.write_all(40).await;
     regions.eu.promote(1).await;
@@ -388,15 +364,11 @@ async fn lost_rows_are_recovered_from_the_other_region_and_sent_again() {
     assert_eq!(regions.us.nodes[0].origin_complete_as_of(EU), None);
 
     regions.copy_until_staleness_is_known().await;
-    let replicas: Vec<_> = [&regions.eu, &regions.us]
-        .iter()
-        .flat_map(|cluster| cluster.rows())
-        .collect();
+    let replicas: Vec<_> =
+        [&regions.eu, &regions.us].iter().flat_map(|cluster| cluster.rows()).collect();
     assert!(replicas.windows(2).all(|pair| pair[0] == pair[1]));
     assert_eq!(replicas[0].len(), 160);
-    let recovered = before
-        .iter()
-        .filter(|(key, row)| replicas[0].get(key) == Some(row));
+    let recovered = before.iter().filter(|(key, row)| replicas[0].get(key) == Some(row));
     assert_eq!(recovered.count(), 140);
     regions.check_logs();
     let records = regions.topics.written(EU).into_iter();
@@ -455,10 +427,7 @@ async fn recovery_copy_is_requested_again_in_the_next_epoch() {
         TombstoneWatermarks::default(),
         BTreeSet::from([EU, US]),
     );
-    let event = RegionCopyEvent::Rows {
-        page: Bytes::new(),
-        copy: Arc::new(region_copy.unwrap()),
-    };
+    let event = RegionCopyEvent::Rows { page: Bytes::new(), copy: Arc::new(region_copy.unwrap()) };
     let result = regions.eu.send_copy_event(command, event).await;
     assert!(matches!(result, Err(RegionCopyError::Superseded)));
     regions.copy_until_staleness_is_known().await;
@@ -495,11 +464,7 @@ async fn drained_region_refuses_writes_under_every_primary_until_it_rejoins() {
     };
     let rejected_batch = regions.eu.batch(0..10);
     assert!(is_refused(regions.eu.try_send(&rejected_batch).await));
-    assert_eq!(
-        regions.eu.send(&batch).await,
-        first,
-        "a repeated request gets its first response"
-    );
+    assert_eq!(regions.eu.send(&batch).await, first, "a repeated request gets its first response");
     sleep(Duration::from_secs(2)).await;
     // The next primary has an older catalog, but its log records the drain.
     regions.eu.promote(1).await;

@@ -97,13 +97,7 @@ impl RegionLogs for MemoryLogs {
     fn start_reader(&self, origin: RegionId, residency: ResidencyId) -> LogReaderHandle {
         let (reader, commands) = LogReaderHandle::new();
         let topics = self.topics.clone();
-        let open = move || {
-            Ok(MemoryReader {
-                topics: topics.clone(),
-                region: origin,
-                next: None,
-            })
-        };
+        let open = move || Ok(MemoryReader { topics: topics.clone(), region: origin, next: None });
         let mut reader_loop = ReaderLoop::new(commands, Arc::clone(&self.clock), open);
         let (event_sender, backlog) = (self.event_sender.clone(), ReceiveBacklog::default());
         tokio::spawn(async move {
@@ -112,11 +106,7 @@ impl RegionLogs for MemoryLogs {
                     origin,
                     residency,
                     read_generation: turn.read_generation,
-                    events: turn
-                        .events
-                        .into_iter()
-                        .map(RemoteLogEvent::from_read_event)
-                        .collect(),
+                    events: turn.events.into_iter().map(RemoteLogEvent::from_read_event).collect(),
                     backlog: backlog.add(1),
                 };
                 if event_sender

@@ -28,18 +28,12 @@ pub struct TestNetwork {
 
 impl TestNetwork {
     pub fn new() -> Self {
-        Self {
-            own_address: String::new(),
-            shared: Arc::default(),
-        }
+        Self { own_address: String::new(), shared: Arc::default() }
     }
 
     /// Returns the view of the node at `address`.
     pub fn view_of(&self, address: &str) -> Self {
-        Self {
-            own_address: address.to_owned(),
-            ..self.clone()
-        }
+        Self { own_address: address.to_owned(), ..self.clone() }
     }
 
     /// Breaks all connections of a node.
@@ -60,10 +54,7 @@ impl TestNetwork {
 impl Network for TestNetwork {
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.shared
-            .lock()
-            .listeners
-            .insert(address.to_string(), sender);
+        self.shared.lock().listeners.insert(address.to_string(), sender);
         Ok(Box::new(TestListener(address, receiver)))
     }
 
@@ -79,9 +70,7 @@ impl Network for TestNetwork {
             let _ = copy_bidirectional(&mut client_side, &mut server_side).await;
         };
         let task = tokio::spawn(forward_bytes).abort_handle();
-        shared
-            .connections
-            .push((self.own_address.clone(), address.to_owned(), task));
+        shared.connections.push((self.own_address.clone(), address.to_owned(), task));
         Ok(Box::new(client))
     }
 }

@@ -64,10 +64,7 @@ pub struct TestClock {
 
 impl TestClock {
     pub fn new() -> Self {
-        Self {
-            start: Instant::now(),
-            wall_offset: Arc::default(),
-        }
+        Self { start: Instant::now(), wall_offset: Arc::default() }
     }
 
     pub fn advance(&self, span: Duration) {
@@ -157,11 +154,7 @@ impl TestNode {
     }
 
     pub fn member(&self) -> ReplicaId {
-        ReplicaId {
-            node: self.id,
-            store: self.store_id,
-            process_run: None,
-        }
+        ReplicaId { node: self.id, store: self.store_id, process_run: None }
     }
 
     pub fn running(&self) -> &RunningTestNode {
@@ -183,11 +176,7 @@ impl TestNode {
             event_sender.clone(),
         ));
         let network: Arc<dyn Network> = Arc::new(self.network.clone());
-        let mesh = Arc::new(Mesh::new(
-            local_node.clone(),
-            Arc::clone(&network),
-            peers.clone(),
-        ));
+        let mesh = Arc::new(Mesh::new(local_node.clone(), Arc::clone(&network), peers.clone()));
         mesh.set_addresses(
             (1..=3)
                 .map(|id| (NodeId(id), address(NodeId(id)).to_string()))
@@ -245,13 +234,8 @@ impl TestNode {
         tasks.spawn(runner::run_inline(driver, events, clock, Box::new(|_| {})));
         tasks.spawn(region.clone().apply_proposals(proposal_queue));
         region.subscribe(self.id, event_sender.clone()).await;
-        self.running = Some(RunningTestNode {
-            event_sender,
-            store,
-            table,
-            preparer,
-            _tasks: tasks,
-        });
+        self.running =
+            Some(RunningTestNode { event_sender, store, table, preparer, _tasks: tasks });
     }
 
     fn local_node(&self) -> LocalNode {
@@ -353,11 +337,7 @@ impl TestNode {
             transport_position: store.applied_position(SHARD).0,
         };
         let start = store.stream_start(SHARD, stream).unwrap();
-        let position = CopiedStreamPosition {
-            origin,
-            watermark,
-            start,
-        };
+        let position = CopiedStreamPosition { origin, watermark, start };
         (position, self.rows(), tombstone_watermarks)
     }
 
@@ -385,11 +365,7 @@ impl TestNode {
 
     async fn report(&self) -> NodeReport {
         let (reply, report) = oneshot::channel();
-        self.running()
-            .event_sender
-            .send(ShardDriverEvent::Report(reply))
-            .await
-            .unwrap();
+        self.running().event_sender.send(ShardDriverEvent::Report(reply)).await.unwrap();
         report.await.unwrap()
     }
 
@@ -403,9 +379,7 @@ impl TestNode {
             key: row.key.as_bytes(),
         }];
         let mut staging = StagingBuffer::new();
-        self.running()
-            .store
-            .read_batch(&requests, &[row.view], &mut staging);
+        self.running().store.read_batch(&requests, &[row.view], &mut staging);
         staging.rows()[0].state
     }
 
@@ -427,9 +401,7 @@ impl TestNode {
             let mut bytes = vec![0; size as usize];
             let file = self.disk.open(&name).unwrap();
             file.read_at(0, &mut bytes).unwrap();
-            let offset = bytes
-                .windows(record.len())
-                .position(|window| window == record);
+            let offset = bytes.windows(record.len()).position(|window| window == record);
             if let Some(offset) = offset {
                 self.disk.flip_bit(&name, offset as u64 + 60, 0);
             }
@@ -468,12 +440,7 @@ impl TestNode {
 }
 
 fn settings(segment_bytes: u64) -> StoreConfig {
-    StoreConfig {
-        segment_bytes,
-        spare_count: 1,
-        tail_bytes: 4 << 10,
-        ..StoreConfig::default()
-    }
+    StoreConfig { segment_bytes, spare_count: 1, tail_bytes: 4 << 10, ..StoreConfig::default() }
 }
 
 fn address(node: NodeId) -> SocketAddr {

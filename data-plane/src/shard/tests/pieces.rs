@@ -33,11 +33,7 @@ fn truncated(batch: &Arc<WriteBatch>, rows: i64) -> Arc<WriteBatch> {
 }
 
 fn applied_position(cluster: &TestCluster) -> u64 {
-    cluster.nodes[cluster.primary()]
-        .running()
-        .store
-        .applied_position(SHARD)
-        .0
+    cluster.nodes[cluster.primary()].running().store.applied_position(SHARD).0
 }
 
 /// Returns the numbers of accepted and of rejected rows.
@@ -51,10 +47,7 @@ async fn part_larger_than_an_entry_is_split_and_a_repeat_gets_the_first_response
     let before = applied_position(&cluster);
     let receipt = cluster.send(&batch).await;
     assert_eq!(row_counts(&receipt), (ROWS as u32, 0));
-    assert_eq!(
-        (receipt.position.0, applied_position(&cluster)),
-        (before + 2, before + 2)
-    );
+    assert_eq!((receipt.position.0, applied_position(&cluster)), (before + 2, before + 2));
     assert_eq!(cluster.send(&batch).await, receipt);
 
     cluster.settle().await;

@@ -10,11 +10,8 @@ use std::sync::Arc;
 /// Creates a request of the reader that had this token.
 fn read_batch(cluster: &mut TestCluster, fence: FencingToken) -> Arc<WriteBatch> {
     let mut batch = WriteBatch::clone(&cluster.batch(0..3));
-    batch.reader = Some(ReaderToken {
-        shard: SHARD,
-        incarnation: fence.incarnation,
-        epoch: fence.epoch,
-    });
+    batch.reader =
+        Some(ReaderToken { shard: SHARD, incarnation: fence.incarnation, epoch: fence.epoch });
     Arc::new(batch)
 }
 
@@ -34,9 +31,6 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     else {
         panic!("the rows of a replaced reader were accepted");
     };
-    assert_eq!(
-        (error.reason, retry_after),
-        (ErrorReason::RevisionChanged, None)
-    );
+    assert_eq!((error.reason, retry_after), (ErrorReason::RevisionChanged, None));
     assert_eq!(cluster.send(&written).await, receipt);
 }

@@ -25,18 +25,12 @@ pub struct TestRegionalGroup(Arc<Mutex<State>>);
 impl TestRegionalGroup {
     /// Creates a shard with the replicas `in_sync`, of which the first is the primary.
     pub fn new(in_sync: &[ReplicaId], process_run: ProcessRunId) -> Self {
-        let fence = FencingToken {
-            incarnation: Incarnation(1),
-            epoch: Epoch(1),
-        };
+        let fence = FencingToken { incarnation: Incarnation(1), epoch: Epoch(1) };
         let configuration = ReplicaSetConfig {
             committed: proto::id::Position(0),
             fence,
             revision: Revision(1),
-            primary: PrimaryId {
-                node: in_sync[0].node,
-                process_run,
-            },
+            primary: PrimaryId { node: in_sync[0].node, process_run },
             in_sync: in_sync.to_vec(),
             min_in_sync: 1,
             replication_factor: 2,
@@ -87,10 +81,7 @@ impl TestRegionalGroup {
     pub async fn remove(&self, removed_member: ReplicaId) {
         self.change(|state| {
             state.member_ids.retain(|member| *member != removed_member);
-            state
-                .configuration
-                .in_sync
-                .retain(|member| *member != removed_member);
+            state.configuration.in_sync.retain(|member| *member != removed_member);
             state.configuration.fence.epoch.0 += 1;
             true
         })
@@ -109,10 +100,7 @@ impl TestRegionalGroup {
             let configuration = &mut state.configuration;
             configuration.fence.incarnation.0 += 1;
             configuration.fence.epoch.0 += 1;
-            configuration.primary = PrimaryId {
-                node: survivor.node,
-                process_run,
-            };
+            configuration.primary = PrimaryId { node: survivor.node, process_run };
             configuration.in_sync = vec![survivor];
             state.member_ids = member_ids.to_vec();
             true
@@ -133,8 +121,7 @@ impl TestRegionalGroup {
     /// Applies the proposals of primaries.
     pub async fn apply_proposals(self, mut proposals: mpsc::UnboundedReceiver<ShardProposal>) {
         while let Some(ShardProposal { proposal, .. }) = proposals.recv().await {
-            self.change(|state| apply_proposal(&mut state.configuration, proposal))
-                .await;
+            self.change(|state| apply_proposal(&mut state.configuration, proposal)).await;
         }
     }
 
@@ -144,11 +131,7 @@ impl TestRegionalGroup {
             if !change(&mut state) {
                 return;
             }
-            let State {
-                configuration,
-                member_ids,
-                subscribers,
-            } = &mut *state;
+            let State { configuration, member_ids, subscribers } = &mut *state;
             let is_joining = |member: &&ReplicaId| !configuration.in_sync.contains(member);
             configuration.joining = member_ids.iter().filter(is_joining).copied().collect();
             configuration.revision.0 += 1;
@@ -177,10 +160,5 @@ async fn send_configuration(
     configuration: ReplicaSetConfig,
 ) {
     // A node that is down receives the configuration when it starts.
-    let _ = event_sender
-        .send(ShardDriverEvent::Configurations(vec![(
-            SHARD,
-            configuration,
-        )]))
-        .await;
+    let _ = event_sender.send(ShardDriverEvent::Configurations(vec![(SHARD, configuration)])).await;
 }

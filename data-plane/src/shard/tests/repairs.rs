@@ -16,9 +16,7 @@ async fn new_cluster() -> TestCluster {
     cluster.write_all(CUSTOMERS).await;
     cluster.settle().await;
     sleep(Duration::from_secs(3)).await;
-    cluster.nodes[..2]
-        .iter()
-        .for_each(super::node::TestNode::run_maintenance);
+    cluster.nodes[..2].iter().for_each(super::node::TestNode::run_maintenance);
     cluster
 }
 
@@ -32,11 +30,7 @@ async fn corrupt_row_of_a_secondary_is_repaired_from_the_primary() {
     }
     sleep(Duration::from_secs(2)).await;
     for customer in [7, 8, 300] {
-        assert_eq!(
-            cluster.nodes[1].read(customer),
-            RowState::Found,
-            "{customer}"
-        );
+        assert_eq!(cluster.nodes[1].read(customer), RowState::Found, "{customer}");
     }
     assert_eq!(cluster.nodes[1].rows(), before);
     let counts = cluster.nodes[1].running().store.repair_counts();
@@ -52,10 +46,7 @@ async fn write_to_a_corrupt_row_waits_for_repair_from_the_secondary() {
     // The request sets only one feature, so the stored row must be read.
     let batch = cluster.request(7..8, &|_| set(&[(0, 5)]));
     let receipt = cluster.send(&batch).await;
-    assert_eq!(
-        (receipt.outcome.accepted, receipt.outcome.rejected),
-        (1, vec![])
-    );
+    assert_eq!((receipt.outcome.accepted, receipt.outcome.rejected), (1, vec![]));
     cluster.settle().await;
     assert_eq!(cluster.nodes[0].running().store.repair_counts().repaired, 1);
     assert!(!cluster.nodes[0].has_installed_snapshot());
@@ -74,18 +65,11 @@ async fn corrupt_row_that_is_not_repaired_by_the_deadline_is_rejected_alone() {
 #[tokio::test(start_paused = true)]
 async fn row_that_is_corrupt_on_every_replica_is_rejected_alone() {
     let mut cluster = new_cluster().await;
-    cluster.nodes[..2]
-        .iter()
-        .for_each(|node| node.corrupt_rows(&[7]));
+    cluster.nodes[..2].iter().for_each(|node| node.corrupt_rows(&[7]));
     assert_eq!(cluster.nodes[1].read(7), RowState::Damaged);
     let batch = cluster.request(6..9, &|_| set(&[(0, 5)]));
     let receipt = cluster.send(&batch).await;
-    let rejected: Vec<_> = receipt
-        .outcome
-        .rejected
-        .iter()
-        .map(|row| row.error.reason)
-        .collect();
+    let rejected: Vec<_> = receipt.outcome.rejected.iter().map(|row| row.error.reason).collect();
     assert_eq!(
         (receipt.outcome.accepted, rejected),
         (2, vec![proto::reason::ErrorReason::Damaged])

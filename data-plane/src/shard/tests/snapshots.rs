@@ -53,11 +53,7 @@ async fn replica_that_loses_power_during_a_snapshot_joins_by_the_next_one() {
         cluster.nodes[1].crash();
         cluster.start(1).await;
         cluster.settle().await;
-        assert_eq!(
-            cluster.nodes[1].rows().len(),
-            CUSTOMERS as usize,
-            "change {failing_change}"
-        );
+        assert_eq!(cluster.nodes[1].rows().len(), CUSTOMERS as usize, "change {failing_change}");
         joined_count += usize::from(has_joined);
         if joined_count == 3 {
             assert!(
@@ -78,16 +74,8 @@ async fn primary_that_crashes_during_a_snapshot_sends_another_one() {
         sleep(Duration::from_millis(300)).await;
         cluster.start(0).await;
         cluster.settle().await;
-        assert_eq!(
-            cluster.nodes[1].rows().len(),
-            CUSTOMERS as usize,
-            "after {delay_millis} ms"
-        );
-        assert_eq!(
-            cluster.role(1),
-            Some(ReplicaRole::Secondary),
-            "after {delay_millis} ms"
-        );
+        assert_eq!(cluster.nodes[1].rows().len(), CUSTOMERS as usize, "after {delay_millis} ms");
+        assert_eq!(cluster.role(1), Some(ReplicaRole::Secondary), "after {delay_millis} ms");
     }
 }
 
@@ -102,11 +90,7 @@ async fn replica_restored_by_snapshot_deduplicates_requests_after_a_restart() {
     cluster.settle().await;
     let store = &cluster.nodes[1].running().store;
     let entry = store.read_log(SHARD, first.position, 1).unwrap();
-    assert_eq!(
-        entry,
-        LogReadOutcome::Unavailable,
-        "the response must come from the snapshot"
-    );
+    assert_eq!(entry, LogReadOutcome::Unavailable, "the response must come from the snapshot");
     cluster.promote(1).await;
     assert_eq!(cluster.send(&batch).await, first, "after a failover");
     cluster.nodes[1].crash();
@@ -126,10 +110,7 @@ async fn log_after_a_snapshot_is_retained_for_its_receiver_for_a_limited_time() 
     assert!(matches!(entry, LogReadOutcome::Entries(_)), "{entry:?}");
     sleep(Duration::from_secs(60)).await;
     cluster.expire_requests(CUSTOMERS).await;
-    assert_eq!(
-        primary.read_log(SHARD, next, 1).unwrap(),
-        LogReadOutcome::Unavailable
-    );
+    assert_eq!(primary.read_log(SHARD, next, 1).unwrap(), LogReadOutcome::Unavailable);
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,17 +123,11 @@ async fn shard_that_is_reset_for_a_snapshot_is_not_readable() {
     // The reads must fall between two ticks.
     sleep(Duration::from_millis(3)).await;
     let (mut found, mut missing) = (0, 0);
-    cluster
-        .region
-        .accept_loss_among(&members, process_run)
-        .await;
+    cluster.region.accept_loss_among(&members, process_run).await;
     for _ in 0..1_000 {
         sleep(Duration::from_millis(1)).await;
         let resets_before = table.reset_count();
-        let is_readable = table
-            .read()
-            .get(SHARD)
-            .is_some_and(|status| status.is_readable);
+        let is_readable = table.read().get(SHARD).is_some_and(|status| status.is_readable);
         let is_found = cluster.nodes[1].read(CUSTOMERS - 1) == RowState::Found;
         missing += usize::from(!is_found);
         if is_readable && table.reset_count() == resets_before {
@@ -160,10 +135,7 @@ async fn shard_that_is_reset_for_a_snapshot_is_not_readable() {
             found += 1;
         }
     }
-    assert!(
-        missing > 0 && found > 0,
-        "missing {missing} times, found {found} times"
-    );
+    assert!(missing > 0 && found > 0, "missing {missing} times, found {found} times");
 }
 
 /// Creates a cluster with two in-sync replicas.
@@ -179,11 +151,7 @@ async fn secondary_with_a_corrupt_log_is_quarantined_and_restored_by_snapshot() 
     let mut cluster = cluster_with_two_replicas().await;
     cluster.nodes[1].crash();
     let disk = &cluster.nodes[1].disk;
-    let (log, _) = disk
-        .files()
-        .into_iter()
-        .find(|(name, _)| name.ends_with(".log"))
-        .unwrap();
+    let (log, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).unwrap();
     disk.flip_bit(&log, 20_000, 3);
     cluster.start(1).await;
     let store = Arc::clone(&cluster.nodes[1].running().store);
@@ -200,19 +168,11 @@ async fn primary_with_a_corrupt_log_does_not_lead_before_it_has_caught_up() {
     let mut cluster = cluster_with_two_replicas().await;
     cluster.nodes[0].crash();
     let disk = &cluster.nodes[0].disk;
-    let (log, _) = disk
-        .files()
-        .into_iter()
-        .find(|(name, _)| name.ends_with(".log"))
-        .unwrap();
+    let (log, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).unwrap();
     disk.flip_bit(&log, 20_000, 3);
     cluster.start(0).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(
-        cluster.role(0),
-        Some(ReplicaRole::Idle),
-        "the replica proposes nothing"
-    );
+    assert_eq!(cluster.role(0), Some(ReplicaRole::Idle), "the replica proposes nothing");
     assert!(cluster.nodes[0].reports_damage().await);
     cluster.promote(1).await;
     cluster.settle().await;
@@ -248,11 +208,7 @@ async fn rows_of_a_moved_shard_are_dropped_and_restored_when_it_returns() {
     cluster.settle().await;
     cluster.region.remove(members[1]).await;
     sleep(Duration::from_secs(50)).await;
-    assert_eq!(
-        cluster.nodes[1].rows().len(),
-        CUSTOMERS as usize,
-        "the rows are not dropped yet"
-    );
+    assert_eq!(cluster.nodes[1].rows().len(), CUSTOMERS as usize, "the rows are not dropped yet");
     sleep(Duration::from_secs(15)).await;
     assert_eq!((cluster.nodes[1].rows().len(), cluster.role(1)), (0, None));
     cluster.nodes[1].crash();

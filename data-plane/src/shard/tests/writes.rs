@@ -26,10 +26,9 @@ fn accepted_rows(response: Option<PartWriteResponse>) -> u32 {
 
 fn values(row: &Row) -> Vec<Option<i64>> {
     let value = |cell: &Option<Cell>| match cell {
-        Some(Cell::Latest {
-            content: CellValue::Value(bytes),
-            ..
-        }) => Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap())),
+        Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
+            Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap()))
+        }
         _ => None,
     };
     row.cells.iter().map(value).collect()
@@ -44,9 +43,7 @@ async fn row_that_changed_after_it_was_prepared_is_merged_again() {
     let prepared = preparer.prepare(&prepared_first, 0).await;
     assert!(prepared.is_some());
     cluster.send(&written_first).await;
-    let response = cluster
-        .send_prepared(&prepared_first, prepared, Hlc::ZERO)
-        .await;
+    let response = cluster.send_prepared(&prepared_first, prepared, Hlc::ZERO).await;
     assert_eq!(accepted_rows(response), 2);
     let mut rows: Vec<_> = cluster.rows()[0].values().map(values).collect();
     rows.sort();
@@ -75,10 +72,7 @@ async fn prepared_row_without_an_event_time_is_dated_after_its_token() {
     let token = Hlc::from_millis(cluster.clock.now().wall_millis() + 400);
     let preparer = &cluster.nodes[cluster.primary()].running().preparer;
     let prepared = preparer.prepare(&batch, 0).await;
-    assert_eq!(
-        accepted_rows(cluster.send_prepared(&batch, prepared, token).await),
-        1
-    );
+    assert_eq!(accepted_rows(cluster.send_prepared(&batch, prepared, token).await), 1);
     let rows = cluster.rows().remove(0);
     let row = rows.values().find(|row| values(row)[0] == Some(7)).unwrap();
     let Some(Cell::Latest { version, .. }) = &row.cells[0] else {

@@ -78,11 +78,7 @@ pub fn encode_part(
 ) -> Result<Bytes, RequestError> {
     let part = &batch.parts[index];
     let mut out = begin_message(VERSION, 1 << 12);
-    out.extend(
-        u64::try_from(timeout.as_micros())
-            .unwrap_or(u64::MAX)
-            .to_le_bytes(),
-    );
+    out.extend(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX).to_le_bytes());
     out.extend(fence.incarnation.0.to_le_bytes());
     out.extend(fence.epoch.0.to_le_bytes());
     out.extend(after_hlc.0.to_le_bytes());
@@ -174,10 +170,8 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
     }
     let mut reader = read_message(bytes, VERSION, FORMAT)?;
     let timeout = Duration::from_micros(reader.u64()?);
-    let fence = FencingToken {
-        incarnation: Incarnation(reader.u32()?),
-        epoch: Epoch(reader.u32()?),
-    };
+    let fence =
+        FencingToken { incarnation: Incarnation(reader.u32()?), epoch: Epoch(reader.u32()?) };
     Ok(PartWriteMessage {
         timeout,
         fence,
@@ -217,16 +211,9 @@ fn decode_write_part(mut reader: ByteReader<'_>, bytes: &Bytes) -> Result<WriteP
     if !(1..=ROWS_PER_ENTRY).contains(&count) {
         return Err(reader.malformed("it has more rows than a log entry may have, or none"));
     }
-    let rows = (0..count)
-        .map(|_| decode_row(&mut reader, bytes))
-        .collect::<Result<_, _>>()?;
+    let rows = (0..count).map(|_| decode_row(&mut reader, bytes)).collect::<Result<_, _>>()?;
     reader.finish()?;
-    Ok(WritePart {
-        shard,
-        residency,
-        number: part,
-        rows,
-    })
+    Ok(WritePart { shard, residency, number: part, rows })
 }
 
 fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, DecodeError> {
@@ -255,10 +242,7 @@ fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, De
 fn decode_position(reader: &mut ByteReader<'_>) -> Result<Option<ChangelogPosition>, DecodeError> {
     match reader.u8()? {
         0 => Ok(None),
-        1 => Ok(Some(ChangelogPosition {
-            changelog: reader.u64()?,
-            offset: reader.u64()?,
-        })),
+        1 => Ok(Some(ChangelogPosition { changelog: reader.u64()?, offset: reader.u64()? })),
         _ => Err(reader.malformed("a row neither has nor lacks a position")),
     }
 }

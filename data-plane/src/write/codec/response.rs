@@ -93,11 +93,7 @@ fn decode_refused(reader: &mut ByteReader<'_>) -> Result<PartWriteResponse, Deco
     let retry_micros = reader.u64()?;
     let (field, message) = (decode_text(reader)?, decode_text(reader)?);
     Ok(PartWriteResponse::Refused {
-        error: RequestError {
-            reason,
-            field,
-            message,
-        },
+        error: RequestError { reason, field, message },
         retry_after: (retry_micros != NO_RETRY_AFTER).then(|| Duration::from_micros(retry_micros)),
     })
 }
@@ -106,6 +102,5 @@ fn decode_text(reader: &mut ByteReader<'_>) -> Result<String, DecodeError> {
     let length = reader.u16()?;
     let bytes = reader.take(usize::from(length))?;
     let text = std::str::from_utf8(bytes);
-    text.map(str::to_owned)
-        .map_err(|_| reader.malformed("a text is not UTF-8"))
+    text.map(str::to_owned).map_err(|_| reader.malformed("a text is not UTF-8"))
 }

@@ -29,10 +29,7 @@ use proto::{
 use replication::{FencingToken, deduplication::WriteReceipt};
 use std::time::Duration;
 
-const FENCE: FencingToken = FencingToken {
-    incarnation: Incarnation(2),
-    epoch: Epoch(7),
-};
+const FENCE: FencingToken = FencingToken { incarnation: Incarnation(2), epoch: Epoch(7) };
 
 fn batch(rows: Vec<WriteRow>) -> WriteBatch {
     WriteBatch {
@@ -84,10 +81,7 @@ fn encoded(rows: Vec<WriteRow>) -> Bytes {
 
 fn sample_rows() -> Vec<WriteRow> {
     let cells = vec![
-        (
-            FeatureId(0),
-            CellValue::Value(Bytes::from_static(b"12345678")),
-        ),
+        (FeatureId(0), CellValue::Value(Bytes::from_static(b"12345678"))),
         (FeatureId(3), CellValue::Null),
         (FeatureId(9), CellValue::Value(Bytes::new())),
     ];
@@ -131,19 +125,13 @@ fn changed_and_missing_bytes_are_detected() {
         let mut bytes = part.to_vec();
         bytes[index] ^= 0x10;
         assert!(decode_part(&bytes.into()).is_err(), "byte {index}");
-        assert!(
-            decode_part(&part.slice(..index)).is_err(),
-            "truncated at {index}"
-        );
+        assert!(decode_part(&part.slice(..index)).is_err(), "truncated at {index}");
     }
     for index in 0..response.len() {
         let mut bytes = response.to_vec();
         bytes[index] ^= 0x10;
         assert!(decode_response(&bytes).is_err(), "byte {index}");
-        assert!(
-            decode_response(&response[..index]).is_err(),
-            "truncated at {index}"
-        );
+        assert!(decode_response(&response[..index]).is_err(), "truncated at {index}");
     }
 }
 
@@ -161,19 +149,10 @@ fn values_beyond_limits_or_out_of_order_are_refused() {
         "the cells of a row are not in ascending order"
     );
     let large = CellValue::Value(vec![0; CELL_BYTES + 1].into());
-    assert_eq!(
-        fault(cells(vec![(FeatureId(0), large)])),
-        "a cell exceeds its limit"
-    );
-    assert_eq!(
-        fault(Vec::new()),
-        "it has more rows than a log entry may have, or none"
-    );
+    assert_eq!(fault(cells(vec![(FeatureId(0), large)])), "a cell exceeds its limit");
+    assert_eq!(fault(Vec::new()), "it has more rows than a log entry may have, or none");
     let many = (0..=ROWS_PER_ENTRY as u32).map(|number| row(number, "", RowChange::Delete));
-    assert_eq!(
-        fault(many.collect()),
-        "it has more rows than a log entry may have, or none"
-    );
+    assert_eq!(fault(many.collect()), "it has more rows than a log entry may have, or none");
     let mut newer = encoded(sample_rows()).to_vec();
     newer[0] = VERSION as u8 + 1;
     let error = decode_part(&newer.into()).unwrap_err();

@@ -50,16 +50,10 @@ struct ForwardingTestRegion {
 impl ForwardingTestRegion {
     fn new(id: RegionId, name: &str, node: u64, primary: u64) -> Self {
         let (inputs, shards) = mpsc::channel(16);
-        let peers = Arc::new(PeerDispatcher::new(
-            Arc::new(LocalRaftGroups::default()),
-            inputs.clone(),
-        ));
+        let peers =
+            Arc::new(PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone()));
         let network = Arc::new(TcpNetwork);
-        let mesh = Arc::new(Mesh::new(
-            local_node(node),
-            network,
-            Arc::clone(&peers) as Arc<_>,
-        ));
+        let mesh = Arc::new(Mesh::new(local_node(node), network, Arc::clone(&peers) as Arc<_>));
         let placement_receiver = watch::channel(placement(primary, 5)).1;
         let view = RegionView::new(NodeId(node), id, name.into(), placement_receiver);
         let write_router = WriteRouter::new(
@@ -70,13 +64,7 @@ impl ForwardingTestRegion {
             Arc::new(SystemClock),
             MAX_OFFSET,
         );
-        Self {
-            write_router,
-            shards,
-            mesh,
-            peers,
-            view,
-        }
+        Self { write_router, shards, mesh, peers, view }
     }
 }
 
@@ -113,10 +101,7 @@ impl ForwardingTest {
         other_regions.set_nodes(US, &BTreeMap::from([(NodeId(9), address)]));
         let cross_region = CrossRegionWrites {
             catalogs: catalogs.clone(),
-            forwarder: WriteForwarder {
-                mesh: Arc::clone(&eu.mesh),
-                other_regions,
-            },
+            forwarder: WriteForwarder { mesh: Arc::clone(&eu.mesh), other_regions },
             confirmation_waiter: ConfirmationWaiter {
                 region: eu.view,
                 confirmations: Confirmations::default(),
@@ -163,25 +148,17 @@ async fn check_written_in_us(mut test: ForwardingTest, timeout: Duration) {
         (&["us".to_owned()][..], &["us".to_owned()][..])
     );
     let token = ConsistencyToken::decode(&outcome.token, CLUSTER).unwrap();
-    let origins = token
-        .streams()
-        .map(|(stream, position)| (stream.origin, position.sequence.0));
+    let origins = token.streams().map(|(stream, position)| (stream.origin, position.sequence.0));
     assert_eq!(origins.collect::<Vec<_>>(), [(US, 4)]);
-    assert!(
-        test.shards_of_eu.try_recv().is_err(),
-        "eu's shards must not receive the write"
-    );
+    assert!(test.shards_of_eu.try_recv().is_err(), "eu's shards must not receive the write");
 }
 
 #[tokio::test]
 async fn write_to_view_of_another_region_is_forwarded() {
     let definitions = DEFINITIONS.replace("entity: customer,", "entity: customer, regions: [us],");
     let primary = FakeNode::start(2).await;
-    check_written_in_us(
-        ForwardingTest::start(&definitions, Some(&primary.address)).await,
-        LONG,
-    )
-    .await;
+    check_written_in_us(ForwardingTest::start(&definitions, Some(&primary.address)).await, LONG)
+        .await;
 }
 
 #[tokio::test]
@@ -225,8 +202,5 @@ async fn region_without_primary_refuses_forwarded_write_in_time() {
     // Both reasons mean that nothing was written. The deadline may pass just before the next
     // attempt.
     let reasons = describe_outcomes(&outcome);
-    assert!(
-        ["NO_PRIMARY", "DEADLINE"].contains(&&*reasons[0]),
-        "{reasons:?}"
-    );
+    assert!(["NO_PRIMARY", "DEADLINE"].contains(&&*reasons[0]), "{reasons:?}");
 }

@@ -41,11 +41,8 @@ use transport::{
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(1);
-const SHARDING: Sharding = Sharding {
-    shards: 4,
-    seed: 1,
-    algorithm: ShardHashAlgorithm::Xxh3Multiply,
-};
+const SHARDING: Sharding =
+    Sharding { shards: 4, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply };
 pub(crate) const DEFINITIONS: &str = "
 project: shop
 entities:
@@ -122,10 +119,7 @@ fn system_clock() -> Arc<dyn Clock> {
 
 /// Creates a writer for shards that the test answers for.
 pub(crate) fn shard_writer(shards: mpsc::Sender<ShardDriverEvent>) -> LocalShardWriter {
-    let settings = StoreConfig {
-        segment_bytes: 1 << 20,
-        ..StoreConfig::default()
-    };
+    let settings = StoreConfig { segment_bytes: 1 << 20, ..StoreConfig::default() };
     let (store, ..) = Store::open(Arc::new(FaultDisk::new(1)), settings).unwrap();
     let catalogs = watch::channel(eu_catalog(DEFINITIONS)).1;
     let executor = BlockingExecutor::Inline;
@@ -148,19 +142,11 @@ impl FakeNode {
         let (inputs, shards) = mpsc::channel(16);
         let (catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
         let peers = PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone());
-        let handler = WriteHandler::new(
-            shard_writer(inputs),
-            catalog_receiver,
-            None,
-            &system_clock(),
-        );
+        let handler =
+            WriteHandler::new(shard_writer(inputs), catalog_receiver, None, &system_clock());
         peers.register(PeerCall::Write, Arc::new(handler));
         tokio::spawn(serve(listener, local_node(node), Arc::new(peers), 16));
-        Self {
-            address,
-            shards,
-            catalogs,
-        }
+        Self { address, shards, catalogs }
     }
 
     /// Returns the next part that reaches the shards.
@@ -181,14 +167,11 @@ struct TestGatewayNode {
 impl TestGatewayNode {
     fn new(addresses: &[(u64, &str)], primary: u64) -> Self {
         let (inputs, _) = mpsc::channel(16);
-        let peers = Arc::new(PeerDispatcher::new(
-            Arc::new(LocalRaftGroups::default()),
-            inputs.clone(),
-        ));
+        let peers =
+            Arc::new(PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone()));
         let mesh = Arc::new(Mesh::new(local_node(1), Arc::new(TcpNetwork), peers));
-        let known_addresses = addresses
-            .iter()
-            .map(|(node, address)| (NodeId(*node), (*address).to_owned()));
+        let known_addresses =
+            addresses.iter().map(|(node, address)| (NodeId(*node), (*address).to_owned()));
         mesh.set_addresses(known_addresses.collect());
         let (placements, placement_receiver) = watch::channel(placement(primary, 5));
         let region = RegionView::new(NodeId(1), RegionId(1), "eu".into(), placement_receiver);
@@ -200,10 +183,7 @@ impl TestGatewayNode {
             Arc::new(SystemClock),
             Duration::from_millis(500),
         );
-        Self {
-            write_router: Arc::new(write_router),
-            placements,
-        }
+        Self { write_router: Arc::new(write_router), placements }
     }
 
     /// Starts a write. The task returns the outcome.
@@ -214,11 +194,7 @@ impl TestGatewayNode {
 }
 
 pub(crate) fn placement(primary: u64, epoch: u32) -> Arc<Placement> {
-    let replica = |node| ReplicaId {
-        node: NodeId(node),
-        store: StoreId(node),
-        process_run: None,
-    };
+    let replica = |node| ReplicaId { node: NodeId(node), store: StoreId(node), process_run: None };
     let config = Arc::new(ShardConfig {
         committed: Position(0),
         incarnation: Incarnation(1),
@@ -228,13 +204,8 @@ pub(crate) fn placement(primary: u64, epoch: u32) -> Arc<Placement> {
         in_sync: BTreeSet::from([replica(primary)]),
         joining: BTreeSet::new(),
     });
-    let shards = SHARDING
-        .shard_ids()
-        .map(|shard| (shard, Arc::clone(&config)));
-    Arc::new(Placement {
-        shards: shards.collect::<BTreeMap<_, _>>(),
-        ..Placement::default()
-    })
+    let shards = SHARDING.shard_ids().map(|shard| (shard, Arc::clone(&config)));
+    Arc::new(Placement { shards: shards.collect::<BTreeMap<_, _>>(), ..Placement::default() })
 }
 
 fn customer(number: i64) -> EntityKey {
@@ -267,9 +238,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
             key: key.clone(),
             event_time: Some(EventTime::saturating(1_795_000_000_000_000)),
             change: RowChange::Set(
-                [(FeatureId(0), CellValue::Value(vec![9; 8].into()))]
-                    .into_iter()
-                    .collect(),
+                [(FeatureId(0), CellValue::Value(vec![9; 8].into()))].into_iter().collect(),
             ),
         }],
     };
@@ -295,10 +264,7 @@ pub(crate) fn written(sequence: u64) -> PartWriteResponse {
         incarnation: Incarnation(1),
         sequence: Sequence(sequence),
         hlc: Hlc::from_millis(1_000),
-        outcome: WriteOutcome {
-            accepted: 1,
-            ..WriteOutcome::default()
-        },
+        outcome: WriteOutcome { accepted: 1, ..WriteOutcome::default() },
         fingerprint: None,
     };
     PartWriteResponse::Written { receipt, copies: 2 }
@@ -330,15 +296,9 @@ async fn part_and_token_reach_primary_on_another_node() {
     let after_hlc = Hlc::from_millis(SystemClock.now().wall_millis());
     let mut batch = batch(1, LONG);
     let shard = batch.parts[0].shard;
-    let stream = StreamId {
-        origin: RegionId(1),
-        shard,
-        residency: ResidencyId(0),
-    };
-    let position = |sequence| StreamPosition {
-        incarnation: Incarnation(1),
-        sequence: Sequence(sequence),
-    };
+    let stream = StreamId { origin: RegionId(1), shard, residency: ResidencyId(0) };
+    let position =
+        |sequence| StreamPosition { incarnation: Incarnation(1), sequence: Sequence(sequence) };
     let mut token = ConsistencyToken::default();
     token.advance(stream, position(3), after_hlc);
     batch.token = token.encode(CLUSTER).into();
@@ -347,10 +307,7 @@ async fn part_and_token_reach_primary_on_another_node() {
     let part = primary.next_part().await;
     assert_eq!(*part.part(), write_part);
     assert_eq!((part.batch.id, part.after_hlc), (id, after_hlc));
-    let fence = FencingToken {
-        incarnation: Incarnation(1),
-        epoch: Epoch(5),
-    };
+    let fence = FencingToken { incarnation: Incarnation(1), epoch: Epoch(5) };
     assert_eq!(part.fence, fence);
     part.reply.send(written(4)).unwrap();
     let outcome = write.await.unwrap();
@@ -371,10 +328,7 @@ async fn part_is_repeated_with_its_request_id_at_next_primary() {
     let unanswered = first.next_part().await;
     gateway.placements.send_replace(placement(3, 6));
     let part = second.next_part().await;
-    assert_eq!(
-        (part.batch.id, part.request_part()),
-        (id, unanswered.request_part())
-    );
+    assert_eq!((part.batch.id, part.request_part()), (id, unanswered.request_part()));
     assert_eq!(part.fence.epoch, Epoch(6));
     // The new primary does not know its epoch yet.
     part.reply.send(refused(ErrorReason::NoPrimary)).unwrap();
@@ -391,9 +345,7 @@ async fn refusal_after_unanswered_attempt_is_unknown() {
     let _unanswered = first.next_part().await;
     gateway.placements.send_replace(placement(3, 6));
     let part = second.next_part().await;
-    part.reply
-        .send(refused(ErrorReason::RequestIdExpired))
-        .unwrap();
+    part.reply.send(refused(ErrorReason::RequestIdExpired)).unwrap();
     assert_eq!(describe_outcomes(&write.await.unwrap()), ["unknown"]);
 }
 
@@ -404,14 +356,9 @@ async fn parts_after_unknown_part_of_same_shard_are_not_sent() {
     let write = gateway.write(batch(3, SHORT));
     let _unanswered = primary.next_part().await;
     let outcome = write.await.unwrap();
-    assert_eq!(
-        describe_outcomes(&outcome),
-        ["unknown", "unknown", "unknown"]
-    );
+    assert_eq!(describe_outcomes(&outcome), ["unknown", "unknown", "unknown"]);
     while let Ok(input) = primary.shards.try_recv() {
-        let ShardDriverEvent::Write(repeated) = input else {
-            panic!("a part was expected")
-        };
+        let ShardDriverEvent::Write(repeated) = input else { panic!("a part was expected") };
         assert_eq!(repeated.request_part(), RequestPartNumber(0));
     }
 }
@@ -425,14 +372,8 @@ async fn parts_after_temporary_refusal_are_not_sent() {
     let second = primary.next_part().await;
     second.reply.send(refused(ErrorReason::NearlyFull)).unwrap();
     let outcome = write.await.unwrap();
-    assert_eq!(
-        describe_outcomes(&outcome),
-        ["1 on 2", "NEARLY_FULL", "NEARLY_FULL"]
-    );
-    assert!(
-        primary.shards.try_recv().is_err(),
-        "the third part was sent"
-    );
+    assert_eq!(describe_outcomes(&outcome), ["1 on 2", "NEARLY_FULL", "NEARLY_FULL"]);
+    assert!(primary.shards.try_recv().is_err(), "the third part was sent");
 }
 
 #[tokio::test]
@@ -507,12 +448,7 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
 async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let (inputs, _shards) = mpsc::channel(1);
     let (_catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
-    let handler = WriteHandler::new(
-        shard_writer(inputs),
-        catalog_receiver,
-        None,
-        &system_clock(),
-    );
+    let handler = WriteHandler::new(shard_writer(inputs), catalog_receiver, None, &system_clock());
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), payload.unwrap()).await.unwrap();

@@ -14,16 +14,12 @@ fn large_requests_are_refused_until_others_are_done() {
     assert_eq!(requests.bytes(), 0);
     let mut large: Vec<PendingRequest> = (0..4).map(|_| requests.start()).collect();
     for request in &mut large {
-        request
-            .add_bytes(MAX_PENDING_REQUEST_BYTES / 4 + FREE_BYTES)
-            .unwrap();
+        request.add_bytes(MAX_PENDING_REQUEST_BYTES / 4 + FREE_BYTES).unwrap();
     }
     let mut refused = requests.start();
     let error = refused.add_bytes(FREE_BYTES + 1).unwrap_err();
     assert_eq!(error.reason, ErrorReason::Overloaded);
-    let error = refused
-        .set_bytes(MAX_PENDING_REQUEST_BYTES * 2)
-        .unwrap_err();
+    let error = refused.set_bytes(MAX_PENDING_REQUEST_BYTES * 2).unwrap_err();
     assert_eq!(error.reason, ErrorReason::TooLarge);
     drop((refused, large.pop()));
     requests.start().add_bytes(1 << 20).unwrap();
@@ -48,12 +44,8 @@ async fn large_response_is_sent_in_slices_and_counted_until_it_is_read() {
     let controller =
         AdmissionController::new(Arc::<SteppedClock>::default(), RejectionMetrics::default());
     let content = vec![7; MAX_WHOLE_BYTES + 1];
-    let mut body = TrackedResponseBody::new(
-        &controller,
-        content.len(),
-        None,
-        Body::from(content.clone()),
-    );
+    let mut body =
+        TrackedResponseBody::new(&controller, content.len(), None, Body::from(content.clone()));
     assert_eq!(controller.pending_responses().bytes(), content.len());
     assert_eq!(body.size_hint().exact(), Some(content.len() as u64));
     let mut read = Vec::new();
@@ -106,21 +98,12 @@ async fn dropped_response_is_freed_while_its_connection_holds_a_slice() {
 #[tokio::test]
 async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
     let clock = Arc::<SteppedClock>::default();
-    let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn Clock>,
-        RejectionMetrics::default(),
-    );
-    let running = || {
-        controller
-            .concurrency_status(RequestClass::Lookup)
-            .running_calls
-    };
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
+    let running = || controller.concurrency_status(RequestClass::Lookup).running_calls;
     let mut bodies = Vec::new();
     for _ in 0..3 {
-        let permit = controller
-            .admit(RequestClass::Lookup, Duration::MAX)
-            .await
-            .unwrap();
+        let permit = controller.admit(RequestClass::Lookup, Duration::MAX).await.unwrap();
         bodies.push(TrackedResponseBody::new(
             &controller,
             10,
@@ -132,20 +115,11 @@ async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
     bodies.pop();
     assert_eq!(running(), 2);
     clock.0.store(MAX_PERMIT_MICROS - 1, Ordering::Relaxed);
-    controller
-        .pending_responses()
-        .release_permits_of_slow_readers(controller.now_micros());
+    controller.pending_responses().release_permits_of_slow_readers(controller.now_micros());
     assert_eq!(running(), 2);
     clock.0.store(MAX_PERMIT_MICROS, Ordering::Relaxed);
-    let other = controller
-        .admit(RequestClass::Lookup, Duration::MAX)
-        .await
-        .unwrap();
-    assert_eq!(
-        running(),
-        1,
-        "a new call reclaims the permits of slow clients"
-    );
+    let other = controller.admit(RequestClass::Lookup, Duration::MAX).await.unwrap();
+    assert_eq!(running(), 1, "a new call reclaims the permits of slow clients");
     drop((bodies, other));
     assert_eq!(running(), 0, "each permit was released once");
 }
@@ -153,50 +127,31 @@ async fn call_keeps_its_permit_until_its_response_is_read_but_not_for_long() {
 #[tokio::test]
 async fn old_unread_responses_are_dropped_when_memory_is_full() {
     let clock = Arc::<SteppedClock>::default();
-    let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn Clock>,
-        RejectionMetrics::default(),
-    );
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
     let add_response =
         |bytes| TrackedResponseBody::new(&controller, bytes, None, Body::from("a response"));
-    let (mut old, half) = (
-        add_response(MAX_PENDING_RESPONSE_BYTES / 2),
-        MAX_PENDING_RESPONSE_BYTES / 2,
-    );
+    let (mut old, half) =
+        (add_response(MAX_PENDING_RESPONSE_BYTES / 2), MAX_PENDING_RESPONSE_BYTES / 2);
     clock.0.store(MIN_RETENTION_MICROS - 1, Ordering::Relaxed);
     let mut new = add_response(half);
     assert!(
-        !controller
-            .pending_responses()
-            .has_capacity(controller.now_micros()),
+        !controller.pending_responses().has_capacity(controller.now_micros()),
         "no response is old enough to be dropped"
     );
     clock.0.store(MIN_RETENTION_MICROS, Ordering::Relaxed);
-    assert!(
-        controller
-            .pending_responses()
-            .has_capacity(controller.now_micros())
-    );
-    assert!(
-        old.frame().await.unwrap().is_err(),
-        "the old response was dropped"
-    );
+    assert!(controller.pending_responses().has_capacity(controller.now_micros()));
+    assert!(old.frame().await.unwrap().is_err(), "the old response was dropped");
     assert!(new.frame().await.unwrap().is_ok());
     drop((old, new));
-    assert_eq!(
-        controller.pending_responses().bytes(),
-        0,
-        "each response is subtracted once"
-    );
+    assert_eq!(controller.pending_responses().bytes(), 0, "each response is subtracted once");
 }
 
 #[tokio::test]
 async fn old_unread_response_makes_space_for_a_large_lookup() {
     let clock = Arc::<SteppedClock>::default();
-    let controller = AdmissionController::new(
-        Arc::clone(&clock) as Arc<dyn Clock>,
-        RejectionMetrics::default(),
-    );
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
     let half = MAX_PENDING_RESPONSE_BYTES / 2;
     let mut unread = TrackedResponseBody::new(&controller, half, None, Body::from("a response"));
     let start_lookup = || LookupMemory::new(controller.pending_responses()).add(half);

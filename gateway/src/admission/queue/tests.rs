@@ -16,10 +16,7 @@ const CONFIG: AdmissionQueueConfig = AdmissionQueueConfig {
 fn full_queue() -> AdmissionQueue<&'static str> {
     let mut queue = AdmissionQueue::new(CONFIG);
     for _ in 0..2 {
-        assert_eq!(
-            queue.request_admission(0, 1_000_000, || ""),
-            QueueDecision::Admitted
-        );
+        assert_eq!(queue.request_admission(0, 1_000_000, || ""), QueueDecision::Admitted);
     }
     queue
 }
@@ -42,10 +39,7 @@ fn waiting_calls_are_admitted_by_deadline() {
 #[test]
 fn waiting_call_goes_before_new_call() {
     let mut queue = full_queue();
-    assert!(matches!(
-        queue.request_admission(0, 9_000, || "first"),
-        QueueDecision::Queued(_)
-    ));
+    assert!(matches!(queue.request_admission(0, 9_000, || "first"), QueueDecision::Queued(_)));
     queue.running -= 1;
     let decision = queue.request_admission(0, 9_000, || "second");
     assert!(matches!(decision, QueueDecision::Queued(_)), "{decision:?}");
@@ -54,19 +48,10 @@ fn waiting_call_goes_before_new_call() {
 #[test]
 fn expired_call_is_not_admitted() {
     let mut queue = full_queue();
-    assert!(matches!(
-        queue.request_admission(0, 500, || "early"),
-        QueueDecision::Queued(_)
-    ));
-    assert!(matches!(
-        queue.request_admission(0, 9_000, || "late"),
-        QueueDecision::Queued(_)
-    ));
+    assert!(matches!(queue.request_admission(0, 500, || "early"), QueueDecision::Queued(_)));
+    assert!(matches!(queue.request_admission(0, 9_000, || "late"), QueueDecision::Queued(_)));
     let dequeued = queue.release_unused(600);
-    assert_eq!(
-        (dequeued.expired, dequeued.admitted),
-        (vec!["early"], vec!["late"])
-    );
+    assert_eq!((dequeued.expired, dequeued.admitted), (vec!["early"], vec!["late"]));
 }
 
 #[test]
@@ -75,17 +60,11 @@ fn call_that_would_start_too_late_is_rejected_on_arrival() {
     // A call completes every two milliseconds while others wait, so the queue learns this rate.
     for now in (0..400_000).step_by(2_000) {
         let decision = queue.request_admission(now, now + 9_000, || "");
-        assert!(
-            matches!(decision, QueueDecision::Queued(_)),
-            "{decision:?} at {now}"
-        );
+        assert!(matches!(decision, QueueDecision::Queued(_)), "{decision:?} at {now}");
         queue.release_unused(now + 2_000);
     }
     let now = 402_000;
-    assert!(matches!(
-        queue.request_admission(now, now + 9_000, || ""),
-        QueueDecision::Queued(_)
-    ));
+    assert!(matches!(queue.request_admission(now, now + 9_000, || ""), QueueDecision::Queued(_)));
     let decision = queue.request_admission(now, now + 1_000, || "it has one millisecond");
     assert!(matches!(decision, QueueDecision::Full(_)), "{decision:?}");
     let decision = queue.request_admission(now, now + 9_000, || "it has nine");
@@ -111,10 +90,7 @@ fn retry_hints_have_few_values_and_are_never_rounded_down() {
     assert!(distinct_hints.len() <= 9, "{distinct_hints:?}");
     for micros in 1..120_000 {
         let hint = round_up_retry(micros);
-        assert!(
-            (micros..=micros + micros / 4 + 1).contains(&hint),
-            "{micros}: {hint}"
-        );
+        assert!((micros..=micros + micros / 4 + 1).contains(&hint), "{micros}: {hint}");
     }
 }
 
@@ -141,11 +117,8 @@ fn retry_hints_grow_with_demand() {
     assert!(many <= MAX_RETRY_MICROS);
 }
 
-const LIMIT_CONFIG: ConcurrencyLimitConfig = ConcurrencyLimitConfig {
-    target_latency_micros: 1_000,
-    min_calls: 4,
-    max_calls: 256,
-};
+const LIMIT_CONFIG: ConcurrencyLimitConfig =
+    ConcurrencyLimitConfig { target_latency_micros: 1_000, min_calls: 4, max_calls: 256 };
 
 /// A process under load. A call completes every `work_micros`, and each takes as long as all
 /// calls that run at the same time together.
@@ -158,10 +131,7 @@ impl SimulatedLoad {
     fn new() -> Self {
         Self {
             limit: ConcurrencyLimit::new(LIMIT_CONFIG),
-            now: LoadSample {
-                at_micros: 0,
-                worker_busy_micros: Some(0),
-            },
+            now: LoadSample { at_micros: 0, worker_busy_micros: Some(0) },
         }
     }
 
@@ -187,10 +157,7 @@ fn overloaded_process_keeps_calls_near_the_target_duration() {
         let duration = load.limit.calls() as u64 * work_micros;
         let expected = LIMIT_CONFIG.target_latency_micros * 7 / 10
             ..=LIMIT_CONFIG.target_latency_micros * 13 / 10;
-        assert!(
-            expected.contains(&duration),
-            "{duration} µs at {work_micros} each"
-        );
+        assert!(expected.contains(&duration), "{duration} µs at {work_micros} each");
     }
 }
 
@@ -204,11 +171,7 @@ fn calls_that_wait_for_others_do_not_lower_the_limit() {
         load.now.at_micros += 1_000;
         load.limit.record_completion(load.now, 50_000);
     }
-    assert_eq!(
-        load.limit.calls(),
-        LIMIT_CONFIG.max_calls,
-        "the busy time is unknown"
-    );
+    assert_eq!(load.limit.calls(), LIMIT_CONFIG.max_calls, "the busy time is unknown");
 }
 
 #[test]

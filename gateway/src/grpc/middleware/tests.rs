@@ -17,21 +17,13 @@ async fn read(pieces: usize, bytes: usize, seconds: u64) -> Result<usize, Status
     let slow_pieces = Box::pin(stream::unfold(pieces, piece));
     let pending = PendingRequests::default().start();
     let limited_body = LimitedBody::new(StreamBody::new(slow_pieces), pending);
-    limited_body
-        .collect()
-        .await
-        .map(|body| body.to_bytes().len())
+    limited_body.collect().await.map(|body| body.to_bytes().len())
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_body_is_rejected_and_large_body_gets_more_time() {
     let status = read(100, 1, 1).await.unwrap_err();
-    let reason = status
-        .get_error_details()
-        .error_info()
-        .unwrap()
-        .reason
-        .clone();
+    let reason = status.get_error_details().error_info().unwrap().reason.clone();
     assert_eq!(reason, "BODY_TIMEOUT");
     assert!(status.message().contains("bytes in 10 s"), "{status}");
     assert_eq!(read(40, 256 << 10, 1).await.unwrap(), 10 << 20);
@@ -53,19 +45,11 @@ fn only_the_incomplete_message_of_a_stream_counts() {
 
 #[test]
 fn timeouts_are_read_in_every_unit() {
-    for (text, expected) in [
-        ("20m", Some(20_000)),
-        ("3S", Some(3_000_000)),
-        ("7u", Some(7)),
-        ("x", None),
-        ("", None),
-    ] {
+    for (text, expected) in
+        [("20m", Some(20_000)), ("3S", Some(3_000_000)), ("7u", Some(7)), ("x", None), ("", None)]
+    {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-timeout", text.parse().unwrap());
-        assert_eq!(
-            parse_timeout(&headers),
-            expected.map(Duration::from_micros),
-            "{text:?}"
-        );
+        assert_eq!(parse_timeout(&headers), expected.map(Duration::from_micros), "{text:?}");
     }
 }

@@ -44,24 +44,10 @@ impl TestConnection {
         let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
         let server_task = tokio::spawn(async move {
             let pending = PendingRequests::default();
-            serve(
-                service,
-                connections,
-                1,
-                pending,
-                StartLimiter::default(),
-                stopped.notified(),
-            )
-            .await;
+            serve(service, connections, 1, pending, StartLimiter::default(), stopped.notified())
+                .await;
         });
-        (
-            Self {
-                release,
-                stop,
-                server_task,
-            },
-            ours,
-        )
+        (Self { release, stop, server_task }, ours)
     }
 }
 
@@ -182,11 +168,7 @@ async fn inline_lookups_do_not_overtake_calls_that_wait_for_a_permit() {
     let (sender, ran) = channel();
     let only_permit = limiter.permits().acquire().await.unwrap();
     let (other_limiter, other_sender) = (limiter.clone(), sender.clone());
-    tokio::spawn(async move {
-        other_limiter
-            .run(async move { other_sender.send(99) })
-            .await
-    });
+    tokio::spawn(async move { other_limiter.run(async move { other_sender.send(99) }).await });
     yield_now().await;
     start_lookups(&lookups, 2, &sender);
     drop(only_permit);

@@ -20,13 +20,9 @@ pub struct DataFrame {
 impl DataFrame {
     /// Checks the columns of a request body.
     pub fn from_columns(columns: Map<String, Value>) -> Result<Self, FeastError> {
-        let lengths = columns
-            .values()
-            .map(|column| column.as_array().map(Vec::len));
+        let lengths = columns.values().map(|column| column.as_array().map(Vec::len));
         let Some(lengths) = lengths.collect::<Option<Vec<usize>>>() else {
-            return Err(FeastError::caller(
-                "If using all scalar values, you must pass an index",
-            ));
+            return Err(FeastError::caller("If using all scalar values, you must pass an index"));
         };
         let row_count = lengths.first().copied().unwrap_or(0);
         if lengths.iter().any(|length| *length != row_count) {
@@ -92,10 +88,7 @@ impl DataFrame {
     /// Whether no feature of any row has a value. Feast's Python server accepts such a frame and
     /// writes nothing.
     pub fn has_only_nulls(&self, view: &GatewayView) -> bool {
-        let columns = view
-            .feature_ids_by_name
-            .keys()
-            .filter_map(|name| self.column(name.as_str()));
+        let columns = view.feature_ids_by_name.keys().filter_map(|name| self.column(name.as_str()));
         columns.flatten().all(Value::is_null)
     }
 
@@ -107,16 +100,8 @@ impl DataFrame {
         compat: FeastCompatibility,
     ) -> Result<(), FeastError> {
         let has_column = |name: &str| self.columns.contains_key(name);
-        if let Some(key) = view
-            .entity
-            .keys
-            .iter()
-            .find(|key| !has_column(key.name.as_str()))
-        {
-            return Err(FeastError::caller(format!(
-                "Column {} not found in table",
-                key.name
-            )));
+        if let Some(key) = view.entity.keys.iter().find(|key| !has_column(key.name.as_str())) {
+            return Err(FeastError::caller(format!("Column {} not found in table", key.name)));
         }
         if !has_column(EVENT_TIME) {
             return Err(FeastError::caller(format!(
@@ -133,10 +118,7 @@ impl DataFrame {
         if missing.is_empty() || compat == FeastCompatibility::Spec {
             return Ok(());
         }
-        Err(FeastError::caller(format!(
-            "\"[{}] not in index\"",
-            missing.join(", ")
-        )))
+        Err(FeastError::caller(format!("\"[{}] not in index\"", missing.join(", "))))
     }
 
     /// Converts a row to the form of Atoll's own requests.

@@ -33,16 +33,10 @@ const WRITE_BODY: &str = r#"{ "feature_view_name": "customer_activity", "df": {
 
 /// All Feast endpoints.
 pub fn operations() -> Vec<HttpOperation> {
-    let mut all: Vec<HttpOperation> = MATERIALIZE_OPERATIONS
-        .map(|(path, id)| materialize_operation(path, id))
-        .into();
+    let mut all: Vec<HttpOperation> =
+        MATERIALIZE_OPERATIONS.map(|(path, id)| materialize_operation(path, id)).into();
     all.extend(endpoints_at(
-        [
-            "/get-online-features",
-            "/push",
-            "/write-to-online-store",
-            "/health",
-        ],
+        ["/get-online-features", "/push", "/write-to-online-store", "/health"],
         ["feastRead", "feastPush", "feastWrite", "feastHealth"],
     ));
     all.extend(endpoints_at(
@@ -52,12 +46,7 @@ pub fn operations() -> Vec<HttpOperation> {
             "/feast/{project}/write-to-online-store",
             "/feast/{project}/health",
         ],
-        [
-            "feastProjectRead",
-            "feastProjectPush",
-            "feastProjectWrite",
-            "feastProjectHealth",
-        ],
+        ["feastProjectRead", "feastProjectPush", "feastProjectWrite", "feastProjectHealth"],
     ));
     all
 }
@@ -68,10 +57,7 @@ const MATERIALIZE_OPERATIONS: [(&str, &str); 4] = [
     ("/materialize", "feastMaterialize"),
     ("/materialize-incremental", "feastMaterializeIncremental"),
     ("/feast/{project}/materialize", "feastProjectMaterialize"),
-    (
-        "/feast/{project}/materialize-incremental",
-        "feastProjectMaterializeIncremental",
-    ),
+    ("/feast/{project}/materialize-incremental", "feastProjectMaterializeIncremental"),
 ];
 
 fn materialize_operation(path: &'static str, id: &'static str) -> HttpOperation {
@@ -217,23 +203,14 @@ pub fn error_responses(error: &Value) -> Map<String, Value> {
     detail["properties"]["ctx"] = json!({ "type": "object", "additionalProperties": true });
     let body = object(&[("detail", json!({ "type": "array", "items": detail }))]);
     let statuses = [
-        (
-            400,
-            "The request is invalid (500 if feast.compat is python)",
-        ),
+        (400, "The request is invalid (500 if feast.compat is python)"),
         (404, "A project, view, feature or service does not exist"),
         (408, "The request body arrived too slowly"),
         (409, "The definitions have changed meanwhile"),
-        (
-            412,
-            "This region does not hold the view, or the process is not a gateway",
-        ),
+        (412, "This region does not hold the view, or the process is not a gateway"),
         (422, "The body is invalid"),
         (429, "Too many requests; try again"),
-        (
-            500,
-            "Feature names collide, or, if feast.compat is python, the request is invalid",
-        ),
+        (500, "Feature names collide, or, if feast.compat is python, the request is invalid"),
         (501, "Atoll does not materialize features"),
         (503, "Rows cannot be read or written now; try again"),
         (504, "The deadline was exceeded"),
@@ -244,10 +221,7 @@ pub fn error_responses(error: &Value) -> Map<String, Value> {
             _ => json!({ "oneOf": [exception, body] }),
         };
         let content = json!({ "application/json": { "schema": schema } });
-        (
-            status.to_string(),
-            json!({ "description": description, "content": content }),
-        )
+        (status.to_string(), json!({ "description": description, "content": content }))
     };
     statuses.into_iter().map(response).collect()
 }

@@ -15,11 +15,7 @@ pub enum FeastError {
     /// The body is invalid. Contains the validation details.
     Body(Vec<Value>),
     /// An exception class of Feast, which its client raises again.
-    Feast {
-        status: StatusCode,
-        class: &'static str,
-        message: String,
-    },
+    Feast { status: StatusCode, class: &'static str, message: String },
     /// Any other exception. `status` is the one of the specification; the Python server returns
     /// 500.
     Other { status: StatusCode, message: String },
@@ -36,19 +32,12 @@ impl FeastError {
 
     /// An error of the caller for which the Python server raises an internal exception.
     pub fn caller(message: impl Into<String>) -> Self {
-        Self::Other {
-            status: StatusCode::BAD_REQUEST,
-            message: message.into(),
-        }
+        Self::Other { status: StatusCode::BAD_REQUEST, message: message.into() }
     }
 
     /// An exception class of Feast.
     pub fn feast(status: StatusCode, class: &'static str, message: impl Into<String>) -> Self {
-        Self::Feast {
-            status,
-            class,
-            message: message.into(),
-        }
+        Self::Feast { status, class, message: message.into() }
     }
 
     pub fn into_response(self, compat: FeastCompatibility) -> Response {
@@ -57,11 +46,7 @@ impl FeastError {
                 let body = json!({ "detail": details });
                 (StatusCode::UNPROCESSABLE_ENTITY, Json(body)).into_response()
             }
-            Self::Feast {
-                status,
-                class,
-                message,
-            } => {
+            Self::Feast { status, class, message } => {
                 // Formatted as in Python, including spaces and order; the client parses it as JSON.
                 let exception = format!(
                     "{{\"module\": \"feast.errors\", \"class\": \"{class}\", \"message\": {}}}",

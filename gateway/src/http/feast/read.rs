@@ -95,15 +95,8 @@ fn service_features(
 ) -> Result<Vec<RequestedFeature>, FeastError> {
     let found = project.service(Name::from_foreign(name).as_str());
     let columns = found.map_err(|_| {
-        let message = format!(
-            "Feature service {name} does not exist in project {}",
-            project.name
-        );
-        FeastError::feast(
-            StatusCode::NOT_FOUND,
-            "FeatureServiceNotFoundException",
-            message,
-        )
+        let message = format!("Feature service {name} does not exist in project {}", project.name);
+        FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
     let column = |column: &crate::catalog::GatewayServiceColumn| {
         let feature = &column.view.features[usize::from(column.feature.0)].name;
@@ -111,12 +104,7 @@ fn service_features(
             view: Arc::clone(&column.view),
             feature: feature.clone(),
             view_name: column.view.name.to_string(),
-            feature_name: column
-                .label
-                .rsplit(':')
-                .next()
-                .unwrap_or_default()
-                .to_owned(),
+            feature_name: column.label.rsplit(':').next().unwrap_or_default().to_owned(),
         }
     };
     Ok(columns.iter().map(column).collect())
@@ -129,10 +117,7 @@ fn referenced_features(
     if references.is_empty() {
         return Err(FeastError::caller("No features specified for retrieval"));
     }
-    references
-        .iter()
-        .map(|reference| referenced_feature(project, reference))
-        .collect()
+    references.iter().map(|reference| referenced_feature(project, reference)).collect()
 }
 
 /// Parses `view:feature` or `view@v2:feature`.
@@ -147,24 +132,15 @@ fn referenced_feature(
         )));
     };
     let view = find_foreign_view(project, view_name).map_err(|_| {
-        let message = format!(
-            "Feature view {view_name} does not exist in project {}",
-            project.name
-        );
-        FeastError::feast(
-            StatusCode::NOT_FOUND,
-            "FeatureViewNotFoundException",
-            message,
-        )
+        let message =
+            format!("Feature view {view_name} does not exist in project {}", project.name);
+        FeastError::feast(StatusCode::NOT_FOUND, "FeatureViewNotFoundException", message)
     })?;
     let feature = Name::from_foreign(feature_name);
     if view.find_feature(feature.as_str()).is_none() {
         return Err(FeastError::Other {
             status: StatusCode::NOT_FOUND,
-            message: format!(
-                "'Feature {feature_name} not found in projection {}'",
-                view.name
-            ),
+            message: format!("'Feature {feature_name} not found in projection {}'", view.name),
         });
     }
     let (view_name, _) = view_name.split_once('@').unwrap_or((view_name, ""));
@@ -187,11 +163,8 @@ fn build_feature_names(
     };
     let names: Vec<String> = features.iter().map(name).collect();
     let mut seen = HashSet::new();
-    let duplicates: Vec<&str> = names
-        .iter()
-        .map(String::as_str)
-        .filter(|name| !seen.insert(*name))
-        .collect();
+    let duplicates: Vec<&str> =
+        names.iter().map(String::as_str).filter(|name| !seen.insert(*name)).collect();
     if duplicates.is_empty() {
         return Ok(names);
     }
@@ -211,11 +184,7 @@ fn build_feature_names(
         duplicates.join(", ")
     );
     let status = StatusCode::INTERNAL_SERVER_ERROR;
-    Err(FeastError::feast(
-        status,
-        "FeatureNameCollisionError",
-        message,
-    ))
+    Err(FeastError::feast(status, "FeatureNameCollisionError", message))
 }
 
 /// The join keys of a request, by their names in Atoll.
@@ -243,27 +212,20 @@ impl RequestedEntities {
     ) -> Result<Self, FeastError> {
         let row_count = entities.first().map_or(0, |(_, values)| values.len());
         if entities.iter().any(|(_, values)| values.len() != row_count) {
-            return Err(FeastError::caller(
-                "All entity rows must have the same columns.",
-            ));
+            return Err(FeastError::caller("All entity rows must have the same columns."));
         }
         let mut columns = BTreeMap::new();
         for (name, values) in entities {
             let Some(key) = find_key(project, features, &name) else {
                 continue;
             };
-            let converted = values
-                .iter()
-                .map(|given| convert_key(key.name.as_str(), given, key.ty, compat));
+            let converted =
+                values.iter().map(|given| convert_key(key.name.as_str(), given, key.ty, compat));
             let is_name_of_key = Name::from_foreign(&name) == key.name;
             let requested_key = RequestedKey {
                 ty: key.ty,
                 values: converted.collect::<Result<_, _>>()?,
-                name: if is_name_of_key {
-                    name
-                } else {
-                    key.name.to_string()
-                },
+                name: if is_name_of_key { name } else { key.name.to_string() },
             };
             columns.insert(key.name.clone(), requested_key);
         }
@@ -281,9 +243,8 @@ impl RequestedEntities {
         let (mut complete, mut partial) = (Vec::new(), HashSet::new());
         for (index, feature) in features.iter().enumerate() {
             let required = || feature.view.entity.keys.iter().map(|key| key.name.as_str());
-            let missing: Vec<&str> = required()
-                .filter(|key| !self.columns.contains_key(*key))
-                .collect();
+            let missing: Vec<&str> =
+                required().filter(|key| !self.columns.contains_key(*key)).collect();
             let has_some = missing.len() < required().count() && self.row_count > 0;
             match (missing.is_empty() && self.row_count > 0, compat) {
                 (true, _) => complete.push(feature),
@@ -361,9 +322,7 @@ async fn look_up(
     });
     let request = packed::LookupRequest {
         project: project.name.to_string(),
-        select: Some(Select::Features(packed::Features {
-            names: names.collect(),
-        })),
+        select: Some(Select::Features(packed::Features { names: names.collect() })),
         rows: rows
             .collect::<Result<_, _>>()
             .map_err(|error| FeastError::from(ApiError::from(error)))?,
@@ -376,9 +335,7 @@ async fn look_up(
     // Each number becomes a JSON value of 32 bytes before it becomes text.
     let _memory = gateway.count_conversion(estimate_converted_bytes(&response, 16, 10))?;
     let columns = response.columns.iter();
-    columns
-        .map(|column| convert_column(column, &response, call.compat))
-        .collect()
+    columns.map(|column| convert_column(column, &response, call.compat)).collect()
 }
 
 fn convert_column(
@@ -391,27 +348,19 @@ fn convert_column(
     let bytes = array_index(column.statuses).map(|index| &*response.statuses[index]);
     let statuses = match bytes {
         None => vec![ValueStatus::Present; row_count],
-        Some(bytes) => bytes
-            .iter()
-            .filter_map(|byte| Some(ValueStatus::from_byte(*byte)?.0))
-            .collect(),
+        Some(bytes) => {
+            bytes.iter().filter_map(|byte| Some(ValueStatus::from_byte(*byte)?.0)).collect()
+        }
     };
     if statuses.contains(&ValueStatus::Unavailable) {
-        let message = format!(
-            "the rows of {} cannot be read now; try again",
-            column.feature
-        );
+        let message = format!("the rows of {} cannot be read now; try again", column.feature);
         return Err(FeastError::text(
             StatusCode::SERVICE_UNAVAILABLE,
             format!("{message} [{}]", ErrorReason::NoPrimary),
         ));
     }
-    let values = serde_json::to_value(ColumnValues::new(
-        column,
-        row_count,
-        bytes,
-        JsonStyle::Feast,
-    ));
+    let values =
+        serde_json::to_value(ColumnValues::new(column, row_count, bytes, JsonStyle::Feast));
     let Ok(Value::Array(values)) = values else {
         return Err(FeastError::text(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -434,10 +383,7 @@ fn convert_column(
                 )
             })
             .collect(),
-        statuses: statuses
-            .into_iter()
-            .map(|status| status_name(status, compat))
-            .collect(),
+        statuses: statuses.into_iter().map(|status| status_name(status, compat)).collect(),
     })
 }
 
@@ -471,18 +417,14 @@ fn build_response(
     };
     for key in keys.columns.into_values() {
         response.metadata.feature_names.push(key.name);
-        response
-            .results
-            .push(constant_column("PRESENT", key.values));
+        response.results.push(constant_column("PRESENT", key.values));
     }
     let mut remaining_columns = feature_columns.into_iter();
     for (index, name) in names.into_iter().enumerate() {
         let column = if partial.contains(&index) {
             constant_column("NOT_FOUND", vec![json!(null); row_count])
         } else {
-            remaining_columns
-                .next()
-                .expect("each feature with all its keys was looked up")
+            remaining_columns.next().expect("each feature with all its keys was looked up")
         };
         response.metadata.feature_names.push(name);
         response.results.push(column);

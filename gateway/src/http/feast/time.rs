@@ -21,19 +21,11 @@ pub fn parse_event_time(value: &Value) -> Result<i64, String> {
                     unit.as_str()
                 )
             });
-            return Err(format!(
-                "{other} is not an event_timestamp{}",
-                hint.unwrap_or_default()
-            ));
+            return Err(format!("{other} is not an event_timestamp{}", hint.unwrap_or_default()));
         }
     };
     let instant = text.parse::<jiff::Timestamp>().ok();
-    let civil = || {
-        text.parse::<DateTime>()
-            .ok()?
-            .to_zoned(Offset::UTC.to_time_zone())
-            .ok()
-    };
+    let civil = || text.parse::<DateTime>().ok()?.to_zoned(Offset::UTC.to_time_zone()).ok();
     let instant = instant.or_else(|| civil().map(|zoned| zoned.timestamp()));
     instant.map(jiff::Timestamp::as_microsecond).ok_or_else(|| {
         format!("Unknown datetime string format, unable to parse: {text}, at position 0")
@@ -78,11 +70,7 @@ mod tests {
             "2026-11-20T12:00:00+02:00",
             "2026-11-20T10:00:00.000000+00:00",
         ] {
-            assert_eq!(
-                parse_event_time(&json!(text)),
-                Ok(1_795_168_800_000_000),
-                "{text}"
-            );
+            assert_eq!(parse_event_time(&json!(text)), Ok(1_795_168_800_000_000), "{text}");
         }
         assert!(parse_event_time(&json!("soon")).is_err());
         assert!(parse_event_time(&Value::Null).is_err());
@@ -95,9 +83,6 @@ mod tests {
         assert_eq!(formatted(0), "2026-11-20T10:00:00Z");
         assert_eq!(formatted(250_000), "2026-11-20T10:00:00.250Z");
         assert_eq!(formatted(1), "2026-11-20T10:00:00.000001Z");
-        assert_eq!(
-            format_time(1_999_999, FeastCompatibility::Python),
-            "1970-01-01T00:00:01Z"
-        );
+        assert_eq!(format_time(1_999_999, FeastCompatibility::Python), "1970-01-01T00:00:01Z");
     }
 }

@@ -45,19 +45,11 @@ impl BodyValidator {
             FeastError::Body(vec![fault])
         })?;
         match value {
-            Value::Object(body) => Ok(Self {
-                body,
-                details: Vec::new(),
-            }),
+            Value::Object(body) => Ok(Self { body, details: Vec::new() }),
             other => {
                 let message = "Input should be a valid dictionary or object to extract fields from";
                 let kind = "model_attributes_type";
-                Err(FeastError::Body(vec![detail(
-                    kind,
-                    json!(["body"]),
-                    message,
-                    &other,
-                )]))
+                Err(FeastError::Body(vec![detail(kind, json!(["body"]), message, &other)]))
             }
         }
     }
@@ -65,8 +57,7 @@ impl BodyValidator {
     fn add_error(&mut self, kind: &str, path: &[Value], message: &str, input: &Value) {
         let mut location = vec![json!("body")];
         location.extend_from_slice(path);
-        self.details
-            .push(detail(kind, location.into(), message, input));
+        self.details.push(detail(kind, location.into(), message, input));
     }
 
     /// Returns a required field.
@@ -93,8 +84,7 @@ impl BodyValidator {
 
     /// Returns a required string.
     pub fn text(&mut self, name: &str) -> String {
-        self.required(name)
-            .map_or_else(String::new, |value| self.as_text(&[json!(name)], &value))
+        self.required(name).map_or_else(String::new, |value| self.as_text(&[json!(name)], &value))
     }
 
     /// Returns a string with a default.
@@ -122,12 +112,7 @@ impl BodyValidator {
                 .map(|(index, item): (usize, _)| self.as_text(&[json!(name), json!(index)], item))
                 .collect(),
             Some(other) => {
-                self.add_error(
-                    "list_type",
-                    &[json!(name)],
-                    "Input should be a valid list",
-                    &other,
-                );
+                self.add_error("list_type", &[json!(name)], "Input should be a valid list", &other);
                 Vec::new()
             }
         }
@@ -202,11 +187,7 @@ impl BodyValidator {
 
     /// Fails if there was any error.
     pub fn check(self) -> Result<(), FeastError> {
-        if self.details.is_empty() {
-            Ok(())
-        } else {
-            Err(FeastError::Body(self.details))
-        }
+        if self.details.is_empty() { Ok(()) } else { Err(FeastError::Body(self.details)) }
     }
 }
 

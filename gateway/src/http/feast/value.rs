@@ -33,9 +33,9 @@ pub fn convert_scalar(
     compat: FeastCompatibility,
 ) -> Result<Value, String> {
     match (ty, compat) {
-        (ScalarType::Timestamp, FeastCompatibility::Spec) => value
-            .as_i64()
-            .map_or_else(|| Ok(value.clone()), convert_seconds),
+        (ScalarType::Timestamp, FeastCompatibility::Spec) => {
+            value.as_i64().map_or_else(|| Ok(value.clone()), convert_seconds)
+        }
         (ScalarType::Timestamp, FeastCompatibility::Python) => {
             let seconds = to_integer(value)?;
             convert_seconds(seconds.as_i64().unwrap_or(i64::MAX))
@@ -82,9 +82,9 @@ fn to_integer(value: &Value) -> Result<Value, String> {
             .parse::<i64>()
             .map(|number| json!(number))
             .map_err(|_| format!("invalid literal for int() with base 10: '{text}'")),
-        Value::Null | Value::Array(_) | Value::Object(_) => Err(format!(
-            "int() argument must be a string or a real number, not {value}"
-        )),
+        Value::Null | Value::Array(_) | Value::Object(_) => {
+            Err(format!("int() argument must be a string or a real number, not {value}"))
+        }
     }
 }
 
@@ -142,11 +142,6 @@ mod tests {
         check("timestamp", json!(1), Some(second.clone()), Some(second));
         check("timestamp", text.clone(), Some(text), None);
         check("bytes", json!("aGk="), Some(json!("aGk=")), None);
-        check(
-            "list<int64>",
-            json!([true]),
-            Some(json!([true])),
-            Some(json!([1])),
-        );
+        check("list<int64>", json!([true]), Some(json!([true])), Some(json!([1])));
     }
 }

@@ -69,11 +69,7 @@ pub async fn write(
     let frame = guard(|| DataFrame::from_columns(frame))?;
     let view = find_view(gateway, call, &name, || {
         let message = format!("Can't recognize feast object with a name {name}");
-        FeastError::feast(
-            StatusCode::NOT_FOUND,
-            "FeastObjectNotFoundException",
-            message,
-        )
+        FeastError::feast(StatusCode::NOT_FOUND, "FeastObjectNotFoundException", message)
     })?;
     write_frame(gateway, call, &view, frame, &mut pending).await
 }
@@ -138,9 +134,7 @@ async fn write_frame(
     for (index, request) in requests.iter().enumerate() {
         let first_row = index * ROWS_PER_WRITE;
         let response = if first_row == 0 {
-            gateway
-                .write(&call.caller, request, Vec::new(), Some(PART_TIMEOUT))
-                .await
+            gateway.write(&call.caller, request, Vec::new(), Some(PART_TIMEOUT)).await
         } else {
             write_when_possible(gateway, call, request, &mut waited).await
         };
@@ -167,9 +161,7 @@ async fn write_when_possible(
     waited: &mut Duration,
 ) -> Result<packed::WriteResponse, ApiError> {
     loop {
-        let response = gateway
-            .write(&call.caller, request, Vec::new(), Some(PART_TIMEOUT))
-            .await;
+        let response = gateway.write(&call.caller, request, Vec::new(), Some(PART_TIMEOUT)).await;
         let retry_after = response.as_ref().err().and_then(|error| error.retry_after);
         let Some(delay) = retry_after.map(|delay| delay.max(MIN_RETRY_DELAY)) else {
             return response;

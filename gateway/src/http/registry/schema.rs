@@ -21,10 +21,7 @@ fn number() -> Value {
 
 fn change_schema() -> Value {
     object_of(&[
-        (
-            "action",
-            json!({ "enum": ["create", "alter", "deprecate", "remove"] }),
-        ),
+        ("action", json!({ "enum": ["create", "alter", "deprecate", "remove"] })),
         ("project", text()),
         ("object", text()),
         ("field", text()),
@@ -64,10 +61,7 @@ pub fn plan_schema() -> Value {
 
 /// The response of apply.
 pub fn apply_schema() -> Value {
-    object_of(&[
-        ("revision", number()),
-        ("changes", list_of(&change_schema())),
-    ])
+    object_of(&[("revision", number()), ("changes", list_of(&change_schema()))])
 }
 
 /// The response of the history.
@@ -84,10 +78,7 @@ pub fn history_schema() -> Value {
 /// One object of the registry.
 pub fn object_schema() -> Value {
     object_of(&[
-        (
-            "object",
-            json!({ "enum": ["project", "entity", "view", "service"] }),
-        ),
+        ("object", json!({ "enum": ["project", "entity", "view", "service"] })),
         ("project", text()),
         ("name", text()),
         ("revision", number()),
@@ -95,17 +86,11 @@ pub fn object_schema() -> Value {
         ("summary", text()),
         ("read_by", texts()),
         ("columns", texts()),
-        (
-            "definition",
-            json!({ "type": ["object", "null"], "additionalProperties": true }),
-        ),
+        ("definition", json!({ "type": ["object", "null"], "additionalProperties": true })),
     ])
 }
 
 /// A list of objects.
 pub fn list_schema() -> Value {
-    object_of(&[
-        ("revision", number()),
-        ("objects", list_of(&object_schema())),
-    ])
+    object_of(&[("revision", number()), ("objects", list_of(&object_schema()))])
 }

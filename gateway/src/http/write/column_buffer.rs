@@ -43,10 +43,7 @@ impl ColumnBuffer {
 
     /// Converts the buffer to a protobuf column without name, statuses and times.
     pub fn into_column(self, ty: FeatureType) -> Result<packed::Column, ApiError> {
-        let mut column = packed::Column {
-            r#type: type_number(ty),
-            ..Default::default()
-        };
+        let mut column = packed::Column { r#type: type_number(ty), ..Default::default() };
         match (self, ty) {
             (Self::Fixed(values), FeatureType::Scalar(scalar)) => {
                 set_numbers(&mut column, scalar, values.into());
@@ -68,9 +65,7 @@ impl ColumnBuffer {
             }
             (Self::Fixed(_), FeatureType::List(_))
             | (Self::Variable(_), FeatureType::Vector(..)) => {
-                return Err(ApiError::internal(
-                    "a column's buffer does not match its type",
-                ));
+                return Err(ApiError::internal("a column's buffer does not match its type"));
             }
         }
         Ok(column)

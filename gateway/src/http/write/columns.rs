@@ -30,14 +30,7 @@ pub struct KeyColumnsBuilder<'a> {
 
 impl<'a> KeyColumnsBuilder<'a> {
     pub fn new(entity: &'a GatewayEntity) -> Self {
-        Self {
-            entity,
-            buffers: entity
-                .keys
-                .iter()
-                .map(|_| KeyValueBuffer::default())
-                .collect(),
-        }
+        Self { entity, buffers: entity.keys.iter().map(|_| KeyValueBuffer::default()).collect() }
     }
 
     /// Adds the join keys of a row. If one is missing or invalid, it adds placeholders and returns
@@ -63,10 +56,9 @@ impl<'a> KeyColumnsBuilder<'a> {
             })
             .collect();
         match &values {
-            Ok(values) => values
-                .iter()
-                .zip(&mut self.buffers)
-                .for_each(|(value, buffer)| buffer.push(value)),
+            Ok(values) => {
+                values.iter().zip(&mut self.buffers).for_each(|(value, buffer)| buffer.push(value))
+            }
             Err(_) => {
                 let keys = self.entity.keys.iter().zip(&mut self.buffers);
                 keys.for_each(|(key, buffer)| buffer.push_placeholder(key.ty));
@@ -78,23 +70,13 @@ impl<'a> KeyColumnsBuilder<'a> {
     /// Rejects a row with names that are not join keys.
     pub fn reject_unknown_names(&self, object: &JsonObject) -> Result<(), RequestError> {
         let names = || self.entity.keys.iter().map(|key| key.name.as_str());
-        match object
-            .0
-            .iter()
-            .find(|(name, _)| !names().any(|known| known == name))
-        {
+        match object.0.iter().find(|(name, _)| !names().any(|known| known == name)) {
             None => Ok(()),
             Some((name, _)) => {
                 let hint = suggestion::suggest_names(name, names(), "join keys of the entity");
-                let message = format!(
-                    "entity {} has no join key {name:?}; {hint}",
-                    self.entity.name
-                );
-                Err(RequestError::for_field(
-                    ErrorReason::InvalidRequest,
-                    name.clone(),
-                    message,
-                ))
+                let message =
+                    format!("entity {} has no join key {name:?}; {hint}", self.entity.name);
+                Err(RequestError::for_field(ErrorReason::InvalidRequest, name.clone(), message))
             }
         }
     }
@@ -106,10 +88,8 @@ impl<'a> KeyColumnsBuilder<'a> {
     pub fn finish(self) -> Vec<packed::KeyColumn> {
         let keys = self.entity.keys.iter().zip(self.buffers);
         keys.map(|(key, buffer)| {
-            let mut column = packed::KeyColumn {
-                name: key.name.as_str().to_owned(),
-                ..Default::default()
-            };
+            let mut column =
+                packed::KeyColumn { name: key.name.as_str().to_owned(), ..Default::default() };
             buffer.write_to(&mut column);
             column
         })
@@ -161,8 +141,7 @@ impl<'a> ViewRowsBuilder<'a> {
     pub fn push(&mut self, row: usize, object: &JsonObject) -> Result<(), RequestError> {
         let keys = self.keys.push(object);
         let time = self.parse_event_time(object);
-        self.times
-            .extend(time.as_ref().copied().unwrap_or_default().to_le_bytes());
+        self.times.extend(time.as_ref().copied().unwrap_or_default().to_le_bytes());
         keys?;
         time?;
         for (name, json) in &object.0 {
@@ -211,19 +190,13 @@ impl<'a> ViewRowsBuilder<'a> {
         if column.cells[row] != 0 {
             let message =
                 format!("feature {name} is given twice, perhaps under a former name; remove one");
-            return Err(RequestError::for_field(
-                ErrorReason::InvalidRequest,
-                name,
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::InvalidRequest, name, message));
         }
         if matches!(value, TypedValue::Null) {
             column.cells[row] = 2;
             return Ok(());
         }
-        let bytes = value
-            .encode(ty)
-            .map_err(|error| new_type_error(error.to_string()))?;
+        let bytes = value.encode(ty).map_err(|error| new_type_error(error.to_string()))?;
         column.buffer.set(row, column.width, &bytes);
         column.cells[row] = 1;
         Ok(())
@@ -249,26 +222,11 @@ impl<'a> ViewRowsBuilder<'a> {
         let mut features = Vec::with_capacity(self.features.len());
         for (id, FeatureColumnBuilder { buffer, cells, .. }) in self.features {
             let column = buffer.into_column(self.view.type_of(id))?;
-            let feature = self.view.features[usize::from(id.0)]
-                .name
-                .as_str()
-                .to_owned();
-            features.push(packed::Column {
-                feature,
-                cells: cells.into(),
-                ..column
-            });
+            let feature = self.view.features[usize::from(id.0)].name.as_str().to_owned();
+            features.push(packed::Column { feature, cells: cells.into(), ..column });
         }
-        let event_times_us = if self.times.is_empty() {
-            Vec::new()
-        } else {
-            vec![self.times.into()]
-        };
-        Ok(packed::ViewRows {
-            view,
-            keys: self.keys.finish(),
-            features,
-            event_times_us,
-        })
+        let event_times_us =
+            if self.times.is_empty() { Vec::new() } else { vec![self.times.into()] };
+        Ok(packed::ViewRows { view, keys: self.keys.finish(), features, event_times_us })
     }
 }

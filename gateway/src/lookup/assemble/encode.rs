@@ -66,13 +66,7 @@ pub(super) fn encode_columns(
             copy_rows(selected, rows, staging, &offsets, &mut bytes);
         }
     }
-    Ok(EncodedColumns::new(
-        selection,
-        views,
-        bytes,
-        &status_indexes,
-        arrays,
-    ))
+    Ok(EncodedColumns::new(selection, views, bytes, &status_indexes, arrays))
 }
 
 /// Encodes the values as a matrix, and the columns of `selection` without values. The matrix is the
@@ -98,13 +92,7 @@ pub(super) fn encode_matrix(
         status_indexes.push(encoder.encode_without_values(&mut bytes, &mut arrays)?);
     }
     layout.fill(&mut bytes[matrix], views, &status_indexes, &arrays.statuses);
-    Ok(EncodedColumns::new(
-        selection,
-        views,
-        bytes,
-        &status_indexes,
-        arrays,
-    ))
+    Ok(EncodedColumns::new(selection, views, bytes, &status_indexes, arrays))
 }
 
 impl EncodedColumns {
@@ -239,10 +227,8 @@ impl<'a> ColumnEncoder<'a> {
         let expected_length = head.len() + value_bytes;
         put_message(COLUMNS_FIELD, expected_length, out, |out| {
             out.extend_from_slice(head);
-            for (field, index) in [
-                (STATUSES_FIELD, indexes.statuses),
-                (TIMES_FIELD, indexes.times),
-            ] {
+            for (field, index) in [(STATUSES_FIELD, indexes.statuses), (TIMES_FIELD, indexes.times)]
+            {
                 if index > 0 {
                     uint32::encode(field, &index, out);
                 }
@@ -398,18 +384,14 @@ fn copy_tile<const WIDTH: usize>(
 ) {
     let (cells, _) = values.as_chunks_mut::<WIDTH>();
     // All chunks have the same length, so the compiler checks the bounds once for the column.
-    let tile_values = tile.chunks_exact(row_bytes).map(|row| {
-        *row[offset..]
-            .first_chunk::<WIDTH>()
-            .expect("a column lies within its row")
-    });
+    let tile_values = tile
+        .chunks_exact(row_bytes)
+        .map(|row| *row[offset..].first_chunk::<WIDTH>().expect("a column lies within its row"));
     match rows {
         // The indexes ascend, so this proves that they have no gaps, as when one node has all rows.
         [first, .., last] if (last - first) as usize == rows.len() - 1 => {
             let cells = cells[*first as usize..].iter_mut();
-            cells
-                .zip(tile_values)
-                .for_each(|(cell, value)| *cell = value);
+            cells.zip(tile_values).for_each(|(cell, value)| *cell = value);
         }
         _ => (rows.iter().zip(tile_values)).for_each(|(row, value)| cells[*row as usize] = value),
     }

@@ -22,11 +22,7 @@ pub struct CellResult {
 impl CellResult {
     /// Creates a result that only has a status.
     pub fn without_value(status: ValueStatus) -> Self {
-        Self {
-            status,
-            time: EventTime::default(),
-            combined: None,
-        }
+        Self { status, time: EventTime::default(), combined: None }
     }
 
     /// Creates the result for data with this event time. If the data has not expired, its status is
@@ -38,11 +34,7 @@ impl CellResult {
     ) -> Self {
         match limits.status_at(time, status_if_served) {
             ValueStatus::NotFound => Self::without_value(ValueStatus::NotFound),
-            status => Self {
-                status,
-                time,
-                combined: None,
-            },
+            status => Self { status, time, combined: None },
         }
     }
 
@@ -71,9 +63,7 @@ impl CellResult {
             })
         };
         let newest = |status, with_value| {
-            with_status(status, with_value)
-                .map(|regional| regional.time)
-                .max()
+            with_status(status, with_value).map(|regional| regional.time).max()
         };
         let values = with_status(ValueStatus::Present, true).filter_map(|regional| regional.value);
         if let Some(time) = newest(ValueStatus::Present, true) {
@@ -84,18 +74,10 @@ impl CellResult {
             };
         }
         if let Some(time) = newest(ValueStatus::Present, false) {
-            return Self {
-                status: ValueStatus::NullValue,
-                time,
-                combined: None,
-            };
+            return Self { status: ValueStatus::NullValue, time, combined: None };
         }
         match newest(ValueStatus::OutsideMaxAge, false) {
-            Some(time) => Self {
-                status: ValueStatus::OutsideMaxAge,
-                time,
-                combined: None,
-            },
+            Some(time) => Self { status: ValueStatus::OutsideMaxAge, time, combined: None },
             None => Self::without_value(ValueStatus::NotFound),
         }
     }
@@ -171,21 +153,17 @@ fn combine_integers(
 fn combine_floats(method: Combine, mut values: impl Iterator<Item = f64>) -> Option<f64> {
     let first = values.next()?;
     let choose = |current: f64, candidate: f64, is_better: bool| {
-        if !current.is_nan() && (candidate.is_nan() || is_better) {
-            candidate
-        } else {
-            current
-        }
+        if !current.is_nan() && (candidate.is_nan() || is_better) { candidate } else { current }
     };
     match method {
         Combine::Latest => None,
         Combine::Sum => Some(values.fold(first, |sum, value| sum + value)),
-        Combine::Min => Some(values.fold(first, |minimum, value| {
-            choose(minimum, value, value < minimum)
-        })),
-        Combine::Max => Some(values.fold(first, |maximum, value| {
-            choose(maximum, value, value > maximum)
-        })),
+        Combine::Min => {
+            Some(values.fold(first, |minimum, value| choose(minimum, value, value < minimum)))
+        }
+        Combine::Max => {
+            Some(values.fold(first, |maximum, value| choose(maximum, value, value > maximum)))
+        }
     }
 }
 
@@ -205,20 +183,10 @@ mod tests {
     #[test]
     fn integers_combine_without_overflow() {
         check("int64", Combine::Sum, &[], None);
-        check(
-            "int64",
-            Combine::Sum,
-            &[i64::MAX, 1, -2],
-            Some(i64::MAX - 1),
-        );
+        check("int64", Combine::Sum, &[i64::MAX, 1, -2], Some(i64::MAX - 1));
         check("int64", Combine::Sum, &[i64::MAX, 1], Some(i64::MAX));
         check("int64", Combine::Min, &[3, -4, 5], Some(-4));
-        check(
-            "int32",
-            Combine::Sum,
-            &[i64::from(i32::MAX), 5],
-            Some(i64::from(i32::MAX)),
-        );
+        check("int32", Combine::Sum, &[i64::from(i32::MAX), 5], Some(i64::from(i32::MAX)));
         check("timestamp", Combine::Max, &[3, -4, 5], Some(5));
     }
 

@@ -23,9 +23,7 @@ impl MatrixLayout {
         let sources = columns.map(|(column, index)| ColumnSource {
             column,
             view: &views[column.view],
-            statuses: index
-                .checked_sub(1)
-                .map_or(&[], |index| &statuses[index as usize]),
+            statuses: index.checked_sub(1).map_or(&[], |index| &statuses[index as usize]),
         });
         match self.number_type {
             NumberType::Float32 => {
@@ -118,18 +116,17 @@ impl ColumnSource<'_> {
             NumberFormat::Int32 => self.convert(numbers, row_length, |bytes| {
                 N::from_integer(i32::from_le_bytes(bytes).into())
             }),
-            NumberFormat::Int64 => self.convert(numbers, row_length, |bytes| {
-                N::from_integer(i64::from_le_bytes(bytes))
-            }),
+            NumberFormat::Int64 => self
+                .convert(numbers, row_length, |bytes| N::from_integer(i64::from_le_bytes(bytes))),
             NumberFormat::Float16 => self.convert(numbers, row_length, |bytes| {
                 N::from_float(f16::from_le_bytes(bytes).to_f64())
             }),
             NumberFormat::Float32 => self.convert(numbers, row_length, |bytes| {
                 N::from_float(f32::from_le_bytes(bytes).into())
             }),
-            NumberFormat::Float64 => self.convert(numbers, row_length, |bytes| {
-                N::from_float(f64::from_le_bytes(bytes))
-            }),
+            NumberFormat::Float64 => {
+                self.convert(numbers, row_length, |bytes| N::from_float(f64::from_le_bytes(bytes)))
+            }
             NumberFormat::Float64AsFloat32 => self.convert(numbers, row_length, |bytes| {
                 N::from_float((f64::from_le_bytes(bytes) as f32).into())
             }),
@@ -151,9 +148,7 @@ impl ColumnSource<'_> {
     ) {
         let length = self.column.element_range.len();
         for (rows, staging) in &self.view.rows_by_node {
-            let staged_rows = staging
-                .fixed_bytes()
-                .chunks_exact(staging.layout().row_bytes());
+            let staged_rows = staging.fixed_bytes().chunks_exact(staging.layout().row_bytes());
             for (bytes, row) in staged_rows.zip(*rows) {
                 let (values, _) = bytes[self.column.staged_offset..].as_chunks::<WIDTH>();
                 let targets = &mut numbers[*row as usize * row_length..][..length];

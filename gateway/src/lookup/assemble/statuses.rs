@@ -26,13 +26,8 @@ pub const DEFAULTED: u8 = 16;
 
 impl ValueStatus {
     /// All statuses.
-    pub const ALL: [Self; 5] = [
-        Self::Present,
-        Self::NullValue,
-        Self::NotFound,
-        Self::OutsideMaxAge,
-        Self::Unavailable,
-    ];
+    pub const ALL: [Self; 5] =
+        [Self::Present, Self::NullValue, Self::NotFound, Self::OutsideMaxAge, Self::Unavailable];
 
     /// Returns the name in JSON and metrics.
     #[must_use]
@@ -50,9 +45,7 @@ impl ValueStatus {
     #[must_use]
     pub fn from_byte(byte: u8) -> Option<(Self, bool)> {
         let is_defaulted = byte & DEFAULTED != 0;
-        let status = Self::ALL
-            .into_iter()
-            .find(|status| *status as u8 == byte & !DEFAULTED)?;
+        let status = Self::ALL.into_iter().find(|status| *status as u8 == byte & !DEFAULTED)?;
         Some((status, is_defaulted))
     }
 }
@@ -118,16 +111,9 @@ impl SharedArrayTable {
     /// Adds `times` to the response, unless a column of this view has the same ones. Returns their
     /// index in the response, from 1.
     pub fn add_times(&mut self, times: &[EventTime], arrays: &mut ResponseArrays) -> u32 {
-        let times: Vec<u8> = times
-            .iter()
-            .flat_map(|time| time.micros().to_le_bytes())
-            .collect();
+        let times: Vec<u8> = times.iter().flat_map(|time| time.micros().to_le_bytes()).collect();
         self.add_array(&times, |bytes| {
-            let micros = if bytes.is_empty() {
-                Vec::new()
-            } else {
-                vec![bytes]
-            };
+            let micros = if bytes.is_empty() { Vec::new() } else { vec![bytes] };
             arrays.times.push(packed::Times { micros });
             arrays.times.len()
         })
@@ -156,9 +142,8 @@ pub struct StatusCounts {
 impl StatusCounts {
     fn from_statuses(statuses: &[u8]) -> Self {
         let mut counts = Self::default();
-        for (status, is_defaulted) in statuses
-            .iter()
-            .filter_map(|byte| ValueStatus::from_byte(*byte))
+        for (status, is_defaulted) in
+            statuses.iter().filter_map(|byte| ValueStatus::from_byte(*byte))
         {
             counts.by_status[status as usize - 1] += 1;
             counts.defaulted += u64::from(is_defaulted);
@@ -167,10 +152,7 @@ impl StatusCounts {
     }
 
     fn add(&mut self, other: &Self) {
-        self.by_status
-            .iter_mut()
-            .zip(other.by_status)
-            .for_each(|(all, more)| *all += more);
+        self.by_status.iter_mut().zip(other.by_status).for_each(|(all, more)| *all += more);
         self.defaulted += other.defaulted;
     }
 }
@@ -191,14 +173,10 @@ impl ValueCounts {
         columns: impl Iterator<Item = (usize, u64, u32)>,
         arrays: &[Bytes],
     ) -> Self {
-        let array_counts: Vec<StatusCounts> = arrays
-            .iter()
-            .map(|statuses| StatusCounts::from_statuses(statuses))
-            .collect();
-        let mut counts = Self {
-            total: StatusCounts::default(),
-            defaults_by_view: vec![0; view_count],
-        };
+        let array_counts: Vec<StatusCounts> =
+            arrays.iter().map(|statuses| StatusCounts::from_statuses(statuses)).collect();
+        let mut counts =
+            Self { total: StatusCounts::default(), defaults_by_view: vec![0; view_count] };
         for (view, row_count, statuses) in columns {
             match (statuses as usize).checked_sub(1) {
                 None => counts.total.by_status[0] += row_count,

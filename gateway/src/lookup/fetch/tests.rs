@@ -45,21 +45,13 @@ fn rows(fetch: &FetchRequest, group: usize, keys: &[u32]) -> EntityRows {
     let layout = Arc::clone(&fetch.groups[group].views[0]);
     let mut staging = StagedRows::with_capacity(layout, keys.len());
     for key in keys {
-        staging.push_runs(
-            &u64::from(*key).to_le_bytes(),
-            EventTime::saturating(u64::from(*key)),
-        );
+        staging.push_runs(&u64::from(*key).to_le_bytes(), EventTime::saturating(u64::from(*key)));
     }
-    EntityRows {
-        keys: keys.to_vec(),
-        views: vec![staging],
-    }
+    EntityRows { keys: keys.to_vec(), views: vec![staging] }
 }
 
 fn new_node_rows(fetch: &FetchRequest, first: &[u32], second: &[u32]) -> NodeRows {
-    NodeRows {
-        groups: vec![rows(fetch, 0, first), rows(fetch, 1, second)],
-    }
+    NodeRows { groups: vec![rows(fetch, 0, first), rows(fetch, 1, second)] }
 }
 
 #[test]
@@ -68,14 +60,8 @@ fn keys_that_no_node_returned_are_missing() {
     let rows = validate_rows(vec![new_node_rows(&fetch, &[0, 2], &[])], &fetch);
     assert_eq!(rows.node_rows.len(), 1);
     assert_eq!(rows.missing_keys, [vec![1], vec![0]]);
-    let both = vec![
-        new_node_rows(&fetch, &[1], &[0]),
-        new_node_rows(&fetch, &[0, 2], &[]),
-    ];
-    assert_eq!(
-        validate_rows(both, &fetch).missing_keys,
-        [vec![], Vec::<u32>::new()]
-    );
+    let both = vec![new_node_rows(&fetch, &[1], &[0]), new_node_rows(&fetch, &[0, 2], &[])];
+    assert_eq!(validate_rows(both, &fetch).missing_keys, [vec![], Vec::<u32>::new()]);
 }
 
 #[test]
@@ -105,10 +91,8 @@ fn rows_of_wrong_shape_are_dropped() {
 #[test]
 fn rows_that_repeat_a_key_are_dropped() {
     let fetch = fetch();
-    let rows_of_two_nodes = vec![
-        new_node_rows(&fetch, &[0], &[]),
-        new_node_rows(&fetch, &[0, 2], &[0]),
-    ];
+    let rows_of_two_nodes =
+        vec![new_node_rows(&fetch, &[0], &[]), new_node_rows(&fetch, &[0, 2], &[0])];
     let rows = validate_rows(rows_of_two_nodes, &fetch);
     assert_eq!(rows.node_rows, [new_node_rows(&fetch, &[0], &[])]);
     assert_eq!(rows.missing_keys, [vec![1, 2], vec![0]]);
@@ -129,10 +113,7 @@ fn retain_shards_removes_rows_of_other_shards() {
     let mut other = rows.clone();
     rows.retain_shards(&fetch, |index| index == 0);
     assert_eq!(rows.groups[0].keys, [0, 2]);
-    let exceptions = [
-        (0, ExceptionalRow::Absent),
-        (1, ExceptionalRow::Unavailable),
-    ];
+    let exceptions = [(0, ExceptionalRow::Absent), (1, ExceptionalRow::Unavailable)];
     assert_eq!(rows.groups[0].views[0].exceptional_rows(), exceptions);
     assert!(rows.groups[1].keys.is_empty() && rows.matches_request(&fetch));
     other.retain_shards(&fetch, |index| index == 1);

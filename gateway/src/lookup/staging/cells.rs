@@ -59,14 +59,10 @@ impl StagedRows {
                 Some(Cell::Regional(regional_values)) => {
                     StagedCell::Regional(stage_regional_values(&regional_values, column, schema)?)
                 }
-                Some(Cell::Latest {
-                    version,
-                    content: CellValue::Null,
-                }) => StagedCell::Null(version.event_time),
-                Some(Cell::Latest {
-                    version,
-                    content: CellValue::Value(bytes),
-                }) => {
+                Some(Cell::Latest { version, content: CellValue::Null }) => {
+                    StagedCell::Null(version.event_time)
+                }
+                Some(Cell::Latest { version, content: CellValue::Value(bytes) }) => {
                     let widened_bytes = widen(&bytes, column, schema)?;
                     self.write_value(start, column, widened_bytes.as_deref().unwrap_or(&bytes));
                     StagedCell::Value(version.event_time)
@@ -78,8 +74,7 @@ impl StagedRows {
             Some(time) => self.times[row] = time,
             None => {
                 let row = to_row_number(row);
-                self.exceptional_rows
-                    .push((row, ExceptionalRow::Cells(staged_cells)));
+                self.exceptional_rows.push((row, ExceptionalRow::Cells(staged_cells)));
             }
         }
         Ok(())
@@ -91,10 +86,7 @@ fn find_common_time(cells: &[StagedCell]) -> Option<EventTime> {
     let StagedCell::Value(first) = cells.first()? else {
         return None;
     };
-    cells
-        .iter()
-        .all(|cell| *cell == StagedCell::Value(*first))
-        .then_some(*first)
+    cells.iter().all(|cell| *cell == StagedCell::Value(*first)).then_some(*first)
 }
 
 fn widen(
@@ -108,18 +100,13 @@ fn widen(
         fault: "its type cannot be widened to the type of its feature",
     };
     if stored_type != column.ty {
-        return value::widen(stored_type, column.ty, bytes)
-            .map(Some)
-            .ok_or(malformed);
+        return value::widen(stored_type, column.ty, bytes).map(Some).ok_or(malformed);
     }
     let fits = column.ty.width().is_none_or(|width| width == bytes.len());
     if fits {
         Ok(None)
     } else {
-        Err(DecodeError {
-            format: "cell",
-            fault: "its length does not match its type",
-        })
+        Err(DecodeError { format: "cell", fault: "its length does not match its type" })
     }
 }
 
@@ -140,15 +127,9 @@ fn stage_regional_values(
             let mut value = [0; 8];
             let target = value.get_mut(..bytes.len());
             target
-                .ok_or(DecodeError {
-                    format: "regional value",
-                    fault: "its type cannot combine",
-                })?
+                .ok_or(DecodeError { format: "regional value", fault: "its type cannot combine" })?
                 .copy_from_slice(bytes);
-            Ok(StagedRegionalValue {
-                time,
-                value: Some(value),
-            })
+            Ok(StagedRegionalValue { time, value: Some(value) })
         })
         .collect()
 }

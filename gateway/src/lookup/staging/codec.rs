@@ -37,9 +37,7 @@ impl StagedRows {
     /// Appends the encoded rows to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let encode_length = |length: usize| {
-            u32::try_from(length)
-                .expect("a response is limited to 64 MiB")
-                .to_le_bytes()
+            u32::try_from(length).expect("a response is limited to 64 MiB").to_le_bytes()
         };
         out.extend(encode_length(self.row_count()));
         out.extend(encode_length(self.variable_bytes.len()));
@@ -68,15 +66,10 @@ impl StagedRows {
             [reader.u32()?, reader.u32()?, reader.u32()?].map(|count| count as usize);
         let is_truncated = reader.u32()? != 0;
         let times = reader.take(row_count.saturating_mul(8))?;
-        let fixed_bytes = reader
-            .take(row_count.saturating_mul(layout.row_bytes()))?
-            .to_vec();
+        let fixed_bytes = reader.take(row_count.saturating_mul(layout.row_bytes()))?.to_vec();
         let variable_bytes = reader.take(variable_length)?.to_vec();
-        let times = times
-            .as_chunks()
-            .0
-            .iter()
-            .map(|time| EventTime::saturating(u64::from_le_bytes(*time)));
+        let times =
+            times.as_chunks().0.iter().map(|time| EventTime::saturating(u64::from_le_bytes(*time)));
         let mut staging = Self {
             layout,
             times: times.collect(),
@@ -87,10 +80,7 @@ impl StagedRows {
         };
         for _ in 0..exceptional_row_count {
             let row = reader.u32()?;
-            let is_ascending = staging
-                .exceptional_rows
-                .last()
-                .is_none_or(|(last, _)| *last < row);
+            let is_ascending = staging.exceptional_rows.last().is_none_or(|(last, _)| *last < row);
             if !is_ascending || row as usize >= row_count {
                 return Err(reader.malformed("the exceptional rows are not in ascending order"));
             }
@@ -172,8 +162,5 @@ fn decode_regional_value(reader: &mut ByteReader<'_>) -> Result<StagedRegionalVa
     let time = decode_time(reader)?;
     let has_value = reader.u8()? == 1;
     let value = reader.array()?;
-    Ok(StagedRegionalValue {
-        time,
-        value: has_value.then_some(value),
-    })
+    Ok(StagedRegionalValue { time, value: has_value.then_some(value) })
 }

@@ -29,11 +29,7 @@ impl StagedRows {
     /// # Panics
     /// If the number of flags differs from the number of rows.
     pub fn retain_rows(&mut self, flags: &[bool]) {
-        assert_eq!(
-            flags.len(),
-            self.row_count(),
-            "there must be one flag for each row"
-        );
+        assert_eq!(flags.len(), self.row_count(), "there must be one flag for each row");
         let mut next_indexes = 0..;
         let new_index_by_row: Vec<Option<u32>> = flags
             .iter()
@@ -41,10 +37,8 @@ impl StagedRows {
             .collect();
         let row_bytes = self.layout.row_bytes();
         let mut retained_bytes = Vec::with_capacity(self.fixed_bytes.len());
-        for (old_index, _) in new_index_by_row
-            .iter()
-            .enumerate()
-            .filter(|(_, index)| index.is_some())
+        for (old_index, _) in
+            new_index_by_row.iter().enumerate().filter(|(_, index)| index.is_some())
         {
             retained_bytes.extend_from_slice(
                 &self.fixed_bytes[old_index * row_bytes..(old_index + 1) * row_bytes],
@@ -52,11 +46,7 @@ impl StagedRows {
         }
         self.fixed_bytes = retained_bytes;
         let mut remaining_flags = flags.iter();
-        self.times.retain(|_| {
-            *remaining_flags
-                .next()
-                .expect("there is one flag for each row")
-        });
+        self.times.retain(|_| *remaining_flags.next().expect("there is one flag for each row"));
         self.exceptional_rows.retain_mut(|(row, _)| {
             let index = new_index_by_row[*row as usize];
             *row = index.unwrap_or(*row);
@@ -71,11 +61,7 @@ impl StagedRows {
         let start = new_index * bytes;
         self.fixed_bytes[start..]
             .copy_from_slice(&other.fixed_bytes[source_index * bytes..(source_index + 1) * bytes]);
-        for column in layout
-            .columns()
-            .iter()
-            .filter(|column| column.is_variable())
-        {
+        for column in layout.columns().iter().filter(|column| column.is_variable()) {
             // The range of a cell without a value may lie outside the variable bytes.
             let value = other
                 .variable_bytes
@@ -91,8 +77,7 @@ impl StagedRows {
         self.times[new_index] = other.times[source_index];
         let exceptions = &other.exceptional_rows;
         if let Ok(exception_index) = exceptions.binary_search_by_key(&source_row, |(row, _)| *row) {
-            self.exceptional_rows
-                .push((new_row, exceptions[exception_index].1.clone()));
+            self.exceptional_rows.push((new_row, exceptions[exception_index].1.clone()));
         }
         self.is_truncated |= other.is_truncated;
     }
@@ -115,10 +100,7 @@ mod tests {
     fn copied_rows_equal_the_originals() {
         let columns = ["int64", "string", "string"].map(|ty| Column::new(ty.parse().unwrap()));
         let schema = RowSchema::new(ViewId(1), SchemaVersion(1), columns.to_vec());
-        let layout = Arc::new(RowLayout::new(
-            Arc::new(schema.clone()),
-            [0, 1, 2].map(FeatureId),
-        ));
+        let layout = Arc::new(RowLayout::new(Arc::new(schema.clone()), [0, 1, 2].map(FeatureId)));
         let version = CellVersion {
             event_time: EventTime::saturating(5),
             write_time: Hlc(6),

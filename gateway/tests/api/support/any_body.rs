@@ -16,23 +16,14 @@ pub const JSON_BODIES: [(&str, &str); 6] = [
     ("/v1/lookup", include_str!("../corpus/lookup.json")),
     ("/v1/write", include_str!("../corpus/write.json")),
     ("/v1/delete", include_str!("../corpus/delete.json")),
-    (
-        "/get-online-features",
-        include_str!("../corpus/feast-get.json"),
-    ),
+    ("/get-online-features", include_str!("../corpus/feast-get.json")),
     ("/push", include_str!("../corpus/feast-push.json")),
-    (
-        "/write-to-online-store",
-        include_str!("../corpus/feast-write.json"),
-    ),
+    ("/write-to-online-store", include_str!("../corpus/feast-write.json")),
 ];
 
 /// A gateway that also serves Feast's API.
 pub fn feast_harness() -> GatewayHarness {
-    let feast = FeastConfig {
-        project: Some("shop".into()),
-        compat: FeastCompatibility::Spec,
-    };
+    let feast = FeastConfig { project: Some("shop".into()), compat: FeastCompatibility::Spec };
     GatewayHarness::with_feast(catalog::shop(), feast)
 }
 
@@ -41,9 +32,7 @@ pub fn feast_harness() -> GatewayHarness {
 fn has_message(response: &str) -> bool {
     let body: Value = serde_json::from_str(response).unwrap();
     let atoll_message = body.pointer("/error/message");
-    let message = atoll_message
-        .or_else(|| body.get("detail"))
-        .unwrap_or(&body);
+    let message = atoll_message.or_else(|| body.get("detail")).unwrap_or(&body);
     !matches!(message, Value::Null) && *message != json!("") && *message != json!([])
 }
 
@@ -66,9 +55,7 @@ pub async fn check_grpc(client: &mut Grpc<Channel>, method: &str, message: &[u8]
     client.ready().await.unwrap();
     let path = format!("/atoll.v1.FeatureService/{method}");
     let path = PathAndQuery::from_maybe_shared(path).unwrap();
-    let Err(status) = client
-        .unary(Request::new(message.to_vec().into()), path, BytesCodec)
-        .await
+    let Err(status) = client.unary(Request::new(message.to_vec().into()), path, BytesCodec).await
     else {
         return true;
     };

@@ -29,26 +29,15 @@ pub struct Definition {
 }
 
 pub fn feature(name: &'static str, ty: &str) -> Definition {
-    Definition {
-        name,
-        ty: ty.parse().unwrap(),
-        combine: Combine::Latest,
-        default: None,
-    }
+    Definition { name, ty: ty.parse().unwrap(), combine: Combine::Latest, default: None }
 }
 
 pub fn with_default(name: &'static str, ty: &str, default: TypedValue) -> Definition {
-    Definition {
-        default: Some(default),
-        ..feature(name, ty)
-    }
+    Definition { default: Some(default), ..feature(name, ty) }
 }
 
 pub fn combined(name: &'static str, ty: &str, combine: Combine) -> Definition {
-    Definition {
-        combine,
-        ..feature(name, ty)
-    }
+    Definition { combine, ..feature(name, ty) }
 }
 
 pub fn entity(
@@ -58,13 +47,8 @@ pub fn entity(
     shard_by: &[usize],
 ) -> Arc<GatewayEntity> {
     let keys = keys.iter().map(|(key, ty)| {
-        let FeatureType::Scalar(ty) = ty.parse().unwrap() else {
-            panic!("a key is a scalar")
-        };
-        GatewayJoinKey {
-            name: name(key),
-            ty,
-        }
+        let FeatureType::Scalar(ty) = ty.parse().unwrap() else { panic!("a key is a scalar") };
+        GatewayJoinKey { name: name(key), ty }
     });
     Arc::new(GatewayEntity {
         id: EntityId(id),
@@ -82,19 +66,14 @@ pub fn view(
     schema: u16,
     definitions: Vec<Definition>,
 ) -> GatewayView {
-    let columns = definitions.iter().map(|feature| Column {
-        ty: feature.ty,
-        combine: feature.combine,
-    });
+    let columns =
+        definitions.iter().map(|feature| Column { ty: feature.ty, combine: feature.combine });
     let schema = RowSchema::new(ViewId(id), SchemaVersion(schema), columns.collect());
     let features: Vec<GatewayFeature> = definitions
         .iter()
         .map(|feature| GatewayFeature {
             name: name(feature.name),
-            default: feature
-                .default
-                .as_ref()
-                .map(|value| value.encode(feature.ty).unwrap()),
+            default: feature.default.as_ref().map(|value| value.encode(feature.ty).unwrap()),
             has_default_for_null: false,
             is_deprecated: false,
         })
@@ -131,14 +110,8 @@ pub fn catalog(
         services: BTreeMap::new(),
     };
     for view in views {
-        project
-            .entities
-            .insert(view.entity.name.clone(), Arc::clone(&view.entity));
-        project
-            .views
-            .entry(view.name.clone())
-            .or_default()
-            .push(Arc::new(view));
+        project.entities.insert(view.entity.name.clone(), Arc::clone(&view.entity));
+        project.views.entry(view.name.clone()).or_default().push(Arc::new(view));
     }
     for (service, references) in services {
         let references: Vec<String> = references.iter().map(|text| (*text).to_owned()).collect();
@@ -149,14 +122,8 @@ pub fn catalog(
         revision: Revision(revision),
         definitions_revision: Revision(revision),
         expiry_watermarks: BTreeMap::new(),
-        sharding: Sharding {
-            shards: 8,
-            seed: 5,
-            algorithm: ShardHashAlgorithm::Xxh3Multiply,
-        },
-        regions: [("eu", 1), ("us", 2)]
-            .map(|(region, id)| (name(region), RegionId(id)))
-            .into(),
+        sharding: Sharding { shards: 8, seed: 5, algorithm: ShardHashAlgorithm::Xxh3Multiply },
+        regions: [("eu", 1), ("us", 2)].map(|(region, id)| (name(region), RegionId(id))).into(),
         projects: [(name("shop"), project)].into(),
         restore_message: None,
     }
@@ -176,17 +143,9 @@ fn activity() -> Vec<Definition> {
 
 fn views(activity: GatewayView) -> Vec<GatewayView> {
     let item = entity(2, "item", &[("item", "string")], &[0]);
-    let pair = entity(
-        3,
-        "customer_item",
-        &[("customer_id", "int64"), ("item", "string")],
-        &[0],
-    );
+    let pair = entity(3, "customer_item", &[("customer_id", "int64"), ("item", "string")], &[0]);
     vec![
-        GatewayView {
-            ttl: Some(Duration::from_secs(3_600)),
-            ..activity
-        },
+        GatewayView { ttl: Some(Duration::from_secs(3_600)), ..activity },
         view(
             2,
             "popularity",
@@ -220,11 +179,7 @@ fn customer() -> Arc<GatewayEntity> {
 
 /// The initial shop: customers, items, and pairs of both.
 pub fn shop() -> GatewayCatalog {
-    catalog(
-        1,
-        views(view(1, "activity", &customer(), 1, activity())),
-        SERVICES,
-    )
+    catalog(1, views(view(1, "activity", &customer(), 1, activity())), SERVICES)
 }
 
 /// The next revision of the shop: the type of `small` is now int64, and there is a new feature
@@ -233,9 +188,5 @@ pub fn shop_widened() -> GatewayCatalog {
     let mut features = activity();
     features[3].ty = "int64".parse().unwrap();
     features.push(with_default("level", "int32", TypedValue::Int32(3)));
-    catalog(
-        2,
-        views(view(1, "activity", &customer(), 2, features)),
-        SERVICES,
-    )
+    catalog(2, views(view(1, "activity", &customer(), 2, features)), SERVICES)
 }

@@ -43,10 +43,7 @@ impl GatewayHarness {
                 Ok::<_, std::io::Error>(TokioIo::new(client_end))
             }
         });
-        Endpoint::from_static("http://gateway")
-            .connect_with_connector(connector)
-            .await
-            .unwrap()
+        Endpoint::from_static("http://gateway").connect_with_connector(connector).await.unwrap()
     }
 
     /// Creates a client for the published protobuf schema, like the ones users generate.
@@ -59,15 +56,10 @@ impl GatewayHarness {
 
     /// Posts a JSON body and returns the status and the body of the response.
     pub async fn post(&self, path: &str, body: &str) -> (u16, Value) {
-        let request = axum::http::Request::post(path)
-            .body(Body::from(body.to_owned()))
-            .unwrap();
+        let request = axum::http::Request::post(path).body(Body::from(body.to_owned())).unwrap();
         let (status, text) = self.send(request).await;
         super::openapi::check("POST", path, body, status, &text);
-        (
-            status,
-            serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error} in {text}")),
-        )
+        (status, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error} in {text}")))
     }
 
     /// Gets a path and returns the status and the body of the response.
@@ -91,10 +83,7 @@ impl GatewayHarness {
     }
 
     pub async fn send(&self, request: axum::http::Request<Body>) -> (u16, String) {
-        let response = gateway::http::router(&self.gateway)
-            .oneshot(request)
-            .await
-            .unwrap();
+        let response = gateway::http::router(&self.gateway).oneshot(request).await.unwrap();
         let status = response.status().as_u16();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8(bytes.to_vec()).unwrap())
@@ -103,21 +92,13 @@ impl GatewayHarness {
 
 /// A join key with integer values.
 pub fn ints(name: &str, ints: &[i64]) -> v1::KeyColumn {
-    v1::KeyColumn {
-        name: name.into(),
-        ints: ints.to_vec(),
-        ..Default::default()
-    }
+    v1::KeyColumn { name: name.into(), ints: ints.to_vec(), ..Default::default() }
 }
 
 /// A join key with string values.
 pub fn texts(name: &str, texts: &[&str]) -> v1::KeyColumn {
     let strings = texts.iter().map(|text| (*text).to_owned()).collect();
-    v1::KeyColumn {
-        name: name.into(),
-        strings,
-        ..Default::default()
-    }
+    v1::KeyColumn { name: name.into(), strings, ..Default::default() }
 }
 
 pub fn int64s(feature: &str, i64: &[i64]) -> v1::Column {
@@ -136,21 +117,9 @@ pub fn write(
     features: Vec<v1::Column>,
     times: &[u64],
 ) -> v1::WriteRequest {
-    let event_times_us = times
-        .iter()
-        .map(|time| i64::try_from(*time).unwrap())
-        .collect();
-    let rows = v1::ViewRows {
-        view: view.into(),
-        keys,
-        features,
-        event_times_us,
-    };
-    v1::WriteRequest {
-        project: "shop".into(),
-        writes: vec![rows],
-        ..Default::default()
-    }
+    let event_times_us = times.iter().map(|time| i64::try_from(*time).unwrap()).collect();
+    let rows = v1::ViewRows { view: view.into(), keys, features, event_times_us };
+    v1::WriteRequest { project: "shop".into(), writes: vec![rows], ..Default::default() }
 }
 
 /// A lookup of features in the project `shop`.
@@ -172,11 +141,7 @@ pub fn lookup(
 /// Returns the statuses of a response column, one byte per row.
 pub fn statuses(response: &v1::LookupResponse, column: usize) -> Vec<u8> {
     let column = &response.columns[column];
-    let row_count = if column.shared {
-        1
-    } else {
-        response.row_count as usize
-    };
+    let row_count = if column.shared { 1 } else { response.row_count as usize };
     match (column.statuses as usize).checked_sub(1) {
         None => vec![v1::ValueStatus::Present as u8; row_count],
         Some(index) => response.statuses[index].to_vec(),
@@ -194,15 +159,7 @@ pub fn check_refused<T: std::fmt::Debug>(
     let status = response.unwrap_err();
     let details = status.get_error_details();
     let info = details.error_info().expect("every error has a reason");
-    assert_eq!(
-        (status.code(), info.reason.as_str()),
-        (code, reason.as_str()),
-        "{status}"
-    );
+    assert_eq!((status.code(), info.reason.as_str()), (code, reason.as_str()), "{status}");
     assert_eq!(info.domain, "atoll");
-    assert!(
-        status.message().contains(words),
-        "{:?} lacks {words:?}",
-        status.message()
-    );
+    assert!(status.message().contains(words), "{:?} lacks {words:?}", status.message());
 }

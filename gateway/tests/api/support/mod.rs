@@ -107,11 +107,7 @@ impl RegistryBackend for EchoRegistry {
             object: file.name,
             ..Default::default()
         });
-        Ok(v1::PlanResponse {
-            base_revision: 1,
-            changes: changes.collect(),
-            ..Default::default()
-        })
+        Ok(v1::PlanResponse { base_revision: 1, changes: changes.collect(), ..Default::default() })
     }
 
     async fn apply(
@@ -119,19 +115,13 @@ impl RegistryBackend for EchoRegistry {
         _: &Caller,
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyResponse, ApiError> {
-        if request
-            .expect_revision
-            .is_some_and(|revision| revision != 1)
-        {
+        if request.expect_revision.is_some_and(|revision| revision != 1) {
             return Err(ApiError::new(
                 ErrorReason::RevisionChanged,
                 "the registry is at revision 1; plan again",
             ));
         }
-        Ok(v1::ApplyResponse {
-            revision: 2,
-            changes: Vec::new(),
-        })
+        Ok(v1::ApplyResponse { revision: 2, changes: Vec::new() })
     }
 
     async fn get(
@@ -139,23 +129,15 @@ impl RegistryBackend for EchoRegistry {
         _: &Caller,
         request: v1::GetRequest,
     ) -> Result<v1::RegistryObject, ApiError> {
-        Err(ApiError::new(
-            ErrorReason::UnknownView,
-            format!("there is no {}", request.name),
-        ))
+        Err(ApiError::new(ErrorReason::UnknownView, format!("there is no {}", request.name)))
     }
 
     async fn list(&self, _: &Caller, _: v1::ListRequest) -> Result<v1::ListResponse, ApiError> {
-        Ok(v1::ListResponse {
-            revision: 1,
-            objects: Vec::new(),
-        })
+        Ok(v1::ListResponse { revision: 1, objects: Vec::new() })
     }
 
     async fn history(&self, _: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
-        Ok(v1::HistoryResponse {
-            entries: Vec::new(),
-        })
+        Ok(v1::HistoryResponse { entries: Vec::new() })
     }
 
     async fn rollback(
@@ -163,29 +145,21 @@ impl RegistryBackend for EchoRegistry {
         _: &Caller,
         request: v1::RollbackRequest,
     ) -> Result<v1::ApplyResponse, ApiError> {
-        Ok(v1::ApplyResponse {
-            revision: request.revision,
-            changes: Vec::new(),
-        })
+        Ok(v1::ApplyResponse { revision: request.revision, changes: Vec::new() })
     }
 
     async fn plan_rollback(
         &self,
         request: v1::RollbackRequest,
     ) -> Result<v1::PlanResponse, ApiError> {
-        Ok(v1::PlanResponse {
-            base_revision: request.revision,
-            ..Default::default()
-        })
+        Ok(v1::PlanResponse { base_revision: request.revision, ..Default::default() })
     }
 
     fn watch(
         &self,
         request: v1::WatchRequest,
     ) -> futures::stream::BoxStream<'static, v1::RevisionNotice> {
-        let notice = v1::RevisionNotice {
-            revision: request.after_revision + 1,
-        };
+        let notice = v1::RevisionNotice { revision: request.after_revision + 1 };
         Box::pin(futures::stream::iter([notice]))
     }
 }
@@ -203,10 +177,7 @@ impl ClusterBackend for SingleNodeCluster {
             staleness_seconds: Some(0.25),
             ..Default::default()
         };
-        let group = v1::GroupStatus {
-            group: "global".into(),
-            ..Default::default()
-        };
+        let group = v1::GroupStatus { group: "global".into(), ..Default::default() };
         Ok(v1::StatusResponse {
             cluster_name: "shop-prod".into(),
             region: "eu".into(),
@@ -231,10 +202,7 @@ impl ClusterBackend for SingleNodeCluster {
             committed: Some(7),
             ..Default::default()
         };
-        Ok(v1::ShardsResponse {
-            revision: 3,
-            shards: vec![shard],
-        })
+        Ok(v1::ShardsResponse { revision: 3, shards: vec![shard] })
     }
 
     async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
@@ -245,10 +213,7 @@ impl ClusterBackend for SingleNodeCluster {
         };
         let remote_lag = v1::OriginLag {
             origin: "us".into(),
-            links: vec![v1::LinkCount {
-                state: "replay".into(),
-                shards: 1,
-            }],
+            links: vec![v1::LinkCount { state: "replay".into(), shards: 1 }],
             ..Default::default()
         };
         Ok(v1::LagResponse {
@@ -274,11 +239,8 @@ impl ClusterBackend for SingleNodeCluster {
     }
 
     fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {
-        let gateway = v1::GatewayAddress {
-            node: "eu-1".into(),
-            reachable: Some(true),
-            ..Default::default()
-        };
+        let gateway =
+            v1::GatewayAddress { node: "eu-1".into(), reachable: Some(true), ..Default::default() };
         let region = v1::RegionStatus {
             name: "eu".into(),
             state: "active".into(),
@@ -286,10 +248,7 @@ impl ClusterBackend for SingleNodeCluster {
             gateways: vec![gateway],
             ..Default::default()
         };
-        Ok(v1::ListRegionsResponse {
-            regions: vec![region],
-            ..Default::default()
-        })
+        Ok(v1::ListRegionsResponse { regions: vec![region], ..Default::default() })
     }
 }
 
@@ -304,22 +263,13 @@ impl GatewayHarness {
     }
 
     pub fn with_feast(catalog: GatewayCatalog, feast: FeastConfig) -> Self {
-        Self::with_settings(
-            catalog,
-            GatewayConfig {
-                feast,
-                ..GatewayConfig::default()
-            },
-        )
+        Self::with_settings(catalog, GatewayConfig { feast, ..GatewayConfig::default() })
     }
 
     pub fn with_settings(catalog: GatewayCatalog, settings: GatewayConfig) -> Self {
         let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
         let catalogs = watch::Sender::new(Arc::new(catalog));
-        let rows = Arc::new(InMemoryReplicas::new(
-            catalogs.subscribe(),
-            Arc::clone(&clock),
-        ));
+        let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
             region: "eu".into(),
@@ -339,13 +289,7 @@ impl GatewayHarness {
             metrics: prometheus_client::registry::Registry::default(),
             settings,
         }));
-        Self {
-            gateway,
-            rows,
-            clock,
-            catalogs,
-            readiness,
-        }
+        Self { gateway, rows, clock, catalogs, readiness }
     }
 
     /// Replaces the gateway's definitions.

@@ -38,9 +38,7 @@ pub fn violations(schema: &Value, value: &Value) -> Vec<String> {
     });
     let validator = jsonschema::validator_for(&root).expect("the document has valid schemas");
     let errors = validator.iter_errors(value);
-    errors
-        .map(|error| format!("{error} at {}", error.instance_path()))
-        .collect()
+    errors.map(|error| format!("{error} at {}", error.instance_path())).collect()
 }
 
 /// Finds the operation for a path.
@@ -56,10 +54,7 @@ pub fn operation(method: &str, path: &str) -> Option<&'static Value> {
     };
     let exact = paths.get(path);
     let path_item = exact.or_else(|| {
-        paths
-            .iter()
-            .find(|(template, _)| matches_path(template))
-            .map(|(_, item)| item)
+        paths.iter().find(|(template, _)| matches_path(template)).map(|(_, item)| item)
     });
     path_item?.get(method.to_lowercase())
 }
@@ -67,34 +62,16 @@ pub fn operation(method: &str, path: &str) -> Option<&'static Value> {
 /// Fails the test if a request or response does not match the API description. For an unknown path
 /// or method, the response must be the general error body.
 pub fn check(method: &str, path: &str, request: &str, status: u16, response: &str) {
-    let exchange = || {
-        format!(
-            "{method} {path}: {status} {}",
-            &response[..response.len().min(600)]
-        )
-    };
+    let exchange = || format!("{method} {path}: {status} {}", &response[..response.len().min(600)]);
     let Some(operation) = operation(method, path) else {
-        assert!(
-            matches!(status, 404 | 405),
-            "not in /openapi.json: {}",
-            exchange()
-        );
+        assert!(matches!(status, 404 | 405), "not in /openapi.json: {}", exchange());
         let error = json!({ "$ref": "#/components/schemas/Error" });
         let response = serde_json::from_str(response).expect("an error body");
-        assert_eq!(
-            violations(&error, &response),
-            Vec::<String>::new(),
-            "{}",
-            exchange()
-        );
+        assert_eq!(violations(&error, &response), Vec::<String>::new(), "{}", exchange());
         return;
     };
     let documented_response = &operation["responses"][status.to_string()];
-    assert!(
-        !documented_response.is_null(),
-        "the status is not in /openapi.json: {}",
-        exchange()
-    );
+    assert!(!documented_response.is_null(), "the status is not in /openapi.json: {}", exchange());
     if status < 400
         && let Some(schema) = operation.pointer("/requestBody/content/application~1json/schema")
     {

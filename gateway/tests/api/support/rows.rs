@@ -89,22 +89,13 @@ impl InMemoryReplicas {
     pub fn add_catalog_schemas(&self) {
         let catalog = Arc::clone(&self.catalogs.borrow());
         let mut state = self.state.lock();
-        for view in catalog
-            .projects
-            .values()
-            .flat_map(|project| project.views.values().flatten())
-        {
-            state
-                .schemas
-                .insert((view.id, view.schema.version()), Arc::clone(&view.schema));
+        for view in catalog.projects.values().flat_map(|project| project.views.values().flatten()) {
+            state.schemas.insert((view.id, view.schema.version()), Arc::clone(&view.schema));
         }
     }
 
     pub fn learn_schema(&self, schema: RowSchema) {
-        self.state
-            .lock()
-            .schemas
-            .insert((schema.view(), schema.version()), Arc::new(schema));
+        self.state.lock().schemas.insert((schema.view(), schema.version()), Arc::new(schema));
     }
 
     pub fn put(
@@ -115,10 +106,7 @@ impl InMemoryReplicas {
         schema: SchemaVersion,
         row: Row,
     ) {
-        self.state
-            .lock()
-            .rows
-            .insert((view, key.as_bytes().to_vec()), (shard, schema, row));
+        self.state.lock().rows.insert((view, key.as_bytes().to_vec()), (shard, schema, row));
     }
 
     pub fn fail(&self, shards: impl IntoIterator<Item = ShardId>) {
@@ -136,10 +124,8 @@ impl InMemoryReplicas {
 
     pub fn set_staleness(&self, origins: &[(&str, Option<Duration>)], is_stale: bool) {
         let mut state = self.state.lock();
-        state.staleness = origins
-            .iter()
-            .map(|(origin, age)| ((*origin).to_owned(), *age))
-            .collect();
+        state.staleness =
+            origins.iter().map(|(origin, age)| ((*origin).to_owned(), *age)).collect();
         state.is_stale = is_stale;
     }
 
@@ -173,21 +159,15 @@ impl ReplicaReader for InMemoryReplicas {
         let mut state = self.state.lock();
         state.last_deadline = Some(fetch.deadline);
         let instant_before = |age: Duration| MonotonicInstant(now - age.as_micros() as u64);
-        let complete_as_of = state
-            .staleness
-            .iter()
-            .map(|(origin, age)| (origin.clone(), age.map(instant_before)));
-        let failed_shards = fetch
-            .shards
-            .iter()
-            .filter(|shard| state.failed_shards.contains(*shard));
+        let complete_as_of =
+            state.staleness.iter().map(|(origin, age)| (origin.clone(), age.map(instant_before)));
+        let failed_shards =
+            fetch.shards.iter().filter(|shard| state.failed_shards.contains(*shard));
         let error = || RequestError::new(ErrorReason::NoPrimary, "the shard does not respond");
         Ok(FetchResponse {
             regions: vec!["eu".into()],
             excluded_regions: Vec::new(),
-            node_rows: (0..NODES)
-                .map(|node| state.node_rows(node, &fetch))
-                .collect(),
+            node_rows: (0..NODES).map(|node| state.node_rows(node, &fetch)).collect(),
             failed_shards: failed_shards.map(|shard| (*shard, error())).collect(),
             is_stale: state.is_stale,
             complete_as_of: complete_as_of.collect(),
@@ -207,17 +187,13 @@ impl RowStoreState {
         let rows = |group: &EntityRead| {
             assert_eq!(group.keys.len(), group.hashes.len());
             let keys = group.shard_indexes.iter().zip(0..);
-            let keys: Vec<u32> = keys
-                .filter(|(index, _)| is_on_node(index))
-                .map(|(_, key)| key)
-                .collect();
+            let keys: Vec<u32> =
+                keys.filter(|(index, _)| is_on_node(index)).map(|(_, key)| key).collect();
             let stage = |layout| self.stage(request, group, &keys, layout);
             let views = group.views.iter().map(stage).collect();
             EntityRows { keys, views }
         };
-        NodeRows {
-            groups: request.groups.iter().map(rows).collect(),
-        }
+        NodeRows { groups: request.groups.iter().map(rows).collect() }
     }
 
     /// Stages each row twice, from the row and from its record, and checks that the results are
@@ -255,17 +231,11 @@ impl RowStoreState {
                 }
             }
         }
-        assert_eq!(
-            by_row, by_record,
-            "a record and its row must be staged alike"
-        );
+        assert_eq!(by_row, by_record, "a record and its row must be staged alike");
         let mut bytes = Vec::new();
         by_record.encode(&mut bytes);
         let decoded = StagedRows::decode(Arc::clone(layout), &bytes).unwrap();
-        assert_eq!(
-            decoded, by_record,
-            "staged rows must survive encoding and decoding"
-        );
+        assert_eq!(decoded, by_record, "staged rows must survive encoding and decoding");
         for length in [0, bytes.len() / 2, bytes.len() - 1] {
             assert!(
                 StagedRows::decode(Arc::clone(layout), &bytes[..length]).is_err(),
@@ -290,11 +260,7 @@ impl RowStoreState {
                 let message = "the event time is more than 5 minutes in the future";
                 let error =
                     RequestError::for_field(ErrorReason::EventTimeInFuture, "event_time", message);
-                outcome.rejected.push(RowRejection {
-                    write: row.write,
-                    row: row.row,
-                    error,
-                });
+                outcome.rejected.push(RowRejection { write: row.write, row: row.row, error });
                 continue;
             }
             outcome.accepted += 1;
@@ -314,11 +280,8 @@ impl RowStoreState {
         value_region: RegionId,
     ) -> bool {
         self.last_write_time += 1;
-        let version = CellVersion {
-            event_time,
-            write_time: Hlc(self.last_write_time),
-            origin: RegionId(1),
-        };
+        let version =
+            CellVersion { event_time, write_time: Hlc(self.last_write_time), origin: RegionId(1) };
         let schema = Arc::clone(&self.schemas[&(write_row.view, write_row.schema)]);
         let row = new_row(&write_row.change, version, value_region, &schema);
         let key = (write_row.view, write_row.key.as_bytes().to_vec());
@@ -347,13 +310,7 @@ fn new_row(
         let cell = match schema.column(feature).unwrap().combine {
             Combine::Latest => Cell::Latest { version, content },
             _ => Cell::Regional(
-                [RegionalValue {
-                    region: value_region,
-                    version,
-                    content,
-                }]
-                .into_iter()
-                .collect(),
+                [RegionalValue { region: value_region, version, content }].into_iter().collect(),
             ),
         };
         row.set(feature, cell);
@@ -367,23 +324,19 @@ impl ShardWriter for InMemoryReplicas {
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let mut state = self.state.lock();
         state.last_deadline = Some(batch.deadline);
-        let parts = batch
-            .parts
-            .iter()
-            .map(|part| match state.write_behavior.clone() {
-                WriteBehavior::Accept => WritePartOutcome::Durable {
-                    outcome: state.write(part, &batch, now),
-                    copies: 2,
-                },
-                WriteBehavior::NoResponse => WritePartOutcome::Unknown,
-                WriteBehavior::Reject(reason) => WritePartOutcome::Refused {
-                    error: RequestError::new(
-                        reason,
-                        "the store is nearly full; add disk, or wait for compaction",
-                    ),
-                    retry_after: Some(Duration::from_millis(1_500)),
-                },
-            });
+        let parts = batch.parts.iter().map(|part| match state.write_behavior.clone() {
+            WriteBehavior::Accept => {
+                WritePartOutcome::Durable { outcome: state.write(part, &batch, now), copies: 2 }
+            }
+            WriteBehavior::NoResponse => WritePartOutcome::Unknown,
+            WriteBehavior::Reject(reason) => WritePartOutcome::Refused {
+                error: RequestError::new(
+                    reason,
+                    "the store is nearly full; add disk, or wait for compaction",
+                ),
+                retry_after: Some(Duration::from_millis(1_500)),
+            },
+        });
         let parts = parts.collect();
         WriteBatchOutcome {
             parts,

@@ -65,10 +65,7 @@ pub(crate) struct OutboxBacklog {
 
 impl Default for OutboxBacklog {
     fn default() -> Self {
-        Self {
-            entries: Some(0),
-            bytes: 0,
-        }
+        Self { entries: Some(0), bytes: 0 }
     }
 }
 
@@ -95,10 +92,7 @@ impl NodeLagReport {
             };
             (region, max_staleness(&staleness))
         };
-        let own = (
-            own_region_id,
-            max_staleness(&|status| status.staleness(now_micros)),
-        );
+        let own = (own_region_id, max_staleness(&|status| status.staleness(now_micros)));
         let mut report = Self {
             staleness_by_region: std::iter::once(own)
                 .chain(other_regions.map(staleness_of_other))
@@ -106,10 +100,7 @@ impl NodeLagReport {
             readable: readable.iter().map(|(shard, _)| *shard).collect(),
             ..Self::default()
         };
-        streams
-            .into_iter()
-            .flatten()
-            .for_each(|reports| report.add_streams(reports));
+        streams.into_iter().flatten().for_each(|reports| report.add_streams(reports));
         report
     }
 
@@ -118,21 +109,14 @@ impl NodeLagReport {
         self.primaries.insert(shard);
         for report in &streams.links {
             let link = ReportedLinkState::from_report(report);
-            let worst = self
-                .links
-                .entry((shard, report.origin))
-                .or_insert(ReportedLinkState::Live);
+            let worst = self.links.entry((shard, report.origin)).or_insert(ReportedLinkState::Live);
             if *worst < link {
                 *worst = link;
             }
         }
         let outboxes = streams.outboxes.iter();
-        let outboxes = outboxes.map(|report| {
-            (
-                (shard, report.residency),
-                OutboxBacklog::from_report(report),
-            )
-        });
+        let outboxes =
+            outboxes.map(|report| ((shard, report.residency), OutboxBacklog::from_report(report)));
         self.outboxes.extend(outboxes);
         let problems = streams.outboxes.iter().filter_map(|report| {
             let problem = report.problem.as_ref()?;
@@ -153,10 +137,7 @@ impl NodeLagReport {
         origin: RegionId,
     ) -> [u64; ReportedLinkState::STATE_NAMES.len()] {
         let link = |shard: &ShardId| self.links.get(&(*shard, origin));
-        let states = self
-            .primaries
-            .iter()
-            .map(|shard| ReportedLinkState::state_name(link(shard)));
+        let states = self.primaries.iter().map(|shard| ReportedLinkState::state_name(link(shard)));
         let states: Vec<&str> = states.collect();
         ReportedLinkState::STATE_NAMES
             .map(|state| states.iter().filter(|other| **other == state).count() as u64)
@@ -165,15 +146,8 @@ impl NodeLagReport {
 
 impl ReportedLinkState {
     /// The names of all states, as responses and metrics show them.
-    pub(crate) const STATE_NAMES: [&str; 7] = [
-        "live",
-        "replay",
-        "gap",
-        "snapshot",
-        "disconnected",
-        "blocked",
-        "unknown",
-    ];
+    pub(crate) const STATE_NAMES: [&str; 7] =
+        ["live", "replay", "gap", "snapshot", "disconnected", "blocked", "unknown"];
 
     fn from_report(report: &LinkReport) -> Self {
         match &report.problem {

@@ -37,11 +37,7 @@ fn registry() -> Registry {
     let record = regions::ClusterSettings {
         id: ClusterId(1),
         name: "test".into(),
-        sharding: Sharding {
-            shards: 2,
-            seed: 1,
-            algorithm: ShardHashAlgorithm::Xxh3Multiply,
-        },
+        sharding: Sharding { shards: 2, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply },
         transport: regions::LinkTransport::Direct,
         max_offset_millis: 500,
         max_future_millis: 300_000,
@@ -70,10 +66,7 @@ fn registry() -> Registry {
 }
 
 fn stream_position(incarnation: u32, sequence: u64) -> StreamPosition {
-    StreamPosition {
-        incarnation: Incarnation(incarnation),
-        sequence: Sequence(sequence),
-    }
+    StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
 }
 
 /// The status of a readable primary. Its staleness is `own` µs relative to its own region, and `us`
@@ -115,13 +108,7 @@ fn node_report(
     let statuses = statuses.iter().cloned();
     let statuses = statuses.map(|(shard, status)| (ShardId(shard), status));
     let other_regions = writing_regions(&registry(), EU).collect::<Vec<_>>();
-    NodeLagReport::new(
-        EU,
-        other_regions.into_iter(),
-        &statuses.collect(),
-        streams,
-        NOW,
-    )
+    NodeLagReport::new(EU, other_regions.into_iter(), &statuses.collect(), streams, NOW)
 }
 
 /// The response for a region of two shards; the primary of the first is on node 1, that of the
@@ -129,9 +116,7 @@ fn node_report(
 fn lag(reports: &[(u64, NodeLagReport)]) -> v1::LagResponse {
     let placement = region(2, &[&[1, 2], &[2, 1]]);
     let reports = reports.iter().cloned();
-    let reports = reports
-        .map(|(node, report)| (NodeId(node), report))
-        .collect();
+    let reports = reports.map(|(node, report)| (NodeId(node), report)).collect();
     let inputs = LagInputs {
         registry: &registry(),
         own_region_id: EU,
@@ -146,10 +131,7 @@ fn lag(reports: &[(u64, NodeLagReport)]) -> v1::LagResponse {
 /// The statuses of both shards, with these stalenesses relative to their own region. The staleness
 /// relative to region 2 is twice as large.
 fn both_shards(first: u64, second: u64) -> [(u16, ReplicaStatus); 2] {
-    [
-        (0, status(first, Some(first * 2))),
-        (1, status(second, Some(second * 2))),
-    ]
+    [(0, status(first, Some(first * 2))), (1, status(second, Some(second * 2)))]
 }
 
 /// The staleness relative to regions 1 and 2.
@@ -167,10 +149,7 @@ fn staleness_relative_to_an_origin_is_the_maximum_over_all_shards_and_nodes() {
         (2, node_report(&both_shards(30, 20), None)),
     ]);
     // 1 µs is added for the drift of the clocks, and 5 µs for the time to collect the reports.
-    assert_eq!(
-        staleness_micros(&response),
-        [Some(400 + 1 + 5), Some(800 + 1 + 5)]
-    );
+    assert_eq!(staleness_micros(&response), [Some(400 + 1 + 5), Some(800 + 1 + 5)]);
     assert_eq!(response.excluded_regions, ["ap"]);
     let node_stalenesses = |node: usize| {
         let stalenesses = response.nodes[node].staleness.iter();
@@ -178,31 +157,21 @@ fn staleness_relative_to_an_origin_is_the_maximum_over_all_shards_and_nodes() {
             stalenesses.map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
         stalenesses.collect::<Vec<_>>()
     };
-    assert_eq!(
-        node_stalenesses(1),
-        [("eu", Some(30 + 6)), ("us", Some(60 + 6))]
-    );
+    assert_eq!(node_stalenesses(1), [("eu", Some(30 + 6)), ("us", Some(60 + 6))]);
 }
 
 #[test]
 fn staleness_is_unknown_if_one_shard_or_node_does_not_know_it() {
     let report = node_report(&both_shards(1, 1), None);
     let with_second_node = |statuses: &[(u16, ReplicaStatus)]| {
-        staleness_micros(&lag(&[
-            (1, report.clone()),
-            (2, node_report(statuses, None)),
-        ]))
+        staleness_micros(&lag(&[(1, report.clone()), (2, node_report(statuses, None))]))
     };
     let one_unknown = [(0, status(1, None)), (1, status(1, Some(1)))];
     assert_eq!(with_second_node(&one_unknown), [Some(7), None]);
     let mut without_origin = status(1, None);
     without_origin.origins.clear();
     assert_eq!(with_second_node(&[(0, without_origin)]), [Some(7), None]);
-    assert_eq!(
-        staleness_micros(&lag(&[(1, report.clone())])),
-        [None; 2],
-        "node 2 does not answer"
-    );
+    assert_eq!(staleness_micros(&lag(&[(1, report.clone())])), [None; 2], "node 2 does not answer");
     // No node can read the second shard.
     let first = node_report(&both_shards(1, 1)[..1], None);
     let both = lag(&[(1, first.clone()), (2, first)]);
@@ -232,16 +201,10 @@ fn links_are_counted_by_the_report_of_each_shards_primary() {
     assert!(response.origins[0].links.is_empty());
     assert_eq!(
         response.origins[1].blocked,
-        [v1::BlockedLinks {
-            reason: BlockReason::NewerRecord.to_string(),
-            shards: 1,
-        }]
+        [v1::BlockedLinks { reason: BlockReason::NewerRecord.to_string(), shards: 1 }]
     );
     let one_report = lag(&[(1, node_report(&both_shards(1, 1), Some(&first)))]);
-    assert_eq!(
-        counts(&one_report),
-        [named("blocked", 1), named("unknown", 1)]
-    );
+    assert_eq!(counts(&one_report), [named("blocked", 1), named("unknown", 1)]);
 }
 
 #[test]
@@ -268,14 +231,8 @@ fn reasons_why_streams_make_no_progress_are_counted_in_both_directions() {
 fn outbox_backlog_is_known_only_if_every_primary_reports_it() {
     let shard_streams = |backlog: u64, shard| [streams(shard, LinkState::Live, backlog)];
     let response = lag(&[
-        (
-            1,
-            node_report(&both_shards(1, 1), Some(&shard_streams(3, 0))),
-        ),
-        (
-            2,
-            node_report(&both_shards(1, 1), Some(&shard_streams(4, 1))),
-        ),
+        (1, node_report(&both_shards(1, 1), Some(&shard_streams(3, 0)))),
+        (2, node_report(&both_shards(1, 1), Some(&shard_streams(4, 1)))),
     ]);
     let outbox = |entries, bytes| v1::OutboxLag {
         regions: vec!["eu".into(), "us".into(), "ap".into()],
@@ -288,27 +245,15 @@ fn outbox_backlog_is_known_only_if_every_primary_reports_it() {
     let mut new_incarnation = shard_streams(4, 1);
     new_incarnation[0].outboxes[0].end.incarnation = Incarnation(2);
     let response = lag(&[
-        (
-            1,
-            node_report(&both_shards(1, 1), Some(&shard_streams(3, 0))),
-        ),
+        (1, node_report(&both_shards(1, 1), Some(&shard_streams(3, 0)))),
         (2, node_report(&both_shards(1, 1), Some(&new_incarnation))),
     ]);
     assert_eq!(response.outboxes, [outbox(None, Some(70))]);
-    let one_report = lag(&[(
-        1,
-        node_report(&both_shards(1, 1), Some(&shard_streams(3, 0))),
-    )]);
-    let one_shard = v1::OutboxLag {
-        shards: 1,
-        ..outbox(None, None)
-    };
+    let one_report = lag(&[(1, node_report(&both_shards(1, 1), Some(&shard_streams(3, 0))))]);
+    let one_shard = v1::OutboxLag { shards: 1, ..outbox(None, None) };
     assert_eq!(one_report.outboxes, [one_shard]);
     let without_streams = lag(&[
-        (
-            1,
-            node_report(&both_shards(1, 1), Some(&shard_streams(3, 0))),
-        ),
+        (1, node_report(&both_shards(1, 1), Some(&shard_streams(3, 0)))),
         (2, node_report(&both_shards(1, 1), None)),
     ]);
     assert_eq!(without_streams.outboxes[0].entries, None);

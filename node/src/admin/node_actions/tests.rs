@@ -54,11 +54,7 @@ fn drain_without_capacity_is_refused_unless_fewer_copies_are_accepted() {
     );
     let planned = plan(&region, &[1, 2], 1, NodeAction::DrainToFewerCopies).unwrap();
     assert_eq!(planned.steps[1], "shard 1: the replica on eu-1 is removed");
-    assert!(
-        planned.notes[0].contains("1 nodes remain"),
-        "{:?}",
-        planned.notes
-    );
+    assert!(planned.notes[0].contains("1 nodes remain"), "{:?}", planned.notes);
     let single_node = placement(1, &[&[1]]);
     let node_action_plan = plan(&single_node, &[1], 1, NodeAction::DrainToFewerCopies);
     check_refused(node_action_plan, "0 other nodes can hold copies");
@@ -88,10 +84,7 @@ fn removal_is_refused_while_shards_need_the_node() {
 fn removing_a_lost_node_removes_its_vote_and_retires_its_store() {
     let region = placement(3, &[&[1, 2], &[2, 1]]);
     let planned = plan(&region, &[1, 2], 3, NodeAction::Remove).unwrap();
-    assert_eq!(
-        planned.command,
-        PlacementCommand::Remove { node: NodeId(3) }
-    );
+    assert_eq!(planned.command, PlacementCommand::Remove { node: NodeId(3) });
     let store = StoreId(3);
     assert_eq!(
         planned.steps,
@@ -109,10 +102,7 @@ fn lost_or_drained_node_is_removed_although_a_replica_was_being_copied_to_it() {
     let mut region = placement(3, &[&[1, 2], &[2, 1]]);
     let config = Arc::make_mut(region.shards.get_mut(&ShardId(1)).unwrap());
     config.joining.insert(replica(3));
-    check_refused(
-        plan(&region, &[1, 2, 3], 3, NodeAction::Remove),
-        "drain it first",
-    );
+    check_refused(plan(&region, &[1, 2, 3], 3, NodeAction::Remove), "drain it first");
     let planned = plan(&region, &[1, 2], 3, NodeAction::Remove).unwrap();
     Arc::make_mut(region.nodes.get_mut(&NodeId(3)).unwrap()).draining = true;
     let drained = plan(&region, &[1, 2, 3], 3, NodeAction::Remove).unwrap();
@@ -138,25 +128,15 @@ fn node_is_found_by_id_or_unique_name() {
     assert_eq!(region.find_node("eu-1"), Ok(NodeId(1)));
     assert_eq!(region.find_node(&NodeId(3).to_string()), Ok(NodeId(3)));
     let several = region.find_node("eu-2").unwrap_err();
-    assert!(
-        several.message.contains("several nodes are named"),
-        "{several}"
-    );
-    assert_eq!(
-        region.find_node("us-1").unwrap_err().reason,
-        ErrorReason::UnknownNode
-    );
+    assert!(several.message.contains("several nodes are named"), "{several}");
+    assert_eq!(region.find_node("us-1").unwrap_err().reason, ErrorReason::UnknownNode);
 }
 
 #[test]
 fn long_shard_lists_are_abbreviated() {
     let all: Vec<ShardId> = (0..20).map(ShardId).collect();
     assert_eq!(format_shards(&all[..1]), "shard 0");
-    assert!(
-        format_shards(&all).ends_with("10, 11 and 8 more"),
-        "{}",
-        format_shards(&all)
-    );
+    assert!(format_shards(&all).ends_with("10, 11 and 8 more"), "{}", format_shards(&all));
 }
 
 #[test]

@@ -20,11 +20,7 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
         let views = registry.views.values().filter(|view| view.project == *id);
         let since = views.clone().map(|view| view.revisions);
         let since = ObjectRevisions {
-            created: since
-                .clone()
-                .map(|since| since.created)
-                .min()
-                .unwrap_or_default(),
+            created: since.clone().map(|since| since.created).min().unwrap_or_default(),
             changed: since.map(|since| since.changed).max().unwrap_or_default(),
         };
         let definition = serde_json::json!({ "name": name });
@@ -47,11 +43,7 @@ pub fn objects(registry: &Registry, project: ProjectId, kind: &str) -> Vec<v1::R
     let Some(file) = registry.export(project) else {
         return Vec::new();
     };
-    let context = ProjectContext {
-        registry,
-        id: project,
-        name: &file.project,
-    };
+    let context = ProjectContext { registry, id: project, name: &file.project };
     let mut objects = Vec::new();
     if ["", "entity"].contains(&kind) {
         let entities = file.entities.iter();
@@ -82,9 +74,8 @@ impl ProjectContext<'_> {
     fn entity(&self, definition: &EntityDefinition) -> Option<v1::RegistryObject> {
         let entity = self.registry.entity(self.id, definition.name.as_str())?;
         let keys = definition.keys.iter();
-        let keys: Vec<String> = keys
-            .map(|key| format!("{} {}", key.name, key.ty.as_str()))
-            .collect();
+        let keys: Vec<String> =
+            keys.map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
         let description = ObjectDescription {
             object: "entity",
             project: self.name.as_str(),
@@ -146,11 +137,7 @@ impl ProjectContext<'_> {
 }
 
 fn with_owner(summary: String, owner: &str) -> String {
-    if owner.is_empty() {
-        summary
-    } else {
-        format!("{summary}; owner {owner}")
-    }
+    if owner.is_empty() { summary } else { format!("{summary}; owner {owner}") }
 }
 
 /// An object without its definition.
@@ -164,10 +151,8 @@ struct ObjectDescription<'a> {
 
 impl ObjectDescription<'_> {
     fn into_object(self, definition: &impl Serialize, summary: String) -> v1::RegistryObject {
-        let ObjectRevisions {
-            created: Revision(revision),
-            changed: Revision(changed_revision),
-        } = self.since;
+        let ObjectRevisions { created: Revision(revision), changed: Revision(changed_revision) } =
+            self.since;
         let definition: Json =
             serde_json::to_value(definition).expect("definitions are plain data");
         v1::RegistryObject {

@@ -17,9 +17,7 @@ pub fn parse_files(
     files: &[v1::DefinitionFile],
     project: &str,
 ) -> Result<Vec<DefinitionFile>, ApiError> {
-    let project = (!project.is_empty())
-        .then(|| Name::new(project))
-        .transpose();
+    let project = (!project.is_empty()).then(|| Name::new(project)).transpose();
     let project = project.map_err(|error| {
         ApiError::for_field(ErrorReason::InvalidRequest, "project", error.to_string())
     })?;
@@ -78,15 +76,9 @@ pub fn refusals_to_error(refusals: Vec<RequestError>, files: &[v1::DefinitionFil
     let Some(first) = refusals.first() else {
         return ApiError::internal("the registry refused without a reason");
     };
-    let messages: Vec<&str> = refusals
-        .iter()
-        .map(|error| error.message.as_str())
-        .collect();
+    let messages: Vec<&str> = refusals.iter().map(|error| error.message.as_str()).collect();
     let mut failure = ApiError::new(first.reason, messages.join("; "));
-    failure.fields = refusals
-        .into_iter()
-        .filter(|error| !error.field.is_empty())
-        .collect();
+    failure.fields = refusals.into_iter().filter(|error| !error.field.is_empty()).collect();
     failure
 }
 

@@ -29,10 +29,8 @@ pub(super) struct ExplainReport {
 impl ExplainReport {
     pub(super) fn into_response(self, context: &ExplainContext<'_>) -> v1::ExplainResponse {
         let view = context.catalog.view(self.request.view);
-        let mut response = v1::ExplainResponse {
-            shard: self.request.shard.0.into(),
-            ..Default::default()
-        };
+        let mut response =
+            v1::ExplainResponse { shard: self.request.shard.0.into(), ..Default::default() };
         let Some(view) = view else {
             return response;
         };
@@ -150,8 +148,6 @@ fn encode_version(version: CellVersion, context: &ExplainContext<'_>) -> v1::Exp
 
 fn region_name(region: RegionId, context: &ExplainContext<'_>) -> String {
     let known_region = context.catalog.registry().regions.get(&region);
-    known_region.map_or_else(
-        || region.to_string(),
-        |known_region| known_region.settings.name.to_string(),
-    )
+    known_region
+        .map_or_else(|| region.to_string(), |known_region| known_region.settings.name.to_string())
 }

@@ -40,16 +40,8 @@ fn inputs<'a>(
         groups,
         global_voters_by_region: BTreeMap::new(),
         alive: alive.iter().copied().map(NodeId).collect(),
-        nearly_full: placement
-            .nodes
-            .keys()
-            .copied()
-            .filter(|node| node.0 == FULL_NODE)
-            .collect(),
-        usages: alive
-            .iter()
-            .map(|node| (NodeId(*node), NodeUsage::default()))
-            .collect(),
+        nearly_full: placement.nodes.keys().copied().filter(|node| node.0 == FULL_NODE).collect(),
+        usages: alive.iter().map(|node| (NodeId(*node), NodeUsage::default())).collect(),
         storage_quotas: StorageQuotaCheck::default(),
         unvalidated: BTreeSet::new(),
         region_notes: Vec::new(),
@@ -218,9 +210,7 @@ fn warnings_name_what_lost_nodes_affect() {
 #[test]
 fn nobody_is_told_to_start_a_node_whose_store_is_retired() {
     let mut placement = placement(3, &[&[2, 3], &[1, 2]], &[]);
-    placement
-        .retired_stores
-        .extend([2, 3].map(|node| replica(node).store));
+    placement.retired_stores.extend([2, 3].map(|node| replica(node).store));
     check(
         &placement,
         Vec::new(),

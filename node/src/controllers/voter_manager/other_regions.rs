@@ -46,9 +46,7 @@ impl VoterManager {
         }
         let Some(region_members) = self.region_directory.members_of(region.id) else {
             // The region's nodes are unknown here, so its current voters remain.
-            let current = voters
-                .iter()
-                .filter(|(_, peer)| peer.location == region_name);
+            let current = voters.iter().filter(|(_, peer)| peer.location == region_name);
             return current.map(|(node, peer)| (*node, peer.clone())).collect();
         };
         // The member list may be older than the election of a voter.
@@ -59,11 +57,7 @@ impl VoterManager {
         let mut listed: Vec<&Arc<RegisteredNode>> = region_members.voters().collect();
         listed.sort_by_key(|member| {
             let node = member.node;
-            (
-                !voters.contains_key(&node),
-                unresponsive.contains(&node),
-                node,
-            )
+            (!voters.contains_key(&node), unresponsive.contains(&node), node)
         });
         let peer = |member: &Arc<RegisteredNode>| {
             let address = member.addresses.peer.clone();
@@ -102,9 +96,7 @@ impl VoterManager {
         self.mesh.suggest_address(node, &peer.address);
         let call = PeerCall::State as u8;
         let request = request.encode();
-        let response = self
-            .mesh
-            .call(node, TrafficClass::Metadata, call, request, PROBE_TIMEOUT);
+        let response = self.mesh.call(node, TrafficClass::Metadata, call, request, PROBE_TIMEOUT);
         response.await.is_ok()
     }
 }

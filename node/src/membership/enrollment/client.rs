@@ -62,27 +62,18 @@ pub fn certificate_request(
     let key = NodeKey::load_or_create(storage).map_err(|error| error.to_string())?;
     let (listen, advertise) = (&settings.listen, &settings.advertise);
     let host = |address: &String| {
-        let host = address
-            .rsplit_once(':')
-            .map_or(address.as_str(), |(host, _)| host);
+        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     };
     let advertised = [&advertise.grpc, &advertise.http, &advertise.peer];
     let advertised = advertised.into_iter().flatten().map(host);
     let listening = [listen.grpc, listen.http].map(|address| address.ip());
     let listening = listening.iter().filter(|ip| !ip.is_unspecified());
-    let mut names: Vec<String> = listening
-        .map(ToString::to_string)
-        .chain(advertised)
-        .collect();
+    let mut names: Vec<String> = listening.map(ToString::to_string).chain(advertised).collect();
     names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
     names.sort();
     names.dedup();
-    Ok(CertificateRequest {
-        node,
-        public_key: key.public_key_hex(),
-        names,
-    })
+    Ok(CertificateRequest { node, public_key: key.public_key_hex(), names })
 }
 
 /// Requests credentials from the seeds with the join token of the settings, until one issues them.
@@ -98,17 +89,12 @@ pub async fn request_credentials(
     let file = file.ok_or("cluster.join_token_file is not set")?;
     let request = certificate_request(storage, me.node, settings)?;
     let previous = NodeIdentity::load(storage).map_err(|error| error.to_string())?;
-    let previous = previous.map(|identity| {
-        (
-            identity.credentials.certificate,
-            identity.credentials.signed_at_millis,
-        )
-    });
+    let previous = previous
+        .map(|identity| (identity.credentials.certificate, identity.credentials.signed_at_millis));
     loop {
         if let Some(token) = read_token(file, &report)? {
             let trust =
-                me.security
-                    .trust_authority(token.cluster, &token.authority, &components.clock);
+                me.security.trust_authority(token.cluster, &token.authority, &components.clock);
             trust.map_err(|error| error.to_string())?;
             let enrollment = EnrollmentRequest {
                 token: token.secret.text(),
@@ -136,9 +122,7 @@ fn read_token(file: &Path, report: &impl Fn(String)) -> Result<Option<JoinToken>
     match std::fs::read_to_string(file) {
         Ok(text) => {
             let token = JoinToken::parse(&text);
-            token
-                .map(Some)
-                .map_err(|error| with_file(error.to_string()))
+            token.map(Some).map_err(|error| with_file(error.to_string()))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             report(with_file("the file does not exist".into()));

@@ -70,9 +70,7 @@ impl CertificateIssuer {
         }
         let payload = serde_json::to_vec(request).expect("a certificate request is plain data");
         // Node 0 stands for no caller, so the request is forwarded even if this node is a voter.
-        let response = self
-            .forward_to_voters(NodeId(0), PeerCall::Renew, payload.into())
-            .await;
+        let response = self.forward_to_voters(NodeId(0), PeerCall::Renew, payload.into()).await;
         let response = response.map_err(|error| error.0)?;
         serde_json::from_slice(&response).map_err(|error| error.to_string())
     }
@@ -84,25 +82,15 @@ impl CertificateIssuer {
         // has the key if the drain is cancelled.
         let mut signers = self.global.voters();
         let others = self.region_directory.others().into_iter();
-        let own_region = self
-            .region_directory
-            .members_of(self.region_directory.region());
+        let own_region = self.region_directory.members_of(self.region_directory.region());
         for region in others.chain(own_region) {
             let possible_voters = region.members.values().filter(|member| member.can_vote);
             signers.extend(possible_voters.map(|member| {
                 let address = member.addresses.peer.clone();
-                (
-                    member.node,
-                    PeerAddress {
-                        address,
-                        location: member.zone.clone(),
-                    },
-                )
+                (member.node, PeerAddress { address, location: member.zone.clone() })
             }));
         }
-        let response = self
-            .call_in_turn(&signers, PeerCall::Authority, Bytes::new())
-            .await;
+        let response = self.call_in_turn(&signers, PeerCall::Authority, Bytes::new()).await;
         let fetched = response.map_err(|error| error.0).and_then(|pem| {
             let pem = String::from_utf8_lossy(&pem);
             let authority =

@@ -42,10 +42,7 @@ impl Liveness {
     /// Whether a node is alive. An unknown node is not.
     #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
-        self.0
-            .borrow()
-            .get(&node)
-            .is_some_and(|liveness| liveness.is_alive)
+        self.0.borrow().get(&node).is_some_and(|liveness| liveness.is_alive)
     }
 
     /// Whether a member is so new to this node that its first heartbeat may still be on its way.
@@ -73,9 +70,7 @@ impl Liveness {
     pub fn usages(&self) -> BTreeMap<NodeId, NodeUsage> {
         let livenesses = self.0.borrow();
         let alive = livenesses.iter().filter(|(_, liveness)| liveness.is_alive);
-        alive
-            .map(|(node, liveness)| (*node, liveness.info.usage.clone()))
-            .collect()
+        alive.map(|(node, liveness)| (*node, liveness.info.usage.clone())).collect()
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.

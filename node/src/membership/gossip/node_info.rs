@@ -101,10 +101,7 @@ impl NodeInfo {
             grpc: string("grpc"),
             http: string("http"),
             zone: string("zone"),
-            roles: list("roles")
-                .filter(|role| !role.is_empty())
-                .map(str::to_owned)
-                .collect(),
+            roles: list("roles").filter(|role| !role.is_empty()).map(str::to_owned).collect(),
             version: string("version"),
             usage: NodeUsage {
                 store_bytes: number("store_bytes").unwrap_or(0),
@@ -129,9 +126,7 @@ impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
     #[must_use]
     pub fn to_pairs(&self) -> [(&'static str, String); 7] {
-        let staleness = self
-            .staleness
-            .map(|staleness| staleness.as_millis().to_string());
+        let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
         let index_space = match self.index_space {
             IndexSpace::Enough => "",
@@ -202,15 +197,7 @@ mod tests {
                 is_nearly_full: true,
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
                 projects: [1, 4]
-                    .map(|id| {
-                        (
-                            ProjectId(id),
-                            StorageUsage {
-                                rows: 3,
-                                bytes: 192,
-                            },
-                        )
-                    })
+                    .map(|id| (ProjectId(id), StorageUsage { rows: 3, bytes: 192 }))
                     .into(),
             },
         };

@@ -31,18 +31,12 @@ impl DatagramNetwork for MemoryDatagrams {
     ) -> io::Result<Box<dyn Socket>> {
         let (sender, datagrams) = mpsc::unbounded_channel();
         self.0.lock().insert(address, sender);
-        Ok(Box::new(MemorySocket {
-            address,
-            datagrams,
-            network: Arc::clone(&self.0),
-        }))
+        Ok(Box::new(MemorySocket { address, datagrams, network: Arc::clone(&self.0) }))
     }
 
     async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         let ipv6_address = "[::1]:1".parse().unwrap();
-        let parsed_number = host
-            .strip_prefix("host-")
-            .and_then(|number| number.parse().ok());
+        let parsed_number = host.strip_prefix("host-").and_then(|number| number.parse().ok());
         let number: u16 = parsed_number.ok_or(io::ErrorKind::NotFound)?;
         Ok(vec![ipv6_address, address(number)])
     }
@@ -64,11 +58,7 @@ impl Socket for MemorySocket {
     async fn recv(&mut self) -> anyhow::Result<ReceiveOutcome> {
         let datagram = self.datagrams.recv().await;
         let (from_addr, envelope) = datagram.ok_or_else(|| anyhow::anyhow!("closed"))?;
-        Ok(ReceiveOutcome {
-            from_addr,
-            envelope,
-            num_bytes_received: 1,
-        })
+        Ok(ReceiveOutcome { from_addr, envelope, num_bytes_received: 1 })
     }
 }
 
@@ -85,23 +75,16 @@ fn member(number: u16, process_run: u64) -> RegisteredNode {
         zone: "a".into(),
         can_vote: true,
         is_gateway: false,
-        addresses: NodeAddresses {
-            gossip: format!("host-{number}"),
-            ..NodeAddresses::default()
-        },
+        addresses: NodeAddresses { gossip: format!("host-{number}"), ..NodeAddresses::default() },
         draining: false,
         fewer_copies: false,
     }
 }
 
 fn members(numbers: &[u16]) -> Arc<Placement> {
-    let members = numbers
-        .iter()
-        .map(|number| member(*number, 10 + u64::from(*number)));
+    let members = numbers.iter().map(|number| member(*number, 10 + u64::from(*number)));
     Arc::new(Placement {
-        nodes: members
-            .map(|member| (member.node, Arc::new(member)))
-            .collect(),
+        nodes: members.map(|member| (member.node, Arc::new(member))).collect(),
         ..Placement::default()
     })
 }
@@ -139,21 +122,14 @@ impl GossipingNode {
             .open(dependencies.listen, &dependencies.authentication)
             .await
             .unwrap();
-        Self {
-            liveness: start(dependencies, socket, &mut background),
-            placements,
-            background,
-        }
+        Self { liveness: start(dependencies, socket, &mut background), placements, background }
     }
 
     /// The nodes that this node regards as alive, with their process runs.
     fn alive(&self) -> Vec<(u64, u64)> {
         let alive = |node: &u64| self.liveness.is_alive(NodeId(*node));
         let process_run = |node| self.liveness.node(NodeId(node)).unwrap().info.process_run.0;
-        (1..=3)
-            .filter(alive)
-            .map(|node| (node, process_run(node)))
-            .collect()
+        (1..=3).filter(alive).map(|node| (node, process_run(node))).collect()
     }
 }
 
@@ -163,10 +139,7 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
     let first = GossipingNode::start(1, 11, &datagrams).await;
     let is_joining = |seconds: u64| {
         let liveness = &first.liveness;
-        liveness.is_joining(
-            NodeId(2),
-            SystemClock.now().monotonic_micros() + seconds * 1_000_000,
-        )
+        liveness.is_joining(NodeId(2), SystemClock.now().monotonic_micros() + seconds * 1_000_000)
     };
     sleep(Duration::from_secs(1)).await;
     assert!(is_joining(0), "the new member has sent no heartbeat yet");
@@ -180,10 +153,7 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
     }
     assert!(!is_joining(0));
     let liveness = first.liveness.node(NodeId(3)).unwrap();
-    assert_eq!(
-        (liveness.info.name.as_str(), liveness.info.usage.store_bytes),
-        ("eu-3", 3 << 20)
-    );
+    assert_eq!((liveness.info.name.as_str(), liveness.info.usage.store_bytes), ("eu-3", 3 << 20));
     assert_eq!(liveness.info.roles, ["node", "voter"]);
     assert_eq!(first.liveness.nearly_full_nodes(), [NodeId(3)].into());
 
@@ -229,10 +199,7 @@ async fn unknown_node_is_not_alive_and_member_is_contacted_by_name() {
     let second = GossipingNode::start(2, 12, &datagrams).await;
     second.placements.send_replace(members(&[2]));
     sleep(Duration::from_secs(4)).await;
-    assert_eq!(
-        (first.alive(), second.alive()),
-        (vec![(1, 11)], vec![(2, 12)])
-    );
+    assert_eq!((first.alive(), second.alive()), (vec![(1, 11)], vec![(2, 12)]));
     first.placements.send_replace(members(&[1, 2]));
     sleep(Duration::from_secs(4)).await;
     assert_eq!(first.alive(), [(1, 11), (2, 12)]);

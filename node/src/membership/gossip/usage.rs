@@ -79,10 +79,7 @@ impl UsageMeter {
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),
             projects: self.measure_limited_projects(&placement),
-            unreachable_nodes: unreachable
-                .into_iter()
-                .take(MAX_UNREACHABLE_NODES)
-                .collect(),
+            unreachable_nodes: unreachable.into_iter().take(MAX_UNREACHABLE_NODES).collect(),
         }
     }
 
@@ -96,9 +93,8 @@ impl UsageMeter {
         let shards = placement.shards.iter();
         let led = shards.filter(|(_, config)| config.primary.node == self.region.node_id());
         let usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
-        let limited = usages
-            .into_iter()
-            .filter(|(project, _)| registry.quota(*project).limits_storage());
+        let limited =
+            usages.into_iter().filter(|(project, _)| registry.quota(*project).limits_storage());
         limited.take(MAX_PROJECTS).collect()
     }
 }
@@ -144,11 +140,7 @@ pub async fn report_nearly_full_nodes(
             continue;
         }
         reported.clone_from(&nearly_full);
-        if shard_events
-            .send(ShardDriverEvent::NearlyFull(nearly_full))
-            .await
-            .is_err()
-        {
+        if shard_events.send(ShardDriverEvent::NearlyFull(nearly_full)).await.is_err() {
             return;
         }
     }

@@ -47,13 +47,8 @@ impl MetadataStartup<'_> {
         }
         let mut group = None;
         if let Some(config) = self.cluster_config {
-            let options = InitOptions {
-                config: config.clone(),
-                restore: None,
-            };
-            let (global, _) = self
-                .init_cluster(&options, &mut group, &mut startup)
-                .await?;
+            let options = InitOptions { config: config.clone(), restore: None };
+            let (global, _) = self.init_cluster(&options, &mut group, &mut startup).await?;
             return Ok(global);
         }
         let join_response = async {
@@ -107,10 +102,8 @@ impl MetadataStartup<'_> {
         let result =
             enrollment::request_credentials(settings, components, self.me, self.storage, report)
                 .await;
-        result.map_err(|reason| MetadataError::Refused {
-            operation: "join the cluster",
-            reason,
-        })?;
+        result
+            .map_err(|reason| MetadataError::Refused { operation: "join the cluster", reason })?;
         Ok(())
     }
 
@@ -124,10 +117,7 @@ impl MetadataStartup<'_> {
         self.me.cluster.join(join_response.cluster);
         let global = match group {
             Some(global) => global,
-            None => {
-                self.start_global_group(Some(join_response.regions), startup)
-                    .await?
-            }
+            None => self.start_global_group(Some(join_response.regions), startup).await?,
         };
         global.set_nodes_with_state(join_response.nodes_with_registry());
         global.update_info(join_response.global());
@@ -145,10 +135,9 @@ impl MetadataStartup<'_> {
         let attempt = async {
             match self.check_init_request(&options.config).await {
                 Ok(()) => self.init_cluster(&options, group, startup).await,
-                Err(reason) => Err(MetadataError::Refused {
-                    operation: "initialize the cluster",
-                    reason,
-                }),
+                Err(reason) => {
+                    Err(MetadataError::Refused { operation: "initialize the cluster", reason })
+                }
             }
         };
         let result = self.me.cluster.while_initializing(attempt).await;
@@ -205,10 +194,7 @@ impl MetadataStartup<'_> {
             group.initialize(self.self_as_only_voter()).await?;
         }
         let propose_error = |source| MetadataError::Propose { operation, source };
-        let committed = group
-            .read_linearizable(INIT_TIMEOUT)
-            .await
-            .map_err(propose_error)?;
+        let committed = group.read_linearizable(INIT_TIMEOUT).await.map_err(propose_error)?;
         let mut registry = committed.state;
         if registry.cluster_settings.is_none() {
             let entropy = &*self.components.entropy;
@@ -217,20 +203,14 @@ impl MetadataStartup<'_> {
             let request =
                 cluster_init::init_request(config, self.settings, cluster, security, entropy);
             self.propose_change(&global, operation, request).await?;
-            registry = group
-                .read_linearizable(INIT_TIMEOUT)
-                .await
-                .map_err(propose_error)?
-                .state;
+            registry = group.read_linearizable(INIT_TIMEOUT).await.map_err(propose_error)?.state;
         }
         if let Some(source) = restore.clone() {
             let request = RegistryRequest::AnnounceRestore { source };
             self.propose_change(&global, operation, request).await?;
         }
-        let founding = registry
-            .cluster_settings
-            .as_ref()
-            .expect("the cluster was initialized above");
+        let founding =
+            registry.cluster_settings.as_ref().expect("the cluster was initialized above");
         if registry.access.authority.is_some() {
             self.issue_own_credentials(founding.id)?;
         }
@@ -254,10 +234,8 @@ impl MetadataStartup<'_> {
 
     /// Signs this node's own certificate with the authority's key.
     fn issue_own_credentials(&self, cluster: ClusterId) -> Result<(), MetadataError> {
-        let refused = |reason| MetadataError::Refused {
-            operation: "sign the node's certificate",
-            reason,
-        };
+        let refused =
+            |reason| MetadataError::Refused { operation: "sign the node's certificate", reason };
         let missing = || refused("the authority's key is not in secrets/".into());
         let authority = security::load_authority(self.storage)?.ok_or_else(missing)?;
         let request = enrollment::certificate_request(self.storage, self.me.node, self.settings)
@@ -266,10 +244,8 @@ impl MetadataStartup<'_> {
         let credentials =
             authority.issue_credentials(cluster, &request, clock.now().wall_millis())?;
         let certificate = security::load_authority_certificate(self.storage)?;
-        let identity = NodeIdentity::save(
-            self.storage,
-            credentials.with_authority(certificate.as_deref()),
-        )?;
+        let identity =
+            NodeIdentity::save(self.storage, credentials.with_authority(certificate.as_deref()))?;
         Ok(self.me.security.use_identity(&identity, clock)?)
     }
 
@@ -284,11 +260,7 @@ impl MetadataStartup<'_> {
             return Ok(None);
         }
         let now = self.components.clock.now().wall_millis();
-        Ok(Some(security::create_authority(
-            self.storage,
-            cluster,
-            now,
-        )?))
+        Ok(Some(security::create_authority(self.storage, cluster, now)?))
     }
 
     pub(super) async fn call_seeds_until_joined(&self) -> JoinResponse {

@@ -102,9 +102,7 @@ impl OnlyVoterCheck {
     pub(super) async fn find_existing_group(&self, group: &MetadataGroup<Placement>) -> bool {
         let started_at = Instant::now();
         while started_at.elapsed() < SILENT_NODE_TIMEOUT {
-            let nodes = self
-                .ask_seeds(group.id(), &mut other_seeds(&self.settings))
-                .await;
+            let nodes = self.ask_seeds(group.id(), &mut other_seeds(&self.settings)).await;
             if group.is_reachable() || !nodes.is_empty() {
                 return true;
             }
@@ -115,9 +113,7 @@ impl OnlyVoterCheck {
 
     fn registered_nodes(&self) -> BTreeMap<NodeId, PeerAddress> {
         let placement = self.regional.get().map(MetadataGroup::latest);
-        let members = placement
-            .iter()
-            .flat_map(|placement| placement.nodes.values());
+        let members = placement.iter().flat_map(|placement| placement.nodes.values());
         members
             .map(|member| {
                 let (address, location) = (member.addresses.peer.clone(), member.zone.clone());
@@ -133,10 +129,7 @@ impl OnlyVoterCheck {
         seeds: &mut Vec<String>,
     ) -> BTreeMap<NodeId, PeerAddress> {
         let ask = async |seed: String| {
-            (
-                call_seed(&seed, &self.settings, &self.components, &self.me).await,
-                seed,
-            )
+            (call_seed(&seed, &self.settings, &self.components, &self.me).await, seed)
         };
         let mut nodes = BTreeMap::new();
         for (answer, address) in join_all(std::mem::take(seeds).into_iter().map(ask)).await {

@@ -67,12 +67,8 @@ impl SledState {
         remove_file(&inventory_path(&directory))?;
         let is_unchanged =
             inventory_on_close.is_some() && take_inventory(&directory).ok() == inventory_on_close;
-        let mut state = Self {
-            directory,
-            db: None,
-            entry_checksums: BTreeMap::new(),
-            total_checksum: 0,
-        };
+        let mut state =
+            Self { directory, db: None, entry_checksums: BTreeMap::new(), total_checksum: 0 };
         if !is_unchanged {
             state.delete_all()?;
         }
@@ -117,14 +113,10 @@ impl SledState {
                 entries.insert(String::from_utf8(key.to_vec()).ok()?, value.to_vec());
             }
         }
-        self.entry_checksums = entries
-            .iter()
-            .map(|(key, value)| (key.clone(), entry_checksum(key, value)))
-            .collect();
-        self.total_checksum = self
-            .entry_checksums
-            .values()
-            .fold(0, |sum, part| sum.wrapping_add(*part));
+        self.entry_checksums =
+            entries.iter().map(|(key, value)| (key.clone(), entry_checksum(key, value))).collect();
+        self.total_checksum =
+            self.entry_checksums.values().fold(0, |sum, part| sum.wrapping_add(*part));
         let is_valid = self.total_checksum == stored.total_checksum
             && entries.len() as u64 == stored.entry_count;
         is_valid.then_some((entries, stored.marker))
@@ -226,10 +218,7 @@ impl AppliedState for SledState {
         }
         self.entry_checksums.clear();
         self.total_checksum = 0;
-        let all = entries
-            .iter()
-            .map(|(key, value)| (key.clone(), Some(value.clone())))
-            .collect();
+        let all = entries.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         self.write(&all, marker);
     }
 }

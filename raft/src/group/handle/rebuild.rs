@@ -69,10 +69,7 @@ impl<S: StateMachine> RaftGroup<S> {
             status.is_leader && status.applied_index >= status.last_index
         };
         let applied = self.wait_for_status(super::FORWARDED_REQUEST_TIMEOUT, has_applied_all);
-        applied
-            .await
-            .map(drop)
-            .ok_or_else(|| "it does not lead the group yet".into())
+        applied.await.map(drop).ok_or_else(|| "it does not lead the group yet".into())
     }
 
     fn rebuild_count(&self) -> u64 {

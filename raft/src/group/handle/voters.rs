@@ -19,9 +19,7 @@ impl<S: StateMachine> RaftGroup<S> {
     /// Adds a node that replicates the log without a vote. Only works on the leader.
     pub async fn add_learner(&self, node: NodeId, peer: PeerAddress) -> Result<(), RaftGroupError> {
         let result = self.raft.add_learner(node.0, peer, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("add a learner")(&error))
+        result.map(|_| ()).map_err(|error| raft_error("add a learner")(&error))
     }
 
     /// Sets the group's voters. New voters first catch up; previous voters that are not listed
@@ -39,9 +37,7 @@ impl<S: StateMachine> RaftGroup<S> {
         }
         let ids: BTreeSet<u64> = voters.keys().map(|node| node.0).collect();
         let result = self.raft.change_membership(ids, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("change the voters")(&error))
+        result.map(|_| ()).map_err(|error| raft_error("change the voters")(&error))
     }
 
     /// Completes a change of voters that was interrupted, for example by an election. Until then the
@@ -55,9 +51,7 @@ impl<S: StateMachine> RaftGroup<S> {
         // openraft adds these to the new voters, and drops the old ones.
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
         let result = self.raft.change_membership(no_change, false).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("complete a change of voters")(&error))
+        result.map(|_| ()).map_err(|error| raft_error("complete a change of voters")(&error))
     }
 
     /// Records the new addresses of voters. Ignores other nodes. Only works on the leader.
@@ -79,9 +73,7 @@ impl<S: StateMachine> RaftGroup<S> {
         // refuses connections that are meant for another one.
         let change = ChangeMembers::SetNodes(moved);
         let result = self.raft.change_membership(change, true).await;
-        result
-            .map(|_| ())
-            .map_err(|error| raft_error("update the addresses of voters")(&error))
+        result.map(|_| ()).map_err(|error| raft_error("update the addresses of voters")(&error))
     }
 
     /// The voters and their addresses.

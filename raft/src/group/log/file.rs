@@ -115,10 +115,7 @@ impl LogFile {
         durable_snapshot: DurableSnapshotIndex,
     ) -> Result<(Self, RaftLogReplay), LogFileError> {
         let directory = settings.directory.clone();
-        let settings = SegmentLogConfig {
-            payload_crc: true,
-            ..settings
-        };
+        let settings = SegmentLogConfig { payload_crc: true, ..settings };
         let mut groups: Vec<(Arc<Segment>, WriteGroup)> = Vec::new();
         let mut damaged_groups = 0;
         let opened =
@@ -138,10 +135,7 @@ impl LogFile {
                  and if there are none, the files must be put back"
             );
         }
-        let mut replayed = RaftLogReplay {
-            has_missing_segments,
-            ..RaftLogReplay::default()
-        };
+        let mut replayed = RaftLogReplay { has_missing_segments, ..RaftLogReplay::default() };
         let mut highest: BTreeMap<u64, u64> = BTreeMap::new();
         for (segment, write_group) in &groups {
             let record = LogRecord::decode(write_group.payload())?;
@@ -157,11 +151,7 @@ impl LogFile {
             (segment, index)
         });
         Ok((
-            Self {
-                segments: segments.collect(),
-                writer: opened.writer,
-                durable_snapshot,
-            },
+            Self { segments: segments.collect(), writer: opened.writer, durable_snapshot },
             replayed,
         ))
     }
@@ -198,11 +188,7 @@ impl LogFile {
 
     fn append(&mut self, record: &LogRecord) -> Result<(), LogFileError> {
         let location = self.writer.append(b"", &[&record.encode()], 1)?;
-        let index = if let LogRecord::Entry(entry) = record {
-            entry.log_id.index
-        } else {
-            0
-        };
+        let index = if let LogRecord::Entry(entry) = record { entry.log_id.index } else { 0 };
         match self.segments.back_mut() {
             Some((segment, highest)) if Arc::ptr_eq(segment, &location.segment) => {
                 *highest = index.max(*highest);
@@ -218,12 +204,8 @@ impl LogFile {
         let covered = purged.min(self.durable_snapshot.index());
         let is_covered = |(_, highest): &(Arc<Segment>, u64)| *highest <= covered;
         let last = self.segments.len().saturating_sub(1);
-        let count = self
-            .segments
-            .iter()
-            .take(last)
-            .take_while(|segment| is_covered(segment))
-            .count();
+        let count =
+            self.segments.iter().take(last).take_while(|segment| is_covered(segment)).count();
         if count == 0 || covered == 0 {
             return Ok(());
         }
@@ -236,12 +218,10 @@ impl LogFile {
         for _ in 0..count {
             if let Some((segment, _)) = self.segments.pop_front() {
                 let directory = Arc::clone(self.writer.directory());
-                directory
-                    .remove_segment(segment)
-                    .map_err(|error| SegmentWriteError::Disk {
-                        operation: "deleting an old segment of the raft log",
-                        error,
-                    })?;
+                directory.remove_segment(segment).map_err(|error| SegmentWriteError::Disk {
+                    operation: "deleting an old segment of the raft log",
+                    error,
+                })?;
             }
         }
         Ok(())

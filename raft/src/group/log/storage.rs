@@ -70,10 +70,7 @@ struct LogView {
 
 impl LogView {
     fn last(&self) -> Option<LogId> {
-        self.entries
-            .last_key_value()
-            .map(|(_, entry)| entry.log_id)
-            .or(self.state.purged)
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.state.purged)
     }
 }
 
@@ -86,10 +83,7 @@ impl RaftLog {
         blocking: BlockingExecutor,
     ) -> Result<Self, LogFileError> {
         let (file, replayed) = LogFile::open(disk, settings, durable_snapshot)?;
-        let view = LogView {
-            entries: replayed.entries,
-            state: replayed.state,
-        };
+        let view = LogView { entries: replayed.entries, state: replayed.state };
         Ok(Self {
             view: Arc::new(RwLock::new(view)),
             file: Arc::new(Mutex::new(file)),
@@ -202,13 +196,7 @@ impl RaftLogReader<Types> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        Ok(self
-            .view
-            .read()
-            .entries
-            .range(range)
-            .map(|(_, entry)| entry.clone())
-            .collect())
+        Ok(self.view.read().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
@@ -217,13 +205,7 @@ impl RaftLogReader<Types> for RaftLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        Ok(self
-            .view
-            .read()
-            .entries
-            .range(range)
-            .map(|(_, entry)| entry.clone())
-            .collect())
+        Ok(self.view.read().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
@@ -232,16 +214,11 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn get_log_state(&mut self) -> Result<LogEnds<Types>, StorageError> {
         let view = self.view.read();
-        Ok(LogEnds {
-            last_purged_log_id: view.state.purged,
-            last_log_id: view.last(),
-        })
+        Ok(LogEnds { last_purged_log_id: view.state.purged, last_log_id: view.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
-        LogReader {
-            view: Arc::clone(&self.view),
-        }
+        LogReader { view: Arc::clone(&self.view) }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
@@ -320,10 +297,7 @@ impl RaftLogStorage<Types> for RaftLog {
             view.state
         };
         let file = Arc::clone(&self.file);
-        let result = self
-            .blocking
-            .run(move || file.lock().delete_purged_segments(state))
-            .await;
+        let result = self.blocking.run(move || file.lock().delete_purged_segments(state)).await;
         result.map_err(|error| StorageIoError::write_logs(&error).into())
     }
 }

@@ -1,9 +1,6 @@
 //! Tests that a node restarts with the correct state, wherever the directory of its applied state
 //! is corrupt.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "corrupts sled's files, which are on the real disk"
-)]
+#![expect(clippy::disallowed_methods, reason = "corrupts sled's files, which are on the real disk")]
 
 use super::{entry, log_id, open};
 use crate::{
@@ -40,24 +37,13 @@ impl StoppedNode {
             log.blocking_append([entry(1, index)]).await.unwrap();
             machine.apply([entry(1, index)]).await.unwrap();
             if index == ENTRIES / 2 {
-                machine
-                    .get_snapshot_builder()
-                    .await
-                    .build_snapshot()
-                    .await
-                    .unwrap();
+                machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
                 log.purge(log_id(1, index)).await.unwrap();
             }
         }
-        log.save_committed(Some(log_id(1, ENTRIES - 1)))
-            .await
-            .unwrap();
+        log.save_committed(Some(log_id(1, ENTRIES - 1))).await.unwrap();
         let state = Placement::clone(&machine.watch().borrow().state);
-        Self {
-            disk,
-            directory,
-            state,
-        }
+        Self { disk, directory, state }
     }
 
     fn sled_path(&self) -> PathBuf {
@@ -69,20 +55,10 @@ impl StoppedNode {
     async fn check(&self, case: &str) -> u64 {
         let (mut log, mut machine) = open(&self.disk, open_sled(self.directory.path()));
         let applied_index = machine.last_applied().map_or(0, |last| last.index);
-        assert!(
-            applied_index >= ENTRIES / 2,
-            "{case}: the state is older than the snapshot file"
-        );
-        let missing = log
-            .try_get_log_entries(applied_index + 1..ENTRIES)
-            .await
-            .unwrap();
+        assert!(applied_index >= ENTRIES / 2, "{case}: the state is older than the snapshot file");
+        let missing = log.try_get_log_entries(applied_index + 1..ENTRIES).await.unwrap();
         machine.apply(missing).await.unwrap();
-        assert_eq!(
-            Placement::clone(&machine.watch().borrow().state),
-            self.state,
-            "{case}"
-        );
+        assert_eq!(Placement::clone(&machine.watch().borrow().state), self.state, "{case}");
         applied_index
     }
 }
@@ -121,9 +97,8 @@ async fn corruption_anywhere_in_the_directory_is_detected_and_repaired() {
     let stopped = StoppedNode::new().await;
     let mut random = 7_u64;
     let mut random_below = |below: usize| {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        random =
+            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(random >> 33).unwrap() % below
     };
     for round in 0..60 {
@@ -146,10 +121,7 @@ async fn corruption_anywhere_in_the_directory_is_detected_and_repaired() {
             }
         }
         let applied_index = stopped
-            .check(&format!(
-                "round {round}: {kind} at {offset} of {}",
-                path.display()
-            ))
+            .check(&format!("round {round}: {kind} at {offset} of {}", path.display()))
             .await;
         assert!(
             applied_index < ENTRIES - 1,
@@ -212,8 +184,5 @@ async fn applied_state_of_another_log_is_discarded() {
     let new_disk: Arc<dyn Disk> = Arc::new(FaultDisk::new(2));
     let (_, machine) = open(&new_disk, open_sled(stopped.directory.path()));
     assert_eq!(machine.last_applied(), None);
-    assert_eq!(
-        Placement::clone(&machine.watch().borrow().state),
-        Placement::default()
-    );
+    assert_eq!(Placement::clone(&machine.watch().borrow().state), Placement::default());
 }

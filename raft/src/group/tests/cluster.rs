@@ -90,9 +90,7 @@ async fn member_without_a_majority_names_no_leader_even_after_a_restart() {
         cluster.crash(other).await;
     }
     follower
-        .wait_for_status(TIMEOUT, |status| {
-            status.leader.is_none() && !status.has_quorum
-        })
+        .wait_for_status(TIMEOUT, |status| status.leader.is_none() && !status.has_quorum)
         .await
         .expect("the member notices that its leader is silent");
     cluster.crash(node).await;
@@ -120,9 +118,7 @@ async fn node_without_a_vote_finds_the_leader_through_any_member() {
     }
     (1..=3).for_each(|node| cluster.disconnect(NodeId(node)));
     let policy = command(4);
-    let result = client
-        .propose::<Placement>(&members, None, &policy, TIMEOUT)
-        .await;
+    let result = client.propose::<Placement>(&members, None, &policy, TIMEOUT).await;
     assert!(matches!(result, Err(ProposeError::NoLeader)), "{result:?}");
 }
 
@@ -131,10 +127,7 @@ async fn member_behind_the_purged_log_receives_a_snapshot() {
     let cluster = RaftTestCluster::new(3);
     let groups = cluster.start_initialized(&[1, 2, 3]).await;
     let leader = wait_for_leader(&groups).await;
-    let lagging = groups
-        .iter()
-        .find(|group| !group.status().is_leader)
-        .unwrap();
+    let lagging = groups.iter().find(|group| !group.status().is_leader).unwrap();
     cluster.disconnect(lagging.status().node);
     for number in 1..=200 {
         leader.propose(&command(number), TIMEOUT).await.unwrap();
@@ -150,16 +143,8 @@ async fn member_behind_the_purged_log_receives_a_snapshot() {
     );
     cluster.reconnect_all();
     wait_until_equal(&groups).await;
-    assert!(
-        lagging.status().snapshot_index > 100,
-        "{:?}",
-        lagging.status()
-    );
-    wait_for_leader(&groups)
-        .await
-        .propose(&command(7), TIMEOUT)
-        .await
-        .unwrap();
+    assert!(lagging.status().snapshot_index > 100, "{:?}", lagging.status());
+    wait_for_leader(&groups).await.propose(&command(7), TIMEOUT).await.unwrap();
     wait_until_equal(&groups).await;
 }
 
@@ -171,17 +156,9 @@ async fn acknowledged_commands_survive_a_power_loss_of_all_members() {
     for round in 0..4 {
         wait_for_leader(&groups).await;
         for number in 0..40 {
-            groups[0]
-                .propose(&command(round * 40 + number), TIMEOUT)
-                .await
-                .unwrap();
+            groups[0].propose(&command(round * 40 + number), TIMEOUT).await.unwrap();
         }
-        last = groups[0]
-            .read_linearizable(TIMEOUT)
-            .await
-            .unwrap()
-            .state
-            .revision;
+        last = groups[0].read_linearizable(TIMEOUT).await.unwrap().state.revision;
         for node in 1..=3 {
             cluster.crash(NodeId(node)).await;
         }
@@ -192,11 +169,7 @@ async fn acknowledged_commands_survive_a_power_loss_of_all_members() {
             metadata.state.revision.0 + 2 >= last.0,
             "without a quorum, it serves the state that it knew to be committed: {metadata:?}"
         );
-        groups.extend([
-            single_member,
-            cluster.start(2).await,
-            cluster.start(3).await,
-        ]);
+        groups.extend([single_member, cluster.start(2).await, cluster.start(3).await]);
         let read = groups[1].read_linearizable(TIMEOUT).await.unwrap();
         assert_eq!(read.state.revision, last);
         wait_until_equal(&groups).await;
@@ -212,33 +185,20 @@ async fn disconnected_leader_is_replaced_and_acknowledges_nothing() {
     old_leader.propose(&command(1), TIMEOUT).await.unwrap();
     let old_node = old_leader.status().node;
     cluster.disconnect(old_node);
-    let result = old_leader
-        .propose(&command(2), Duration::from_secs(5))
-        .await;
+    let result = old_leader.propose(&command(2), Duration::from_secs(5)).await;
     assert!(
-        matches!(
-            result,
-            Err(ProposeError::OutcomeUnknown | ProposeError::NoLeader)
-        ),
+        matches!(result, Err(ProposeError::OutcomeUnknown | ProposeError::NoLeader)),
         "{result:?}"
     );
     assert!(
-        old_leader
-            .read_linearizable(Duration::from_secs(2))
-            .await
-            .is_err(),
+        old_leader.read_linearizable(Duration::from_secs(2)).await.is_err(),
         "it cannot know what the others committed"
     );
 
-    let others: Vec<_> = groups
-        .iter()
-        .filter(|group| group.status().node != old_node)
-        .cloned()
-        .collect();
+    let others: Vec<_> =
+        groups.iter().filter(|group| group.status().node != old_node).cloned().collect();
     let new_status = others[0]
-        .wait_for_status(TIMEOUT, |status| {
-            status.leader.is_some_and(|leader| leader != old_node)
-        })
+        .wait_for_status(TIMEOUT, |status| status.leader.is_some_and(|leader| leader != old_node))
         .await;
     assert!(new_status.is_some(), "{:?}", others[0].status());
     others[0].propose(&command(3), TIMEOUT).await.unwrap();
@@ -250,14 +210,7 @@ async fn disconnected_leader_is_replaced_and_acknowledges_nothing() {
     cluster.reconnect_all();
     wait_until_equal(&groups).await;
     assert_eq!(
-        old_leader
-            .read_linearizable(TIMEOUT)
-            .await
-            .unwrap()
-            .state
-            .policy
-            .unwrap()
-            .copies,
+        old_leader.read_linearizable(TIMEOUT).await.unwrap().state.policy.unwrap().copies,
         4
     );
 }
@@ -270,10 +223,7 @@ async fn silent_member_that_others_do_not_miss_starts_no_election() {
     leader.propose(&command(1), TIMEOUT).await.unwrap();
     wait_until_equal(&groups).await;
     let term = leader.status().term;
-    let follower = groups
-        .iter()
-        .find(|group| !group.status().is_leader)
-        .unwrap();
+    let follower = groups.iter().find(|group| !group.status().is_leader).unwrap();
     // It misses the leader for far longer than the election timeout, but nobody supports it.
     cluster.disconnect(follower.status().node);
     for number in 2..=20 {
@@ -296,10 +246,7 @@ async fn closed_connection_to_the_leader_shortens_the_time_without_one() {
     wait_until_equal(&groups).await;
     let old_node = leader.status().node;
     cluster.crash(old_node).await;
-    let others: Vec<_> = groups
-        .iter()
-        .filter(|group| group.status().node != old_node)
-        .collect();
+    let others: Vec<_> = groups.iter().filter(|group| group.status().node != old_node).collect();
     for group in &others {
         group.record_lost_connection(old_node);
     }
@@ -320,19 +267,13 @@ async fn leader_hands_over_its_leadership_without_a_pause() {
     leader.propose(&command(1), TIMEOUT).await.unwrap();
     wait_until_equal(&groups).await;
     let (node, term) = (leader.status().node, leader.status().term);
-    assert!(
-        !leader.transfer_leadership(|_| false).await,
-        "no voter is eligible"
-    );
+    assert!(!leader.transfer_leadership(|_| false).await, "no voter is eligible");
     assert!(leader.transfer_leadership(|_| true).await);
     let successor = wait_for_leader(&groups).await;
     assert_ne!(successor.status().node, node);
     assert_eq!(successor.status().term, term + 1, "one election was enough");
     successor.propose(&command(2), TIMEOUT).await.unwrap();
-    assert!(
-        !leader.transfer_leadership(|_| true).await,
-        "it does not lead"
-    );
+    assert!(!leader.transfer_leadership(|_| true).await, "it does not lead");
     wait_until_equal(&groups).await;
 }
 
@@ -342,18 +283,13 @@ async fn group_grows_to_three_voters_and_survives_the_loss_of_one() {
     let first = cluster.start_initialized(&[1]).await.remove(0);
     first.propose(&command(1), TIMEOUT).await.unwrap();
     let mut groups = vec![first, cluster.start(2).await, cluster.start(3).await];
-    groups[0]
-        .change_voters(cluster.peers(&[1, 2, 3]))
-        .await
-        .unwrap();
+    groups[0].change_voters(cluster.peers(&[1, 2, 3])).await.unwrap();
     wait_until_equal(&groups).await;
     assert_eq!(groups[2].status().voters.len(), 3);
     cluster.crash(NodeId(1)).await;
     groups.remove(0);
     let new_status = groups[0]
-        .wait_for_status(TIMEOUT, |status| {
-            status.leader.is_some_and(|leader| leader != NodeId(1))
-        })
+        .wait_for_status(TIMEOUT, |status| status.leader.is_some_and(|leader| leader != NodeId(1)))
         .await;
     assert!(new_status.is_some());
     groups[0].propose(&command(2), TIMEOUT).await.unwrap();
@@ -396,23 +332,14 @@ async fn unsupported_command_stops_the_member() {
     let newer = RaftRequest::Propose(EncodedCommand("\u{7}{}".into()));
     let response = group.handle_request(newer).await;
     assert!(
-        matches!(
-            response,
-            RaftResponse::Propose(Err(LeaderRequestError::Stopped(_)))
-        ),
+        matches!(response, RaftResponse::Propose(Err(LeaderRequestError::Stopped(_)))),
         "{response:?}"
     );
     let error = group.wait_for_failure().await;
-    assert!(
-        error.contains("version 7") && error.contains("the node stops"),
-        "{error}"
-    );
+    assert!(error.contains("version 7") && error.contains("the node stops"), "{error}");
     assert!(group.status().stop_reason.is_some());
     assert_eq!(group.committed_state().state.revision, Revision(1));
-    assert!(matches!(
-        group.propose(&command(2), TIMEOUT).await,
-        Err(ProposeError::Stopped(_))
-    ));
+    assert!(matches!(group.propose(&command(2), TIMEOUT).await, Err(ProposeError::Stopped(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -432,10 +359,7 @@ async fn too_large_command_is_refused_before_it_is_proposed() {
             draining: false,
             fewer_copies: false,
         });
-    assert!(matches!(
-        group.propose(&too_large, TIMEOUT).await,
-        Err(ProposeError::TooLarge { .. })
-    ));
+    assert!(matches!(group.propose(&too_large, TIMEOUT).await, Err(ProposeError::TooLarge { .. })));
     group.propose(&command(1), TIMEOUT).await.unwrap();
 }
 
@@ -458,20 +382,14 @@ async fn member_with_real_files_and_threads_resumes_where_it_stopped() {
             applied: Box::new(SledState::open(directory.path().join("meta")).unwrap()),
             blocking: BlockingExecutor::Threads,
         };
-        let settings = RaftGroupConfig {
-            segment_bytes: 1 << 20,
-            ..RaftGroupConfig::default()
-        };
+        let settings = RaftGroupConfig { segment_bytes: 1 << 20, ..RaftGroupConfig::default() };
         let network = RaftTestCluster::new(0).network(NodeId(1));
         RaftGroup::<Placement>::start(RaftGroupId::Global, NodeId(1), storage, settings, network)
             .await
             .unwrap()
     };
     let group = start().await;
-    group
-        .initialize(RaftTestCluster::new(0).peers(&[1]))
-        .await
-        .unwrap();
+    group.initialize(RaftTestCluster::new(0).peers(&[1])).await.unwrap();
     for number in 1..=20 {
         group.propose(&command(number), TIMEOUT).await.unwrap();
     }
@@ -481,10 +399,7 @@ async fn member_with_real_files_and_threads_resumes_where_it_stopped() {
 
     let group = start().await;
     let after = group.committed_state();
-    assert_eq!(
-        (after.state.revision, &after.state),
-        (before.state.revision, &before.state)
-    );
+    assert_eq!((after.state.revision, &after.state), (before.state.revision, &before.state));
     group.propose(&command(21), TIMEOUT).await.unwrap();
     group.stop().await;
 }

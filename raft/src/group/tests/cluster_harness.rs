@@ -65,10 +65,7 @@ impl PeerNetwork for TestPeerNetwork {
             };
             // Messages are encoded here too, so that the tests cover the encoding of all of them.
             let request = encode_and_decode(&request);
-            let response = member
-                .ok_or_else(unreachable)?
-                .handle_request(request)
-                .await;
+            let response = member.ok_or_else(unreachable)?.handle_request(request).await;
             tokio::time::sleep(Duration::from_millis(2)).await;
             if state.lock().disconnected.contains(&target) {
                 return Err(RaftCallError::Failed(target, "it was disconnected".into()));
@@ -85,21 +82,13 @@ fn encode_and_decode<Message: Serialize + DeserializeOwned>(message: &Message) -
 
 impl RaftTestCluster {
     pub(super) fn new(nodes: u64) -> Self {
-        let disks = (1..=nodes)
-            .map(|node| (NodeId(node), FaultDisk::new(node)))
-            .collect();
-        Self {
-            state: Arc::default(),
-            disks,
-        }
+        let disks = (1..=nodes).map(|node| (NodeId(node), FaultDisk::new(node))).collect();
+        Self { state: Arc::default(), disks }
     }
 
     /// A node's connection to the others.
     pub(super) fn network(&self, from: NodeId) -> Arc<dyn PeerNetwork> {
-        Arc::new(TestPeerNetwork {
-            from,
-            state: Arc::clone(&self.state),
-        })
+        Arc::new(TestPeerNetwork { from, state: Arc::clone(&self.state) })
     }
 
     pub(super) fn peers(&self, nodes: &[u64]) -> BTreeMap<NodeId, PeerAddress> {
@@ -107,10 +96,7 @@ impl RaftTestCluster {
             address: format!("node-{node}:1"),
             location: format!("z{node}"),
         };
-        nodes
-            .iter()
-            .map(|node| (NodeId(*node), peer(node)))
-            .collect()
+        nodes.iter().map(|node| (NodeId(*node), peer(node))).collect()
     }
 
     pub(super) async fn start(&self, node: u64) -> RaftGroup<Placement> {
@@ -135,9 +121,8 @@ impl RaftTestCluster {
             is_disk_trusted: false,
         };
         let network = self.network(node);
-        let group = RaftGroup::start(RaftGroupId::Global, node, storage, settings, network)
-            .await
-            .unwrap();
+        let group =
+            RaftGroup::start(RaftGroupId::Global, node, storage, settings, network).await.unwrap();
         self.state.lock().members.insert(node, group.clone());
         group
     }
@@ -195,29 +180,14 @@ pub(super) fn command(number: u64) -> PlacementCommand {
 
 /// Waits until all members have applied the same entries, and returns the last index.
 pub(super) async fn wait_until_equal(groups: &[RaftGroup<Placement>]) -> u64 {
-    let index = groups
-        .iter()
-        .map(|group| group.committed_state().index())
-        .max()
-        .unwrap();
+    let index = groups.iter().map(|group| group.committed_state().index()).max().unwrap();
     for group in groups {
-        let caught_up = group
-            .wait_for_status(TIMEOUT, |status| status.applied_index >= index)
-            .await;
-        assert!(
-            caught_up.is_some(),
-            "{:?} does not reach {index}",
-            group.status()
-        );
+        let caught_up =
+            group.wait_for_status(TIMEOUT, |status| status.applied_index >= index).await;
+        assert!(caught_up.is_some(), "{:?} does not reach {index}", group.status());
     }
-    let states: Vec<_> = groups
-        .iter()
-        .map(|group| group.committed_state().state)
-        .collect();
-    assert!(
-        states.iter().all(|state| *state == states[0]),
-        "states differ"
-    );
+    let states: Vec<_> = groups.iter().map(|group| group.committed_state().state).collect();
+    assert!(states.iter().all(|state| *state == states[0]), "states differ");
     index
 }
 

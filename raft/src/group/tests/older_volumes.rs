@@ -49,10 +49,7 @@ async fn check_command_survives(
     cluster.crash(intact).await;
     damage(cluster.disk(damaged), &snapshot);
 
-    let mut groups = vec![
-        cluster.start(damaged.0).await,
-        cluster.start(behind.0).await,
-    ];
+    let mut groups = vec![cluster.start(damaged.0).await, cluster.start(behind.0).await];
     let early = groups[1].read_linearizable(SILENT_VOTER_TIMEOUT / 2).await;
     assert!(early.is_err(), "a leader was elected without the command");
     groups.push(cluster.start(intact.0).await);

@@ -64,16 +64,10 @@ async fn run_until_failure(
         log.save_committed(Some(committed)).await?;
         acknowledged.committed = Some(committed);
         let first = machine.last_applied().map_or(0, |last| last.index + 1);
-        machine
-            .apply(log.try_get_log_entries(first..index).await?)
-            .await?;
+        machine.apply(log.try_get_log_entries(first..index).await?).await?;
         acknowledged.state = Placement::clone(&machine.watch().borrow().state);
         if round % 2 == 1 {
-            let snapshot = machine
-                .get_snapshot_builder()
-                .await
-                .build_snapshot()
-                .await?;
+            let snapshot = machine.get_snapshot_builder().await.build_snapshot().await?;
             acknowledged.snapshot = snapshot.meta.last_log_id;
             let purged = acknowledged.entries[&(index - 5)];
             acknowledged.unacknowledged_request = Some(LastRequest::Purge(purged));
@@ -97,10 +91,8 @@ async fn check_recovery(disk: &Arc<dyn Disk>, acknowledged: &DurableState, opera
     );
 
     let entries = log.try_get_log_entries(..).await.unwrap();
-    let found: BTreeMap<u64, LogId> = entries
-        .iter()
-        .map(|entry| (entry.log_id.index, entry.log_id))
-        .collect();
+    let found: BTreeMap<u64, LogId> =
+        entries.iter().map(|entry| (entry.log_id.index, entry.log_id)).collect();
     let mut expected = acknowledged.entries.clone();
     match acknowledged.unacknowledged_request {
         Some(LastRequest::Append(id)) if found.contains_key(&id.index) => {
@@ -118,21 +110,12 @@ async fn check_recovery(disk: &Arc<dyn Disk>, acknowledged: &DurableState, opera
 
     // The state comes from the snapshot file and the committed part of the log.
     let committed = log.read_committed().await.unwrap();
-    assert!(
-        committed >= acknowledged.committed,
-        "operation {operation}: {committed:?}"
-    );
-    assert!(
-        machine.last_applied() >= acknowledged.snapshot,
-        "operation {operation}"
-    );
+    assert!(committed >= acknowledged.committed, "operation {operation}: {committed:?}");
+    assert!(machine.last_applied() >= acknowledged.snapshot, "operation {operation}");
     let first = machine.last_applied().map_or(0, |last| last.index + 1);
     let last = committed.map_or(0, |last| last.index + 1);
     if first < last {
-        machine
-            .apply(log.try_get_log_entries(first..last).await.unwrap())
-            .await
-            .unwrap();
+        machine.apply(log.try_get_log_entries(first..last).await.unwrap()).await.unwrap();
     }
     if committed == acknowledged.committed && committed.is_some() {
         assert_eq!(
@@ -150,12 +133,9 @@ async fn check_recovery(disk: &Arc<dyn Disk>, acknowledged: &DurableState, opera
 async fn acknowledged_state_survives_a_power_loss_at_every_operation() {
     let intact_disk = FaultDisk::new(0);
     let mut acknowledged = DurableState::default();
-    run_until_failure(
-        &(Arc::new(intact_disk.clone()) as Arc<dyn Disk>),
-        &mut acknowledged,
-    )
-    .await
-    .unwrap();
+    run_until_failure(&(Arc::new(intact_disk.clone()) as Arc<dyn Disk>), &mut acknowledged)
+        .await
+        .unwrap();
     let operations = intact_disk.change_count();
     assert!(operations > 300, "{operations}");
     for operation in 0..operations {
@@ -169,10 +149,7 @@ async fn acknowledged_state_survives_a_power_loss_at_every_operation() {
         // At the first operations, even opening the log fails; nothing has been acknowledged by
         // then.
         let result = catch_panic(run_until_failure(&shared, &mut acknowledged)).await;
-        assert!(
-            !matches!(result, Some(Ok(()))),
-            "operation {operation} did not fail"
-        );
+        assert!(!matches!(result, Some(Ok(()))), "operation {operation} did not fail");
         disk.crash();
         check_recovery(&shared, &acknowledged, operation).await;
     }

@@ -71,23 +71,10 @@ async fn segments_are_deleted_only_behind_a_durable_snapshot() {
     let initial_count = log.segment_count();
     assert!(initial_count > 3, "{initial_count} segments");
     log.purge(log_id(1, 300)).await.unwrap();
-    assert_eq!(
-        log.segment_count(),
-        initial_count,
-        "no snapshot is durable yet"
-    );
-    machine
-        .get_snapshot_builder()
-        .await
-        .build_snapshot()
-        .await
-        .unwrap();
+    assert_eq!(log.segment_count(), initial_count, "no snapshot is durable yet");
+    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     log.purge(log_id(1, 390)).await.unwrap();
-    assert!(
-        log.segment_count() < initial_count,
-        "{} segments",
-        log.segment_count()
-    );
+    assert!(log.segment_count() < initial_count, "{} segments", log.segment_count());
     let state = machine.watch().borrow().state.clone();
     drop((log, machine));
 
@@ -97,10 +84,7 @@ async fn segments_are_deleted_only_behind_a_durable_snapshot() {
         Some(Vote::new(3, 1)),
         "the segment with the vote was deleted"
     );
-    assert_eq!(
-        log.get_log_state().await.unwrap().last_purged_log_id,
-        Some(log_id(1, 390))
-    );
+    assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(log_id(1, 390)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 9);
     assert_eq!(*machine.watch().borrow().state, *state);
 }
@@ -139,23 +123,15 @@ async fn log_with_a_lost_record_is_refused() {
         log.blocking_append([entry(1, index)]).await.unwrap();
     }
     drop((log, machine));
-    let (path, _) = disk
-        .files()
-        .into_iter()
-        .find(|(path, _)| path.ends_with(".log"))
-        .unwrap();
+    let (path, _) = disk.files().into_iter().find(|(path, _)| path.ends_with(".log")).unwrap();
     disk.flip_bit(&path, 2_000, 3);
     let settings = SegmentLogConfig {
         segment_bytes: SEGMENT_BYTES,
         spare_count: 1,
         ..SegmentLogConfig::new("raft/log")
     };
-    let opened = RaftLog::open(
-        shared,
-        settings,
-        DurableSnapshotIndex::default(),
-        BlockingExecutor::Inline,
-    );
+    let opened =
+        RaftLog::open(shared, settings, DurableSnapshotIndex::default(), BlockingExecutor::Inline);
     let error = opened.err().unwrap();
     assert!(matches!(error, LogFileError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("joins as a new one"), "{error}");
@@ -170,15 +146,9 @@ async fn unsupported_command_stops_the_state_machine_and_changes_nothing() {
     let mut newer = entry(1, 1);
     newer.payload = EntryPayload::Normal(EncodedCommand("\u{9}{\"fly\":1}".into()));
     let error = machine.apply([newer]).await.unwrap_err().to_string();
-    assert!(
-        error.contains("version 9") && error.contains("the node stops"),
-        "{error}"
-    );
+    assert!(error.contains("version 9") && error.contains("the node stops"), "{error}");
     let after = machine.watch().borrow().clone();
-    assert_eq!(
-        (after.last_applied, after.state),
-        (before.last_applied, before.state)
-    );
+    assert_eq!((after.last_applied, after.state), (before.last_applied, before.state));
 }
 
 #[test]
@@ -194,11 +164,8 @@ fn corrupt_snapshot_is_never_used() {
     let body = encode_state_entries(&Placement::default().entries());
     files.write(&meta, &body).unwrap();
     assert_eq!(files.newest().unwrap(), Some((meta, body)));
-    let (path, length) = disk
-        .files()
-        .into_iter()
-        .find(|(path, _)| path.ends_with(".snapshot"))
-        .unwrap();
+    let (path, length) =
+        disk.files().into_iter().find(|(path, _)| path.ends_with(".snapshot")).unwrap();
     for byte in 0..length {
         disk.flip_bit(&path, byte, 5);
         assert!(files.newest().is_err(), "byte {byte}");
@@ -207,10 +174,7 @@ fn corrupt_snapshot_is_never_used() {
     let other = SnapshotFiles::open(
         Arc::new(disk.clone()),
         "s".into(),
-        RaftGroupId::Regional {
-            region: proto::id::RegionId(1),
-            number: 1,
-        },
+        RaftGroupId::Regional { region: proto::id::RegionId(1), number: 1 },
     );
     let error = other.unwrap().newest().unwrap_err();
     assert!(
@@ -231,12 +195,7 @@ fn records_and_messages_round_trip_and_newer_versions_are_refused() {
     let mut bytes = record.encode();
     assert_eq!(LogRecord::decode(&bytes).unwrap(), record);
     bytes[0] = 2;
-    assert!(
-        LogRecord::decode(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("newer version")
-    );
+    assert!(LogRecord::decode(&bytes).unwrap_err().to_string().contains("newer version"));
 
     let piece = openraft::raft::InstallSnapshotRequest::<Types> {
         vote: Vote::new(1, 2),

@@ -36,9 +36,8 @@ impl PlacementController {
             Some((*shard, Arc::clone(config), change))
         });
         let mut changes: Vec<_> = surplus.collect();
-        let fully_replicated_since_millis = *self
-            .fully_replicated_since_millis
-            .get_or_insert(round.now_millis);
+        let fully_replicated_since_millis =
+            *self.fully_replicated_since_millis.get_or_insert(round.now_millis);
         let may_balance =
             round.now_millis - fully_replicated_since_millis >= self.settings.balance_after_millis;
         if changes.is_empty() && may_balance {
@@ -64,10 +63,7 @@ impl PlacementController {
         let is_complete = |config: &Arc<ShardConfig>| {
             config.joining.is_empty()
                 && config.in_sync.len() >= copies
-                && config
-                    .in_sync
-                    .iter()
-                    .all(|member| round.available_replicas.contains(member))
+                && config.in_sync.iter().all(|member| round.available_replicas.contains(member))
         };
         self.placement.shards.len() == usize::from(round.policy.shards)
             && self.placement.shards.values().all(is_complete)
@@ -134,16 +130,9 @@ impl PlacementController {
         let mut changes: Vec<(ShardId, Arc<ShardConfig>, ShardChange)> = Vec::new();
         while changes.len() < self.settings.max_moves {
             let by_copies = |replica: &&ReplicaId| {
-                (
-                    round.replica_counts.replica_count(replica.node),
-                    Reverse(replica.node),
-                )
+                (round.replica_counts.replica_count(replica.node), Reverse(replica.node))
             };
-            let most = round
-                .available_replicas
-                .iter()
-                .max_by_key(by_copies)
-                .copied();
+            let most = round.available_replicas.iter().max_by_key(by_copies).copied();
             let with_space = round.available_replicas.iter();
             let with_space = with_space.filter(|replica| self.has_disk_space(replica.node));
             let least = with_space.min_by_key(by_copies).copied();
@@ -190,9 +179,7 @@ impl PlacementController {
             let least = secondaries.map(|member| primaries(member.node)).min();
             primaries(config.primary.node).saturating_sub(least.unwrap_or(usize::MAX))
         };
-        let unbalanced = shards
-            .iter()
-            .filter(|(_, config)| gain(config) >= MIN_DIFFERENCE);
+        let unbalanced = shards.iter().filter(|(_, config)| gain(config) >= MIN_DIFFERENCE);
         let (shard, config) =
             unbalanced.max_by_key(|(shard, config)| (gain(config), Reverse(**shard)))?;
         let change = self.promote_least_loaded(round, config)?;

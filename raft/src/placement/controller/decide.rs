@@ -64,9 +64,7 @@ impl PlacementController {
                 continue;
             }
             let config = self.placement.shards.get(&shard).cloned();
-            let expected = config
-                .as_ref()
-                .map(|config| (config.incarnation, config.epoch));
+            let expected = config.as_ref().map(|config| (config.incarnation, config.epoch));
             let change = match config {
                 None => self.create_shard(&mut round),
                 Some(config) => self.select_change(&mut round, shard, &config),
@@ -89,12 +87,7 @@ impl PlacementController {
         // A primary that has not validated its log may have an older volume, and the member that
         // would leave may be the only intact one.
         let mut committed = None;
-        if let ShardChange::Promote {
-            new_primary,
-            removed,
-            ..
-        } = &mut change
-        {
+        if let ShardChange::Promote { new_primary, removed, .. } = &mut change {
             committed = self.log_end(*new_primary, shard).validated_commit;
             removed.retain(|member| committed.is_some() || self.has_lost_data(*member, shard));
         } else if let ShardChange::Shrink { .. } = change {
@@ -116,11 +109,7 @@ impl PlacementController {
         let config = self.placement.shards.get(&shard)?;
         let report = &self.reports.get(&config.primary.node)?.report;
         let is_primary = report.process_run == config.process_run;
-        report
-            .logs
-            .get(&shard)?
-            .validated_commit
-            .filter(|_| is_primary)
+        report.logs.get(&shard)?.validated_commit.filter(|_| is_primary)
     }
 
     fn has_lost_data(&self, member: ReplicaId, shard: ShardId) -> bool {
@@ -132,17 +121,11 @@ impl PlacementController {
         let copies = usize::from(round.policy.copies);
         let placement = &self.placement;
         let has_too_few = |config: &ShardConfig| self.expected_replicas(config).len() < copies;
-        let under_replicated = placement
-            .shards
-            .iter()
-            .filter(|(_, config)| has_too_few(config));
+        let under_replicated = placement.shards.iter().filter(|(_, config)| has_too_few(config));
         let shards: Vec<ShardId> = under_replicated.map(|(shard, _)| *shard).collect();
-        self.under_replicated_since_millis
-            .retain(|shard, _| shards.binary_search(shard).is_ok());
+        self.under_replicated_since_millis.retain(|shard, _| shards.binary_search(shard).is_ok());
         for shard in shards {
-            self.under_replicated_since_millis
-                .entry(shard)
-                .or_insert(round.now_millis);
+            self.under_replicated_since_millis.entry(shard).or_insert(round.now_millis);
         }
     }
 
@@ -158,10 +141,8 @@ impl PlacementController {
     }
 
     fn create_shard(&self, round: &mut DecisionRound) -> Option<ShardChange> {
-        let (copies, minimum) = (
-            usize::from(round.policy.copies),
-            usize::from(round.policy.min_in_sync),
-        );
+        let (copies, minimum) =
+            (usize::from(round.policy.copies), usize::from(round.policy.min_in_sync));
         // Even if there are enough nodes for all copies, this waits for more, so that shards are
         // spread over all nodes.
         let has_waited = copies == 1
@@ -175,14 +156,8 @@ impl PlacementController {
         let primary = *chosen.first()?;
         let process_run = self.placement.nodes.get(&primary.node)?.process_run;
         round.replica_counts.add_primary(primary.node);
-        chosen
-            .iter()
-            .for_each(|replica| round.replica_counts.add_copy(replica.node));
-        Some(ShardChange::Create {
-            primary,
-            process_run,
-            members: chosen.into_iter().collect(),
-        })
+        chosen.iter().for_each(|replica| round.replica_counts.add_copy(replica.node));
+        Some(ShardChange::Create { primary, process_run, members: chosen.into_iter().collect() })
     }
 
     fn select_change(
@@ -235,15 +210,9 @@ impl PlacementController {
             let at_millis = report.map_or(0, |report| report.reported_at_millis);
             (Reverse(self.is_damaged(**member, shard)), at_millis)
         });
-        let max_removed = config
-            .in_sync
-            .len()
-            .saturating_sub(usize::from(round.policy.min_in_sync));
-        let removed = lost_replica_ids
-            .into_iter()
-            .take(max_removed)
-            .copied()
-            .collect();
+        let max_removed =
+            config.in_sync.len().saturating_sub(usize::from(round.policy.min_in_sync));
+        let removed = lost_replica_ids.into_iter().take(max_removed).copied().collect();
         self.promote(round, new_primary, removed)
     }
 
@@ -255,11 +224,7 @@ impl PlacementController {
     ) -> Option<ShardChange> {
         let process_run = self.placement.nodes.get(&new_primary.node)?.process_run;
         round.replica_counts.add_primary(new_primary.node);
-        Some(ShardChange::Promote {
-            new_primary,
-            process_run,
-            removed,
-        })
+        Some(ShardChange::Promote { new_primary, process_run, removed })
     }
 
     /// The in-sync member with the longest log among those that can become primary now. A validated
@@ -272,11 +237,8 @@ impl PlacementController {
         may_be_primary: impl Fn(NodeId) -> bool,
     ) -> Option<ReplicaId> {
         let eligible = config.in_sync.iter().filter(|member| {
-            let process_run = self
-                .placement
-                .nodes
-                .get(&member.node)
-                .map(|member| member.process_run);
+            let process_run =
+                self.placement.nodes.get(&member.node).map(|member| member.process_run);
             let is_primary = **member == config.primary && process_run == Some(config.process_run);
             self.placement.is_current(**member)
                 && self.is_healthy(round.now_millis, member.node)
@@ -377,23 +339,15 @@ impl PlacementController {
             let is_filled = self.disk_space(member.node) == DiskSpace::FilledByOtherFiles;
             !(self.is_damaged(**member, shard) || is_filled && has_spare_node)
         });
-        let replica_ids: Vec<_> = lasting_members
-            .chain(&config.joining)
-            .filter(counts_as_replica)
-            .copied()
-            .collect();
+        let replica_ids: Vec<_> =
+            lasting_members.chain(&config.joining).filter(counts_as_replica).copied().collect();
         if replica_ids.len() >= usize::from(round.policy.copies) {
             return None;
         }
         let mut candidates = round.available_replicas.clone();
         candidates.retain(|replica| !self.must_avoid_full_disk(round, shard, config, replica.node));
-        let joiner = self.select_joiner(
-            shard,
-            config,
-            &replica_ids,
-            &candidates,
-            &round.replica_counts,
-        )?;
+        let joiner =
+            self.select_joiner(shard, config, &replica_ids, &candidates, &round.replica_counts)?;
         if let Some(draining_node) = self.find_move_source(round, shard, config) {
             // All replicas exist, and one of them only has to move. So there is no lost replica to
             // wait for.
@@ -420,20 +374,13 @@ impl PlacementController {
     }
 
     pub(super) fn is_draining(&self, node: NodeId) -> bool {
-        self.placement
-            .nodes
-            .get(&node)
-            .is_some_and(|member| member.draining)
+        self.placement.nodes.get(&node).is_some_and(|member| member.draining)
     }
 
     /// How long a node's registered process run has been silent or unable to write; `u64::MAX` for
     /// a node that is not registered.
     pub(super) fn node_unavailable_millis(&self, round: &DecisionRound, node: NodeId) -> u64 {
-        let process_run = self
-            .placement
-            .nodes
-            .get(&node)
-            .map(|member| member.process_run);
+        let process_run = self.placement.nodes.get(&node).map(|member| member.process_run);
         process_run.map_or(u64::MAX, |process_run| {
             self.unavailable_millis(
                 round.now_millis,

@@ -78,10 +78,7 @@ impl PlacementController {
             let node = self.placement.nodes.get(&member.node);
             node.is_some_and(|node| self.is_stopping(member.node, node.process_run))
         };
-        let secondaries = config
-            .in_sync
-            .iter()
-            .filter(|member| **member != config.primary);
+        let secondaries = config.in_sync.iter().filter(|member| **member != config.primary);
         let leaver = *secondaries.into_iter().find(is_leaving)?;
         let mut others = config.in_sync.iter().filter(|member| **member != leaver);
         let remaining = others.clone().count();

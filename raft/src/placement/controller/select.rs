@@ -73,15 +73,10 @@ impl PlacementController {
         available: &[ReplicaId],
         replica_counts: &ReplicaCounts,
     ) -> Option<ReplicaId> {
-        let zones: BTreeSet<_> = replica_ids
-            .iter()
-            .map(|replica| self.zone(replica.node))
-            .collect();
+        let zones: BTreeSet<_> =
+            replica_ids.iter().map(|replica| self.zone(replica.node)).collect();
         let is_replica = |replica: &ReplicaId| {
-            config
-                .joining
-                .iter()
-                .any(|joiner| joiner.node == replica.node)
+            config.joining.iter().any(|joiner| joiner.node == replica.node)
                 || config.in_sync.contains(replica)
         };
         let has_data =
@@ -116,17 +111,10 @@ impl PlacementController {
                 replica.node,
             )
         };
-        let mut chosen: Vec<ReplicaId> = available
-            .iter()
-            .min_by_key(by_load)
-            .copied()
-            .into_iter()
-            .collect();
+        let mut chosen: Vec<ReplicaId> =
+            available.iter().min_by_key(by_load).copied().into_iter().collect();
         while chosen.len() < copies {
-            let zones: BTreeSet<_> = chosen
-                .iter()
-                .map(|replica| self.zone(replica.node))
-                .collect();
+            let zones: BTreeSet<_> = chosen.iter().map(|replica| self.zone(replica.node)).collect();
             let remaining = available.iter().filter(|replica| !chosen.contains(replica));
             let next = remaining.min_by_key(|replica| {
                 (
@@ -145,9 +133,6 @@ impl PlacementController {
     }
 
     pub(super) fn zone(&self, node: NodeId) -> &str {
-        self.placement
-            .nodes
-            .get(&node)
-            .map_or("", |member| member.zone.as_str())
+        self.placement.nodes.get(&node).map_or("", |member| member.zone.as_str())
     }
 }

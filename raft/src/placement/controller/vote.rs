@@ -14,11 +14,9 @@ impl PlacementController {
         effects: &mut Vec<ControllerEffect>,
     ) {
         let voter_lost_after_millis = self.settings.voter_lost_after_millis;
-        let is_change_pending = self
-            .voters_proposed_at_millis
-            .is_some_and(|proposed_at_millis| {
-                now_millis.saturating_sub(proposed_at_millis) < voter_lost_after_millis
-            });
+        let is_change_pending = self.voters_proposed_at_millis.is_some_and(|proposed_at_millis| {
+            now_millis.saturating_sub(proposed_at_millis) < voter_lost_after_millis
+        });
         // Removed nodes lose their vote, even if no other node can replace them. Before the first
         // node of a group registers, the group has no members.
         let members = &self.placement.nodes;
@@ -58,10 +56,8 @@ impl PlacementController {
 
     fn lost_voters(&self, now_millis: u64, leading_since_millis: u64) -> BTreeSet<NodeId> {
         let is_lost = |node: &&NodeId| {
-            let last_report_millis = self
-                .reports
-                .get(node)
-                .map_or(0, |report| report.reported_at_millis);
+            let last_report_millis =
+                self.reports.get(node).map_or(0, |report| report.reported_at_millis);
             let silence_millis =
                 now_millis.saturating_sub(last_report_millis.max(leading_since_millis));
             // A new node with the name of a silent voter replaces it, so the voter does not return.

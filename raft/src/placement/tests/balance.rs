@@ -22,11 +22,7 @@ fn create_shards(harness: &mut ControllerHarness, members: &[(u64, u64)]) {
         };
         apply_successfully(
             &mut harness.placement,
-            PlacementCommand::Change {
-                shard,
-                expected: None,
-                change,
-            },
+            PlacementCommand::Change { shard, expected: None, change },
         );
     }
 }
@@ -46,11 +42,7 @@ fn complete_joins(harness: &mut ControllerHarness) {
         let change = ShardChange::Grow { joiner };
         apply_successfully(
             &mut harness.placement,
-            PlacementCommand::Change {
-                shard,
-                expected: Some(expected),
-                change,
-            },
+            PlacementCommand::Change { shard, expected: Some(expected), change },
         );
     }
 }
@@ -73,38 +65,21 @@ fn count_replicas(harness: &ControllerHarness, nodes: &[u64]) -> (Vec<usize>, Ve
     let shards = || harness.placement.shards.values();
     let copies = |node: &u64| {
         let holds = |member: &proto::id::ReplicaId| member.node == NodeId(*node);
-        shards()
-            .filter(|config| config.in_sync.iter().any(holds))
-            .count()
+        shards().filter(|config| config.in_sync.iter().any(holds)).count()
     };
-    let primaries = |node: &u64| {
-        shards()
-            .filter(|config| config.primary.node == NodeId(*node))
-            .count()
-    };
-    (
-        nodes.iter().map(copies).collect(),
-        nodes.iter().map(primaries).collect(),
-    )
+    let primaries =
+        |node: &u64| shards().filter(|config| config.primary.node == NodeId(*node)).count();
+    (nodes.iter().map(copies).collect(), nodes.iter().map(primaries).collect())
 }
 
 #[test]
 fn new_node_gets_its_share_of_copies_and_primaries() {
     let mut harness = ControllerHarness::new(3, policy(SHARDS, 2, 1));
     create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
-    assert!(
-        run_until_balanced(&mut harness, &[1, 2, 3]).is_empty(),
-        "balancing ends"
-    );
-    assert_eq!(
-        count_replicas(&harness, &[1, 2, 3]),
-        (vec![8, 8, 8], vec![4, 4, 4])
-    );
+    assert!(run_until_balanced(&mut harness, &[1, 2, 3]).is_empty(), "balancing ends");
+    assert_eq!(count_replicas(&harness, &[1, 2, 3]), (vec![8, 8, 8], vec![4, 4, 4]));
     let sets = harness.placement.shards.values();
-    assert!(
-        sets.map(|config| config.in_sync.len())
-            .all(|members| members == 2)
-    );
+    assert!(sets.map(|config| config.in_sync.len()).all(|members| members == 2));
 }
 
 #[test]
@@ -125,17 +100,10 @@ fn nearly_full_node_gets_no_new_copies() {
     harness.forget_logs_of(&[3]);
     harness.full_disks.insert(3, DiskSpace::NearlyFull);
     create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
-    assert_eq!(
-        run_until_balanced(&mut harness, &[1, 2, 3]),
-        [],
-        "nothing is balanced"
-    );
+    assert_eq!(run_until_balanced(&mut harness, &[1, 2, 3]), [], "nothing is balanced");
     let adds_joiner = |change: &ShardChange| matches!(change, ShardChange::AddJoiner { .. });
     let changes = harness.run(20_000, &[1, 3]);
-    assert!(
-        !changes.iter().any(adds_joiner),
-        "node 2 is lost: {changes:?}"
-    );
+    assert!(!changes.iter().any(adds_joiner), "node 2 is lost: {changes:?}");
 
     harness.full_disks.clear();
     assert!(harness.run(20_000, &[1, 3]).iter().any(adds_joiner));
@@ -204,10 +172,7 @@ fn nothing_moves_while_a_member_is_silent() {
     let is_move = |change: &ShardChange| !matches!(change, ShardChange::AddJoiner { .. });
     let changes = harness.run(20_000, &[1, 2]);
     assert!(!changes.iter().any(is_move), "{changes:?}");
-    assert!(
-        changes.len() <= 1,
-        "only the silent copy is replaced: {changes:?}"
-    );
+    assert!(changes.len() <= 1, "only the silent copy is replaced: {changes:?}");
 }
 
 proptest! {

@@ -118,9 +118,7 @@ impl ControllerHarness {
                 let shard = update.shard;
                 // The driver sends this command, which ignores a refused change.
                 apply_successfully(&mut self.placement.clone(), update.clone().into());
-                let command = PlacementCommand::ChangeMany {
-                    changes: vec![update],
-                };
+                let command = PlacementCommand::ChangeMany { changes: vec![update] };
                 apply_successfully(&mut self.placement, command);
                 self.step(ControllerEvent::ProposalCompleted(shard));
             }
@@ -138,10 +136,7 @@ fn shards_are_placed_evenly_over_zones() {
             let of_node = harness.placement.shards.values().filter(|config| {
                 config.primary.node == NodeId(node)
                     || !primary_only
-                        && config
-                            .in_sync
-                            .iter()
-                            .any(|member| member.node == NodeId(node))
+                        && config.in_sync.iter().any(|member| member.node == NodeId(node))
             });
             of_node.count()
         })
@@ -156,11 +151,7 @@ fn first_placement_waits_for_copies_and_then_uses_the_available_nodes() {
     assert!(harness.run(1_900, &[1]).is_empty());
     assert_eq!(harness.run(200, &[1]).len(), 1);
     let mut single = ControllerHarness::new(1, policy(1, 1, 1));
-    assert_eq!(
-        single.run(100, &[1]).len(),
-        1,
-        "one copy needs no second node"
-    );
+    assert_eq!(single.run(100, &[1]).len(), 1, "one copy needs no second node");
 }
 
 #[test]
@@ -218,10 +209,7 @@ fn validated_log_is_promoted_before_a_longer_one() {
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
     harness.unvalidated.insert(3);
     harness.run(2 * ALMOST_LOST_MILLIS, &[2, 3]);
-    assert_eq!(
-        harness.placement.shards[&ShardId(0)].primary.node,
-        NodeId(2)
-    );
+    assert_eq!(harness.placement.shards[&ShardId(0)].primary.node, NodeId(2));
 }
 
 #[test]
@@ -283,14 +271,9 @@ fn damaged_primary_is_replaced_at_once_and_added_as_joiner() {
         process_run: ProcessRunId(202),
         removed: [replica(1, 101)].into(),
     };
-    let joiner_added = ShardChange::AddJoiner {
-        joiner: replica(1, 101),
-    };
+    let joiner_added = ShardChange::AddJoiner { joiner: replica(1, 101) };
     assert_eq!(harness.run(300, &[1, 2]), [promoted, joiner_added]);
-    assert!(
-        harness.run(1_000, &[1, 2]).is_empty(),
-        "the damaged replica is already joining"
-    );
+    assert!(harness.run(1_000, &[1, 2]).is_empty(), "the damaged replica is already joining");
 }
 
 #[test]
@@ -298,14 +281,9 @@ fn damaged_member_is_never_promoted_and_does_not_count_as_a_copy() {
     let mut harness = ControllerHarness::new(3, policy(1, 2, 1));
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
     harness.damaged.insert(2);
-    let joiner_added = ShardChange::AddJoiner {
-        joiner: replica(3, 103),
-    };
+    let joiner_added = ShardChange::AddJoiner { joiner: replica(3, 103) };
     assert_eq!(harness.run(300, &[1, 2, 3]), [joiner_added]);
-    assert!(
-        harness.run(3_000, &[2, 3]).is_empty(),
-        "no other node has all acknowledged writes"
-    );
+    assert!(harness.run(3_000, &[2, 3]).is_empty(), "no other node has all acknowledged writes");
 }
 
 #[test]
@@ -362,16 +340,8 @@ fn lost_copy_is_replaced_in_a_free_zone_after_a_while() {
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
     assert_eq!(harness.placement.shards[&ShardId(0)].in_sync.len(), 2);
     assert!(harness.run(4_900, &[1, 3]).is_empty());
-    assert_eq!(
-        harness.run(200, &[1, 3]),
-        [ShardChange::AddJoiner {
-            joiner: replica(3, 103)
-        }]
-    );
-    assert!(
-        harness.run(1_000, &[1, 3]).is_empty(),
-        "one joiner is enough"
-    );
+    assert_eq!(harness.run(200, &[1, 3]), [ShardChange::AddJoiner { joiner: replica(3, 103) }]);
+    assert!(harness.run(1_000, &[1, 3]).is_empty(), "one joiner is enough");
 }
 
 #[test]
@@ -380,25 +350,16 @@ fn removed_member_has_time_to_return_and_is_added_again_at_once() {
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
     let config = harness.placement.shards[&ShardId(0)].clone();
     let expected = Some((config.incarnation, config.epoch));
-    let replica_id = config
-        .in_sync
-        .iter()
-        .find(|member| **member != config.primary);
+    let replica_id = config.in_sync.iter().find(|member| **member != config.primary);
     let leaver = *replica_id.unwrap();
-    let others: Vec<u64> = (1..=3)
-        .filter(|node| NodeId(*node) != leaver.node)
-        .collect();
+    let others: Vec<u64> = (1..=3).filter(|node| NodeId(*node) != leaver.node).collect();
     // The other nodes have no data of the shard.
     harness.forget_logs_of(&others);
     assert!(harness.run(1_200, &others).is_empty());
     let change = ShardChange::Shrink { leaver };
     apply_successfully(
         &mut harness.placement,
-        PlacementCommand::Change {
-            shard: ShardId(0),
-            expected,
-            change,
-        },
+        PlacementCommand::Change { shard: ShardId(0), expected, change },
     );
     assert!(harness.run(4_000, &others).is_empty());
     let changes = harness.run(200, &[1, 2, 3]);
@@ -423,11 +384,7 @@ fn draining_node_hands_over_and_leaves_once_others_are_in_sync() {
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
     apply_successfully(
         &mut harness.placement,
-        PlacementCommand::Drain {
-            node: NodeId(1),
-            draining: true,
-            fewer_copies: false,
-        },
+        PlacementCommand::Drain { node: NodeId(1), draining: true, fewer_copies: false },
     );
     let changes = harness.run(500, &[1, 2, 3]);
     let hand_over = ShardChange::Promote {
@@ -435,43 +392,22 @@ fn draining_node_hands_over_and_leaves_once_others_are_in_sync() {
         process_run: ProcessRunId(202),
         removed: BTreeSet::new(),
     };
-    assert_eq!(
-        changes,
-        [
-            hand_over,
-            ShardChange::AddJoiner {
-                joiner: replica(3, 103)
-            }
-        ]
-    );
+    assert_eq!(changes, [hand_over, ShardChange::AddJoiner { joiner: replica(3, 103) }]);
     let config = &harness.placement.shards[&ShardId(0)];
-    let grow = ShardChange::Grow {
-        joiner: replica(3, 103),
-    };
+    let grow = ShardChange::Grow { joiner: replica(3, 103) };
     let expected = Some((config.incarnation, config.epoch));
     apply_successfully(
         &mut harness.placement,
-        PlacementCommand::Change {
-            shard: ShardId(0),
-            expected,
-            change: grow,
-        },
+        PlacementCommand::Change { shard: ShardId(0), expected, change: grow },
     );
-    assert_eq!(
-        harness.run(300, &[1, 2, 3]),
-        [ShardChange::Shrink {
-            leaver: replica(1, 101)
-        }]
-    );
+    assert_eq!(harness.run(300, &[1, 2, 3]), [ShardChange::Shrink { leaver: replica(1, 101) }]);
 }
 
 #[test]
 fn group_grows_to_three_voters_when_three_nodes_can_vote() {
     let mut harness = ControllerHarness::new(3, policy(1, 1, 1));
     harness.step(ControllerEvent::Voters([NodeId(1)].into()));
-    harness.step(ControllerEvent::Committed(Arc::new(
-        harness.placement.clone(),
-    )));
+    harness.step(ControllerEvent::Committed(Arc::new(harness.placement.clone())));
     for node in 1..=3 {
         harness.report(node, 200 + node, NodeHealth::Writable, 0);
     }
@@ -501,9 +437,7 @@ fn silent_voter_is_replaced_at_once_by_a_new_node_with_its_name() {
             for node in nodes {
                 harness.report(*node, 200 + node, NodeHealth::Writable, *node);
             }
-            harness.step(ControllerEvent::Committed(Arc::new(
-                harness.placement.clone(),
-            )));
+            harness.step(ControllerEvent::Committed(Arc::new(harness.placement.clone())));
             let effects = harness.step(ControllerEvent::Tick);
             new_voters = new_voters.or(effects.into_iter().find_map(|effect| match effect {
                 ControllerEffect::SetVoters(voters) => Some(voters),
@@ -513,22 +447,11 @@ fn silent_voter_is_replaced_at_once_by_a_new_node_with_its_name() {
         new_voters
     };
     let mut other = super::registered_node(4, 104, 204, "z4");
-    apply_successfully(
-        &mut harness.placement,
-        PlacementCommand::Register(other.clone()),
-    );
-    assert_eq!(
-        set_voters(&mut harness, &[1, 2, 4]),
-        None,
-        "node 3 may return"
-    );
+    apply_successfully(&mut harness.placement, PlacementCommand::Register(other.clone()));
+    assert_eq!(set_voters(&mut harness, &[1, 2, 4]), None, "node 3 may return");
     other.name = "n3".into();
     apply_successfully(&mut harness.placement, PlacementCommand::Register(other));
-    assert_eq!(
-        set_voters(&mut harness, &[1, 2, 3, 4]),
-        None,
-        "node 3 reports"
-    );
+    assert_eq!(set_voters(&mut harness, &[1, 2, 3, 4]), None, "node 3 reports");
     let replaced = Some([1, 2, 4].map(NodeId).into());
     assert_eq!(set_voters(&mut harness, &[1, 2, 4]), replaced);
 }

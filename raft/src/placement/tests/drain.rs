@@ -12,11 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 const SHARDS_CREATED_MILLIS: u64 = 2_300;
 
 fn drain(node: u64, fewer_copies: bool) -> PlacementCommand {
-    PlacementCommand::Drain {
-        node: NodeId(node),
-        draining: true,
-        fewer_copies,
-    }
+    PlacementCommand::Drain { node: NodeId(node), draining: true, fewer_copies }
 }
 
 fn complete_joins(harness: &mut ControllerHarness) {
@@ -26,11 +22,7 @@ fn complete_joins(harness: &mut ControllerHarness) {
             let expected = Some((config.incarnation, config.epoch));
             apply_successfully(
                 &mut harness.placement,
-                PlacementCommand::Change {
-                    shard,
-                    expected,
-                    change,
-                },
+                PlacementCommand::Change { shard, expected, change },
             );
         }
     }
@@ -47,9 +39,7 @@ fn drain_starts_at_once_and_moves_a_few_copies_at_a_time() {
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2, 3]);
     apply_successfully(&mut harness.placement, drain(1, false));
     let first = harness.run(100, &[1, 2, 3]);
-    let handovers = first
-        .iter()
-        .filter(|change| matches!(change, ShardChange::Promote { .. }));
+    let handovers = first.iter().filter(|change| matches!(change, ShardChange::Promote { .. }));
     assert_eq!(handovers.count(), 4, "{first:?}");
     harness.run(2_000, &[1, 2, 3]);
     assert_eq!(count_joiners(&harness), 4);
@@ -60,10 +50,7 @@ fn drain_starts_at_once_and_moves_a_few_copies_at_a_time() {
     }
     assert!(harness.placement.is_drained(NodeId(1)));
     let sets = harness.placement.shards.values();
-    assert!(
-        sets.map(|config| config.in_sync.len())
-            .all(|count| count == 2)
-    );
+    assert!(sets.map(|config| config.in_sync.len()).all(|count| count == 2));
 }
 
 #[test]
@@ -74,10 +61,7 @@ fn copy_without_a_target_node_leaves_only_if_the_operator_allows_it() {
         apply_successfully(&mut harness.placement, drain(1, fewer_copies));
         harness.run(20_000, &[1, 2]);
         let sets = harness.placement.shards.values();
-        assert!(
-            sets.map(|config| config.in_sync.len())
-                .all(|count| count == remaining)
-        );
+        assert!(sets.map(|config| config.in_sync.len()).all(|count| count == remaining));
     }
 }
 
@@ -92,9 +76,7 @@ fn stopping_node_hands_over_at_once_and_leaves_the_in_sync_sets() {
         process_run: ProcessRunId(202),
         removed: [replica(1, 101)].into(),
     };
-    let shrink = ShardChange::Shrink {
-        leaver: replica(1, 101),
-    };
+    let shrink = ShardChange::Shrink { leaver: replica(1, 101) };
     assert_eq!(changes, [change, shrink]);
     assert_eq!(harness.placement.shards_to_hand_over(NodeId(1)).count(), 0);
     assert!(
@@ -131,19 +113,11 @@ fn removed_voter_leaves_the_group_even_without_a_replacement() {
     let all: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
     harness.step(ControllerEvent::Voters(all.clone()));
     let node_id = NodeId(3);
-    apply_successfully(
-        &mut harness.placement,
-        PlacementCommand::Remove { node: node_id },
-    );
-    harness.step(ControllerEvent::Committed(Arc::new(
-        harness.placement.clone(),
-    )));
+    apply_successfully(&mut harness.placement, PlacementCommand::Remove { node: node_id });
+    harness.step(ControllerEvent::Committed(Arc::new(harness.placement.clone())));
     let effects = harness.step(ControllerEvent::Tick);
     let remaining = [1, 2].map(NodeId).into();
-    assert!(
-        effects.contains(&ControllerEffect::SetVoters(remaining)),
-        "{effects:?}"
-    );
+    assert!(effects.contains(&ControllerEffect::SetVoters(remaining)), "{effects:?}");
 }
 
 fn simulate(nodes: u64, command: PlacementCommand) -> Result<DryRunReport, PlacementError> {
@@ -185,18 +159,9 @@ fn dry_run_lists_every_step_of_a_drain() {
 #[test]
 fn dry_run_shows_the_copies_that_stay() {
     let with_all_copies = simulate(2, drain(1, false)).unwrap();
-    assert_eq!(
-        with_all_copies.final_placement.shards_of(NodeId(1)).count(),
-        2
-    );
+    assert_eq!(with_all_copies.final_placement.shards_of(NodeId(1)).count(), 2);
     let with_fewer_copies = simulate(2, drain(1, true)).unwrap();
-    assert_eq!(
-        with_fewer_copies
-            .final_placement
-            .shards_of(NodeId(1))
-            .count(),
-        0
-    );
+    assert_eq!(with_fewer_copies.final_placement.shards_of(NodeId(1)).count(), 0);
     let refused = simulate(2, PlacementCommand::Remove { node: NodeId(1) });
     assert!(matches!(refused, Err(PlacementError::StillNeeded { .. })));
 }
@@ -206,9 +171,7 @@ fn node_that_registers_again_is_still_draining() {
     let mut harness = ControllerHarness::new(2, policy(1, 1, 1));
     apply_successfully(&mut harness.placement, drain(1, true));
     let registration = super::registered_node(1, 101, 999, "z1");
-    let outcome = harness
-        .placement
-        .apply(PlacementCommand::Register(registration));
+    let outcome = harness.placement.apply(PlacementCommand::Register(registration));
     assert!(matches!(outcome, PlacementOutcome::Done { .. }));
     let member = &harness.placement.nodes[&NodeId(1)];
     assert!(member.draining && member.fewer_copies);

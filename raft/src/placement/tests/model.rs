@@ -87,11 +87,7 @@ impl RegionModel {
             proposed_joiners: BTreeMap::new(),
         };
         let mut controller = PlacementController::new(ControllerConfig::default());
-        controller.step(
-            0,
-            ControllerEvent::LeadershipChanged(Leadership::Leader),
-            &mut Vec::new(),
-        );
+        controller.step(0, ControllerEvent::LeadershipChanged(Leadership::Leader), &mut Vec::new());
         Self {
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
             now_millis: 0,
@@ -133,9 +129,7 @@ impl RegionModel {
                 self.report(index);
             }
             if self.nodes[index].is_running {
-                (0..SHARDS)
-                    .map(ShardId)
-                    .for_each(|shard| self.act_as_primary(index, shard));
+                (0..SHARDS).map(ShardId).for_each(|shard| self.act_as_primary(index, shard));
             }
         }
         self.run_controller();
@@ -217,8 +211,7 @@ impl RegionModel {
                 ..
             } => true,
             PlacementCommand::Change {
-                change: ShardChange::Promote { removed: drop, .. },
-                ..
+                change: ShardChange::Promote { removed: drop, .. }, ..
             } => !drop.is_empty(),
             _ => false,
         };
@@ -252,19 +245,16 @@ impl RegionModel {
         let node = &self.nodes[index];
         let registered = node.known_placement.nodes.get(&NodeId(node.id));
         if registered.is_none_or(|member| member.process_run != ProcessRunId(node.process_run)) {
-            self.proposals
-                .push(PlacementCommand::Register(registered_node(
-                    node.id,
-                    node.store,
-                    node.process_run,
-                    &format!("z{}", node.id % 3),
-                )));
+            self.proposals.push(PlacementCommand::Register(registered_node(
+                node.id,
+                node.store,
+                node.process_run,
+                &format!("z{}", node.id % 3),
+            )));
         }
         let logs = node.logs.iter().map(|(shard, log)| {
-            let (epoch, position) = (
-                log.last().map_or(Epoch(0), |entry| entry.0),
-                Position(log.len() as u64),
-            );
+            let (epoch, position) =
+                (log.last().map_or(Epoch(0), |entry| entry.0), Position(log.len() as u64));
             (
                 *shard,
                 ReplicaLogEnd {
@@ -278,20 +268,12 @@ impl RegionModel {
         let report = NodeStatusReport {
             node: NodeId(node.id),
             process_run: ProcessRunId(node.process_run),
-            health: if node.is_stopping {
-                NodeHealth::Stopping
-            } else {
-                NodeHealth::Writable
-            },
+            health: if node.is_stopping { NodeHealth::Stopping } else { NodeHealth::Writable },
             logs: logs.collect(),
             damaged: node.damaged.clone(),
             disk_space: node.disk_space,
         };
-        self.controller.step(
-            self.now_millis,
-            ControllerEvent::Report(report),
-            &mut Vec::new(),
-        );
+        self.controller.step(self.now_millis, ControllerEvent::Report(report), &mut Vec::new());
     }
 
     /// Acts for a node that believes it is the primary of a shard.
@@ -309,9 +291,8 @@ impl RegionModel {
             change,
         };
         if config.process_run != ProcessRunId(node.process_run) {
-            let restart = change(ShardChange::Restart {
-                process_run: ProcessRunId(node.process_run),
-            });
+            let restart =
+                change(ShardChange::Restart { process_run: ProcessRunId(node.process_run) });
             return self.proposals.push(restart);
         }
         let proposed_joiners = node.proposed_joiners.get(&(shard, config.epoch));
@@ -327,11 +308,7 @@ impl RegionModel {
         let write = self.new_id();
         log.push((config.epoch, write));
         for member in required.iter().filter(|member| !silent.contains(member)) {
-            let target = self
-                .nodes
-                .iter_mut()
-                .find(|other| other.id == member.node.0)
-                .unwrap();
+            let target = self.nodes.iter_mut().find(|other| other.id == member.node.0).unwrap();
             target.logs.insert(shard, log.clone());
         }
         // The primary may propose a joiner that has the complete log before the tail is committed.
@@ -344,15 +321,11 @@ impl RegionModel {
         }
         // Proposes to remove as many silent members as the minimum allows, as a real primary does.
         let max_removed = config.in_sync.len() - self.min_in_sync;
-        let leavers = silent
-            .iter()
-            .filter(|member| config.in_sync.contains(member));
+        let leavers = silent.iter().filter(|member| config.in_sync.contains(member));
         let leavers: BTreeSet<_> = leavers.copied().take(max_removed.max(1)).collect();
         match leavers.len() {
             // A proposed joiner is silent. Only another epoch shows that its proposal has failed.
-            0 => self
-                .proposals
-                .push(change(ShardChange::Renew { process_run })),
+            0 => self.proposals.push(change(ShardChange::Renew { process_run })),
             1 => self.proposals.push(change(ShardChange::Shrink {
                 leaver: leavers.into_iter().next().expect("there is one"),
             })),
@@ -373,11 +346,8 @@ impl RegionModel {
         };
         let is_self = target.id == self.nodes[from].id;
         let is_connected = is_self || !target.is_disconnected && !self.nodes[from].is_disconnected;
-        let knows_newer_epoch = target
-            .known_placement
-            .shards
-            .get(&shard)
-            .is_some_and(|seen| seen.epoch > config.epoch);
+        let knows_newer_epoch =
+            target.known_placement.shards.get(&shard).is_some_and(|seen| seen.epoch > config.epoch);
         let has_newer_entry = target
             .logs
             .get(&shard)
@@ -406,9 +376,7 @@ impl RegionModel {
         // them all.
         let mut writes_in_log = log.iter().map(|entry| entry.1);
         assert!(
-            acknowledged
-                .iter()
-                .all(|write| writes_in_log.any(|other| other == *write)),
+            acknowledged.iter().all(|write| writes_in_log.any(|other| other == *write)),
             "the primary lacks an acknowledged write"
         );
         acknowledged.push(write);
@@ -423,18 +391,12 @@ impl RegionModel {
         else {
             return;
         };
-        let target = self
-            .nodes
-            .iter_mut()
-            .find(|node| node.id == joiner.node.0)
-            .unwrap();
+        let target = self.nodes.iter_mut().find(|node| node.id == joiner.node.0).unwrap();
         target.logs.insert(shard, log.clone());
         if target.damaged.remove(&shard) {
             self.observed_events.insert("a damaged disk got a copy");
         }
-        let proposed = self.nodes[index]
-            .proposed_joiners
-            .entry((shard, config.epoch));
+        let proposed = self.nodes[index].proposed_joiners.entry((shard, config.epoch));
         proposed.or_default().insert(joiner);
         let expected = Some((config.incarnation, config.epoch));
         self.proposals.push(PlacementCommand::Change {
@@ -451,8 +413,7 @@ impl RegionModel {
             ControllerEvent::Committed(self.committed.clone()),
             &mut effects,
         );
-        self.controller
-            .step(self.now_millis, ControllerEvent::Tick, &mut effects);
+        self.controller.step(self.now_millis, ControllerEvent::Tick, &mut effects);
         for effect in effects {
             match effect {
                 ControllerEffect::ChangeShard(update) => self.proposals.push(update.into()),
@@ -507,10 +468,7 @@ impl RegionModel {
                 "the in-sync set fell below its minimum"
             );
             assert!(config.in_sync.contains(&config.primary));
-            assert!(
-                before.is_none_or(|before| before.epoch <= config.epoch),
-                "an epoch decreased"
-            );
+            assert!(before.is_none_or(|before| before.epoch <= config.epoch), "an epoch decreased");
             let was_member =
                 |member: &&ReplicaId| before.is_some_and(|before| before.in_sync.contains(member));
             let added = config.in_sync.iter().filter(|member| !was_member(member));
@@ -550,10 +508,7 @@ impl RegionModel {
 
     pub(super) fn end_faults(&mut self) {
         for index in 0..self.nodes.len() {
-            (
-                self.nodes[index].is_disconnected,
-                self.nodes[index].is_stopping,
-            ) = (false, false);
+            (self.nodes[index].is_disconnected, self.nodes[index].is_stopping) = (false, false);
             self.nodes[index].disk_space = DiskSpace::Enough;
             if !self.nodes[index].is_running {
                 self.start(index);
@@ -583,11 +538,8 @@ impl RegionModel {
         for shard in (0..SHARDS).map(ShardId) {
             let config = &self.committed.shards[&shard];
             let copies = self.committed.policy.unwrap().copies;
-            let present = config
-                .in_sync
-                .iter()
-                .filter(|member| self.committed.is_current(**member))
-                .count();
+            let present =
+                config.in_sync.iter().filter(|member| self.committed.is_current(**member)).count();
             // Commands can be lost, so several nodes may be draining at once. Then there are too
             // few other nodes for all replicas, and those on draining nodes stay there.
             let members = self.committed.nodes.values();
@@ -622,11 +574,8 @@ fn acknowledged_writes_survive_random_faults_and_the_region_recovers() {
             if model.cancel_drains_that_block_writes() {
                 (0..300).for_each(|_| model.tick(false));
             }
-            let before = model
-                .acknowledged
-                .iter()
-                .map(|(shard, writes)| (*shard, writes.len()))
-                .collect();
+            let before =
+                model.acknowledged.iter().map(|(shard, writes)| (*shard, writes.len())).collect();
             (0..10).for_each(|_| model.tick(false));
             model.check_recovered(&before);
             model.observed_events
@@ -648,9 +597,6 @@ fn acknowledged_writes_survive_random_faults_and_the_region_recovers() {
         "other files filled a disk",
     ];
     for state in required {
-        assert!(
-            states.contains(state),
-            "{state:?} never happened: {states:?}"
-        );
+        assert!(states.contains(state), "{state:?} never happened: {states:?}");
     }
 }

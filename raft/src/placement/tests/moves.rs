@@ -39,11 +39,7 @@ fn node_to_drain(model: &RegionModel) -> NodeId {
 }
 
 fn drain(model: &mut RegionModel, node: NodeId) {
-    model.execute(PlacementCommand::Drain {
-        node,
-        draining: true,
-        fewer_copies: false,
-    });
+    model.execute(PlacementCommand::Drain { node, draining: true, fewer_copies: false });
 }
 
 /// The present node of a participant in the first shard; `None` if there is no such participant.
@@ -93,10 +89,7 @@ fn check_crash(participant: Participant, revisions_before_crash: u64) -> bool {
     let before = before.collect();
     (0..10).for_each(|_| model.tick(false));
     model.check_recovered(&before);
-    assert!(
-        model.committed.is_drained(node),
-        "{participant:?} after {revisions_before_crash}"
-    );
+    assert!(model.committed.is_drained(node), "{participant:?} after {revisions_before_crash}");
     let sizes = model.committed.shards.values();
     let sizes: BTreeSet<usize> = sizes.map(|config| config.in_sync.len()).collect();
     assert_eq!(sizes, BTreeSet::from([2]), "no surplus copy remains");
@@ -107,15 +100,10 @@ fn check_crash(participant: Participant, revisions_before_crash: u64) -> bool {
 fn drain_survives_a_crash_of_any_participant_at_any_step() {
     let steps = count_drain_revisions();
     assert!(steps >= 4, "hand over, add joiner, grow, shrink: {steps}");
-    for party in [
-        Participant::Leader,
-        Participant::Draining,
-        Participant::Primary,
-        Participant::Joiner,
-    ] {
-        let crashes = (0..=steps)
-            .filter(|after| check_crash(party, *after))
-            .count();
+    for party in
+        [Participant::Leader, Participant::Draining, Participant::Primary, Participant::Joiner]
+    {
+        let crashes = (0..=steps).filter(|after| check_crash(party, *after)).count();
         assert!(crashes > 0, "{party:?} never crashed");
     }
 }
@@ -126,11 +114,7 @@ fn cancelled_drain_leaves_the_node_in_use() {
     let node = node_to_drain(&model);
     drain(&mut model, node);
     model.tick(false);
-    model.execute(PlacementCommand::Drain {
-        node,
-        draining: false,
-        fewer_copies: false,
-    });
+    model.execute(PlacementCommand::Drain { node, draining: false, fewer_copies: false });
     (0..ENOUGH_TICKS).for_each(|_| model.tick(false));
     let shards = model.committed.shards_of(node).count();
     assert!(shards > 0);

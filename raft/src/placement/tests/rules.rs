@@ -17,11 +17,7 @@ const SHARD: ShardId = ShardId(0);
 
 fn change(expected: Option<(u32, u32)>, change: ShardChange) -> PlacementCommand {
     let expected = expected.map(|(incarnation, epoch)| (Incarnation(incarnation), Epoch(epoch)));
-    PlacementCommand::Change {
-        shard: SHARD,
-        expected,
-        change,
-    }
+    PlacementCommand::Change { shard: SHARD, expected, change }
 }
 
 /// Three nodes. Shard 0 is on nodes 1 and 2, with its primary on node 1, at incarnation 1 and epoch
@@ -29,11 +25,8 @@ fn change(expected: Option<(u32, u32)>, change: ShardChange) -> PlacementCommand
 fn placement_with_shard(copies: u8, min_in_sync: u8) -> Placement {
     let mut placement = region(3, policy(4, copies, min_in_sync));
     let members = [replica(1, 101), replica(2, 102)].into();
-    let shard_change = ShardChange::Create {
-        primary: replica(1, 101),
-        process_run: ProcessRunId(201),
-        members,
-    };
+    let shard_change =
+        ShardChange::Create { primary: replica(1, 101), process_run: ProcessRunId(201), members };
     apply_successfully(&mut placement, change(None, shard_change));
     placement
 }
@@ -41,9 +34,7 @@ fn placement_with_shard(copies: u8, min_in_sync: u8) -> Placement {
 fn check_refused(placement: &Placement, command: PlacementCommand, refusal: PlacementError) {
     let mut after = placement.clone();
     match after.apply(command) {
-        PlacementOutcome::Refused {
-            refusal: actual, ..
-        } => assert_eq!(actual, refusal),
+        PlacementOutcome::Refused { refusal: actual, .. } => assert_eq!(actual, refusal),
         PlacementOutcome::Done { .. } => {
             panic!("the command succeeded, but {refusal:?} was expected")
         }
@@ -83,9 +74,7 @@ fn refused_change_does_not_prevent_the_others_of_a_command() {
 #[test]
 fn change_for_another_configuration_is_refused() {
     let placement = placement_with_shard(2, 1);
-    let shrink = ShardChange::Shrink {
-        leaver: replica(2, 102),
-    };
+    let shrink = ShardChange::Shrink { leaver: replica(2, 102) };
     for expected in [None, Some((1, 2)), Some((2, 1)), Some((1, 0))] {
         check_refused(
             &placement,
@@ -95,11 +84,7 @@ fn change_for_another_configuration_is_refused() {
     }
     let mut after = placement.clone();
     apply_successfully(&mut after, change(Some((1, 1)), shrink.clone()));
-    check_refused(
-        &after,
-        change(Some((1, 1)), shrink),
-        PlacementError::ConfigurationChanged,
-    );
+    check_refused(&after, change(Some((1, 1)), shrink), PlacementError::ConfigurationChanged);
 }
 
 #[test]
@@ -142,14 +127,8 @@ fn only_a_member_with_its_present_store_and_run_is_promoted() {
 #[test]
 fn restarted_primary_gets_a_new_epoch_once() {
     let mut placement = placement_with_shard(2, 1);
-    let restart = |process_run| ShardChange::Restart {
-        process_run: ProcessRunId(process_run),
-    };
-    check_refused(
-        &placement,
-        change(Some((1, 1)), restart(201)),
-        PlacementError::SameProcessRun,
-    );
+    let restart = |process_run| ShardChange::Restart { process_run: ProcessRunId(process_run) };
+    check_refused(&placement, change(Some((1, 1)), restart(201)), PlacementError::SameProcessRun);
     apply_successfully(
         &mut placement,
         PlacementCommand::Register(registered_node(1, 101, 301, "z1")),
@@ -170,33 +149,15 @@ fn restarted_primary_gets_a_new_epoch_once() {
 #[test]
 fn in_sync_set_keeps_its_minimum_and_its_primary() {
     let placement = placement_with_shard(3, 2);
-    let too_few = PlacementError::TooFewInSync {
-        remaining: 1,
-        min_in_sync: 2,
-    };
+    let too_few = PlacementError::TooFewInSync { remaining: 1, min_in_sync: 2 };
     check_refused(
         &placement,
-        change(
-            Some((1, 1)),
-            ShardChange::Shrink {
-                leaver: replica(2, 102),
-            },
-        ),
+        change(Some((1, 1)), ShardChange::Shrink { leaver: replica(2, 102) }),
         too_few.clone(),
     );
-    check_refused(
-        &placement,
-        change(Some((1, 1)), promote(2, 202, &[replica(1, 101)])),
-        too_few,
-    );
-    let primary = ShardChange::Shrink {
-        leaver: replica(1, 101),
-    };
-    check_refused(
-        &placement,
-        change(Some((1, 1)), primary),
-        PlacementError::IsPrimary,
-    );
+    check_refused(&placement, change(Some((1, 1)), promote(2, 202, &[replica(1, 101)])), too_few);
+    let primary = ShardChange::Shrink { leaver: replica(1, 101) };
+    check_refused(&placement, change(Some((1, 1)), primary), PlacementError::IsPrimary);
 }
 
 #[test]
@@ -209,20 +170,10 @@ fn joiner_becomes_a_member_only_if_added_before_and_not_wiped() {
         change(Some((1, 1)), grow.clone()),
         PlacementError::NotJoining(joiner),
     );
-    apply_successfully(
-        &mut placement,
-        change(Some((1, 1)), ShardChange::AddJoiner { joiner }),
-    );
-    assert_eq!(
-        placement.shards[&SHARD].epoch,
-        Epoch(1),
-        "a new joiner changes no epoch"
-    );
+    apply_successfully(&mut placement, change(Some((1, 1)), ShardChange::AddJoiner { joiner }));
+    assert_eq!(placement.shards[&SHARD].epoch, Epoch(1), "a new joiner changes no epoch");
     let mut wiped = placement.clone();
-    apply_successfully(
-        &mut wiped,
-        PlacementCommand::Register(registered_node(3, 503, 303, "z3")),
-    );
+    apply_successfully(&mut wiped, PlacementCommand::Register(registered_node(3, 503, 303, "z3")));
     check_refused(
         &wiped,
         change(Some((1, 1)), grow.clone()),
@@ -230,10 +181,7 @@ fn joiner_becomes_a_member_only_if_added_before_and_not_wiped() {
     );
     apply_successfully(&mut placement, change(Some((1, 1)), grow));
     let config = &placement.shards[&SHARD];
-    assert_eq!(
-        (config.epoch, config.in_sync.len(), config.joining.len()),
-        (Epoch(2), 3, 0)
-    );
+    assert_eq!((config.epoch, config.in_sync.len(), config.joining.len()), (Epoch(2), 3, 0));
 }
 
 #[test]
@@ -244,11 +192,7 @@ fn retired_store_cannot_register_again() {
         PlacementCommand::Register(registered_node(2, 502, 302, "z2")),
     );
     let registration = PlacementCommand::Register(registered_node(2, 102, 303, "z2"));
-    check_refused(
-        &placement,
-        registration,
-        PlacementError::StoreRetired(StoreId(102)),
-    );
+    check_refused(&placement, registration, PlacementError::StoreRetired(StoreId(102)));
 }
 
 #[test]
@@ -266,24 +210,14 @@ fn accepted_loss_starts_an_incarnation_and_retires_the_lost_stores() {
         (Incarnation(2), Epoch(2), replica(3, 103))
     );
     assert_eq!(config.in_sync.len(), 1);
-    assert_eq!(
-        placement.retired_stores,
-        [StoreId(101), StoreId(102)].into()
-    );
+    assert_eq!(placement.retired_stores, [StoreId(101), StoreId(102)].into());
 }
 
 #[test]
 fn node_is_removed_only_if_no_shard_needs_it() {
     let mut placement = placement_with_shard(2, 1);
-    let needed = PlacementError::StillNeeded {
-        node: NodeId(2),
-        shard: SHARD,
-    };
-    check_refused(
-        &placement,
-        PlacementCommand::Remove { node: NodeId(2) },
-        needed,
-    );
+    let needed = PlacementError::StillNeeded { node: NodeId(2), shard: SHARD };
+    check_refused(&placement, PlacementCommand::Remove { node: NodeId(2) }, needed);
     apply_successfully(&mut placement, PlacementCommand::Remove { node: NodeId(3) });
     assert!(placement.retired_stores.contains(&StoreId(103)));
 }
@@ -322,15 +256,9 @@ fn removal_in_the_log_of_an_earlier_version_has_its_earlier_effect() {
 #[test]
 fn repeated_request_of_an_operator_is_carried_out_once() {
     let mut placement = placement_with_shard(2, 1);
-    let key = IdempotencyKey {
-        request_id: RequestId::from_parts(1_700_000_000_000, 1),
-        digest: 7,
-    };
-    let drain = |draining| PlacementCommand::Drain {
-        node: NodeId(3),
-        draining,
-        fewer_copies: false,
-    };
+    let key = IdempotencyKey { request_id: RequestId::from_parts(1_700_000_000_000, 1), digest: 7 };
+    let drain =
+        |draining| PlacementCommand::Drain { node: NodeId(3), draining, fewer_copies: false };
     let request = drain(true).with_key(Some(key));
     let first = placement.apply(PlacementCommand::decode(&request.encode()).unwrap());
     apply_successfully(&mut placement, drain(false));
@@ -343,10 +271,7 @@ fn repeated_request_of_an_operator_is_carried_out_once() {
     assert!(
         matches!(
             outcome,
-            PlacementOutcome::Refused {
-                refusal: PlacementError::RequestIdReused(_),
-                ..
-            }
+            PlacementOutcome::Refused { refusal: PlacementError::RequestIdReused(_), .. }
         ),
         "{outcome:?}"
     );
@@ -368,10 +293,7 @@ fn operators_changes_are_recognized_up_to_a_limit() {
         apply_successfully(&mut placement, drain.with_key(Some(key)));
     }
     assert_eq!(placement.operator_changes.len(), OPERATOR_CHANGES);
-    assert_eq!(
-        Placement::from_entries(&placement.entries()).unwrap(),
-        placement
-    );
+    assert_eq!(Placement::from_entries(&placement.entries()).unwrap(), placement);
 }
 
 #[test]
@@ -395,11 +317,7 @@ fn restarted_member_is_another_replica_if_memory_counts_as_durable() {
         process_run: ProcessRunId(302),
         removed: [].into(),
     };
-    check_refused(
-        &placement,
-        change(Some((1, 1)), promotion),
-        PlacementError::NotCurrent(second),
-    );
+    check_refused(&placement, change(Some((1, 1)), promotion), PlacementError::NotCurrent(second));
 }
 
 #[test]
@@ -424,11 +342,7 @@ fn accepted_loss_retires_no_store_if_memory_counts_as_durable() {
         &mut placement,
         change(
             Some((1, 1)),
-            ShardChange::AcceptLoss {
-                kept_stores: [].into(),
-                survivor,
-                process_run,
-            },
+            ShardChange::AcceptLoss { kept_stores: [].into(), survivor, process_run },
         ),
     );
     let config = &placement.shards[&SHARD];
@@ -451,10 +365,7 @@ fn several_members_leave_together_or_not_at_all() {
     };
     let mut placement = three(1);
     let leave = |leavers: &[u64]| ShardChange::Leave {
-        leavers: leavers
-            .iter()
-            .map(|node| replica(*node, 100 + node))
-            .collect(),
+        leavers: leavers.iter().map(|node| replica(*node, 100 + node)).collect(),
     };
     let primary = PlacementError::IsPrimary;
     check_refused(&placement, change(Some((1, 1)), leave(&[1, 2])), primary);
@@ -464,10 +375,7 @@ fn several_members_leave_together_or_not_at_all() {
     let config = &placement.shards[&SHARD];
     assert_eq!(config.in_sync, [replica(1, 101)].into());
     assert_eq!(config.epoch, Epoch(2));
-    let few = PlacementError::TooFewInSync {
-        remaining: 1,
-        min_in_sync: 2,
-    };
+    let few = PlacementError::TooFewInSync { remaining: 1, min_in_sync: 2 };
     check_refused(&three(2), change(Some((1, 1)), leave(&[2, 3])), few);
 }
 
@@ -488,51 +396,28 @@ fn rebuilt_group_places_shards_in_higher_incarnations() {
 #[test]
 fn state_entries_and_commands_round_trip() {
     let placement = placement_with_shard(3, 1);
-    assert_eq!(
-        Placement::from_entries(&placement.entries()).unwrap(),
-        placement
-    );
+    assert_eq!(Placement::from_entries(&placement.entries()).unwrap(), placement);
     let mut after = placement.clone();
     apply_successfully(
         &mut after,
-        change(
-            Some((1, 1)),
-            ShardChange::AddJoiner {
-                joiner: replica(3, 103),
-            },
-        ),
+        change(Some((1, 1)), ShardChange::AddJoiner { joiner: replica(3, 103) }),
     );
     let changes = placement.changes_to(&after);
     let keys: Vec<_> = changes.iter().map(|(key, _)| key.as_str()).collect();
-    assert_eq!(
-        keys,
-        ["head", "shard/00000000000000000000"],
-        "a small change writes few entries"
-    );
+    assert_eq!(keys, ["head", "shard/00000000000000000000"], "a small change writes few entries");
     let command = change(Some((1, 1)), promote(2, 202, &[replica(1, 101)]));
-    assert_eq!(
-        PlacementCommand::decode(&command.encode()).unwrap(),
-        command
-    );
+    assert_eq!(PlacementCommand::decode(&command.encode()).unwrap(), command);
 }
 
 #[test]
 fn primary_invalidates_its_earlier_proposals_with_a_new_epoch() {
     let mut placement = placement_with_shard(2, 1);
-    let renew = |process_run| ShardChange::Renew {
-        process_run: ProcessRunId(process_run),
-    };
+    let renew = |process_run| ShardChange::Renew { process_run: ProcessRunId(process_run) };
     apply_successfully(&mut placement, change(Some((1, 1)), renew(201)));
     assert_eq!(placement.shards[&SHARD].epoch, Epoch(2));
     assert_eq!(placement.shards[&SHARD].in_sync.len(), 2);
-    let shrink = ShardChange::Shrink {
-        leaver: replica(2, 102),
-    };
-    check_refused(
-        &placement,
-        change(Some((1, 1)), shrink),
-        PlacementError::ConfigurationChanged,
-    );
+    let shrink = ShardChange::Shrink { leaver: replica(2, 102) };
+    check_refused(&placement, change(Some((1, 1)), shrink), PlacementError::ConfigurationChanged);
     let primary = replica(1, 101);
     check_refused(
         &placement,

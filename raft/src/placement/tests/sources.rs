@@ -31,22 +31,10 @@ fn placement_with_reader() -> Placement {
                 members: [replica(1, 101), replica(2, 102)].into(),
             },
         ),
-        (
-            Some((INCARNATION, FIRST)),
-            ShardChange::Renew {
-                process_run: ProcessRunId(201),
-            },
-        ),
+        (Some((INCARNATION, FIRST)), ShardChange::Renew { process_run: ProcessRunId(201) }),
     ] {
         let shard = ShardId(0);
-        apply_successfully(
-            &mut placement,
-            PlacementCommand::Change {
-                shard,
-                expected,
-                change,
-            },
-        );
+        apply_successfully(&mut placement, PlacementCommand::Change { shard, expected, change });
     }
     placement
 }
@@ -72,10 +60,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
 
 fn change(placement: &mut Placement, command: SourceCommand) {
     let source = SOURCE;
-    apply_successfully(
-        placement,
-        PlacementCommand::ChangeSource { source, command },
-    );
+    apply_successfully(placement, PlacementCommand::ChangeSource { source, command });
 }
 
 fn stop(epoch: Epoch) -> SourceCommand {
@@ -100,10 +85,7 @@ fn only_the_present_reader_saves_checkpoints_and_stops_a_source() {
     assert_eq!(state(&placement).pause, None);
     change(&mut placement, stop(SECOND));
     let reason = "wrong schema".to_owned();
-    assert_eq!(
-        state(&placement).pause,
-        Some(SourcePause::Refused { reason })
-    );
+    assert_eq!(state(&placement).pause, Some(SourcePause::Refused { reason }));
 
     let restored = Placement::from_entries(&placement.entries()).unwrap();
     assert_eq!(restored, placement);

@@ -105,19 +105,8 @@ mod tests {
         assert_eq!(text.len(), 66);
         assert_eq!(TokenSecret::parse(&text), Ok(secret.clone()));
         assert_eq!(format!("{secret:?}"), "Secret(00000000000000ab)");
-        for invalid in [
-            "",
-            "atoll_",
-            &text[..65],
-            &format!("{text}A"),
-            &text[1..],
-            "atoll_ü",
-        ] {
-            assert_eq!(
-                TokenSecret::parse(invalid),
-                Err(InvalidTokenError),
-                "{invalid}"
-            );
+        for invalid in ["", "atoll_", &text[..65], &format!("{text}A"), &text[1..], "atoll_ü"] {
+            assert_eq!(TokenSecret::parse(invalid), Err(InvalidTokenError), "{invalid}");
         }
     }
 
@@ -126,11 +115,7 @@ mod tests {
         let hash = |cluster, id, bits| TokenSecret::new(TokenId(id), bits).hash(ClusterId(cluster));
         let token_hash = hash(1, 1, [7; 32]);
         assert!(are_equal(&token_hash, &hash(1, 1, [7; 32])));
-        for other in [
-            hash(2, 1, [7; 32]),
-            hash(1, 2, [7; 32]),
-            hash(1, 1, [8; 32]),
-        ] {
+        for other in [hash(2, 1, [7; 32]), hash(1, 2, [7; 32]), hash(1, 1, [8; 32])] {
             assert!(!are_equal(&token_hash, &other));
         }
     }

@@ -54,9 +54,7 @@ impl PlanDraft {
 
     /// Validates one file on its own. The client that sent it may have checked nothing.
     pub(super) fn validate_file(&mut self, file: &DefinitionFile) {
-        self.plan
-            .refusals
-            .extend(validate::validate(file).into_iter().map(RequestError::from));
+        self.plan.refusals.extend(validate::validate(file).into_iter().map(RequestError::from));
     }
 
     /// Returns the id of a file's project, and creates the project if it is new.
@@ -92,9 +90,7 @@ impl PlanDraft {
     }
 
     pub(super) fn refuse(&mut self, reason: ErrorReason, object: &str, message: String) {
-        self.plan
-            .refusals
-            .push(RequestError::for_field(reason, object, message));
+        self.plan.refusals.push(RequestError::for_field(reason, object, message));
     }
 
     /// Adds a change of a complete object and returns it, so that the caller can add details.
@@ -114,10 +110,7 @@ impl PlanDraft {
             breaks_readers: false,
             read_by: Vec::new(),
         });
-        self.plan
-            .changes
-            .last_mut()
-            .expect("a change was just pushed")
+        self.plan.changes.last_mut().expect("a change was just pushed")
     }
 
     /// Adds a change of one setting, if its value changes.
@@ -131,11 +124,7 @@ impl PlanDraft {
     ) {
         if from != to {
             let or_nothing = |text: String| {
-                if text.is_empty() {
-                    "nothing".to_owned()
-                } else {
-                    text
-                }
+                if text.is_empty() { "nothing".to_owned() } else { text }
             };
             let change = self.add_change(project, DefinitionAction::Alter, object.to_owned());
             field.clone_into(&mut change.field);
@@ -182,11 +171,7 @@ impl PlanDraft {
         present: &ObjectInfo,
         input: ObjectInfoInput<'_>,
     ) -> ObjectInfo {
-        let ObjectInfoInput {
-            owner,
-            description,
-            tags,
-        } = input;
+        let ObjectInfoInput { owner, description, tags } = input;
         let info = ObjectInfo {
             owner: self.resolve_setting(owner.as_ref(), &present.owner, String::new()),
             description: self.resolve_setting(
@@ -198,11 +183,7 @@ impl PlanDraft {
         };
         let fields = [
             ("owner", present.owner.clone(), info.owner.clone()),
-            (
-                "description",
-                present.description.clone(),
-                info.description.clone(),
-            ),
+            ("description", present.description.clone(), info.description.clone()),
             ("tags", present.tags.join(", "), info.tags.join(", ")),
         ];
         for (field, from, to) in fields {

@@ -21,11 +21,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            match self
-                .registry
-                .entity(project, definition.name.as_str())
-                .cloned()
-            {
+            match self.registry.entity(project, definition.name.as_str()).cloned() {
                 None => self.create_entity(project, definition, object),
                 Some(present) => self.compare_entity(&present, definition, &object),
             }
@@ -37,8 +33,8 @@ impl PlanDraft {
         self.registry.next_ids.entity = EntityId(id.0 + 1);
         let mut entity = new_entity(id, project, definition);
         entity.info = new_object_info(object_info_input(definition));
-        self.add_change(project, DefinitionAction::Create, object)
-            .to = Some(describe_keys(&entity));
+        self.add_change(project, DefinitionAction::Create, object).to =
+            Some(describe_keys(&entity));
         self.registry.entities.insert(id, Arc::new(entity));
     }
 
@@ -76,28 +72,13 @@ impl PlanDraft {
 }
 
 fn object_info_input(definition: &EntityDefinition) -> ObjectInfoInput<'_> {
-    let EntityDefinition {
-        owner,
-        description,
-        tags,
-        ..
-    } = definition;
-    ObjectInfoInput {
-        owner,
-        description,
-        tags,
-    }
+    let EntityDefinition { owner, description, tags, .. } = definition;
+    ObjectInfoInput { owner, description, tags }
 }
 
 fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -> Entity {
-    let keys: Vec<_> = definition
-        .keys
-        .iter()
-        .map(|key| JoinKey {
-            name: key.name.clone(),
-            ty: key.ty,
-        })
-        .collect();
+    let keys: Vec<_> =
+        definition.keys.iter().map(|key| JoinKey { name: key.name.clone(), ty: key.ty }).collect();
     let key_index = |name: &Name| {
         let index = keys
             .iter()
@@ -122,11 +103,8 @@ fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -
 }
 
 fn describe_keys(entity: &Entity) -> String {
-    let keys: Vec<_> = entity
-        .keys
-        .iter()
-        .map(|key| format!("{} {}", key.name, key.ty.as_str()))
-        .collect();
+    let keys: Vec<_> =
+        entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
     let shard_by: Vec<_> = entity
         .shard_by
         .iter()

@@ -50,9 +50,7 @@ impl PlanDraft {
             view.schema = next_schema;
         }
         let fixed = validate::fixed_bytes(
-            view.features
-                .iter()
-                .map(|feature| (feature.ty(), Some(feature.combine))),
+            view.features.iter().map(|feature| (feature.ty(), Some(feature.combine))),
         );
         if !validate::fits_in_row(fixed) || view.features.len() > FEATURES_PER_VIEW {
             let reason = if validate::fits_in_row(fixed) {
@@ -72,10 +70,8 @@ impl PlanDraft {
         definition: &FeatureDefinition,
     ) -> Result<Option<usize>, String> {
         let name = &definition.name;
-        let mut found = present
-            .iter()
-            .enumerate()
-            .filter(|(_, feature)| defines(definition, feature));
+        let mut found =
+            present.iter().enumerate().filter(|(_, feature)| defines(definition, feature));
         match (found.next(), found.next()) {
             (Some((_, one)), Some((_, other))) => Err(format!(
                 "{} and {} are two features with values of their own, so both cannot become {name}; remove renamed_from",
@@ -97,11 +93,7 @@ impl PlanDraft {
                     .iter()
                     .filter(|feature| !feature.deprecated && !is_listed(view, feature));
                 let mut omitted = omitted.map(|feature| feature.name.as_str()).peekable();
-                match definition
-                    .renamed_from
-                    .first()
-                    .filter(|_| omitted.peek().is_some())
-                {
+                match definition.renamed_from.first().filter(|_| omitted.peek().is_some()) {
                     Some(former) => Err(format!(
                         "{name} is renamed from {former}, which is no feature; {}",
                         suggest_names(former.as_str(), omitted, "features that the file omits")
@@ -150,10 +142,7 @@ impl PlanDraft {
             self.require_new_version(
                 view,
                 object,
-                format!(
-                    "{} has more than {MAX_FORMER_NAMES} former names",
-                    feature.name
-                ),
+                format!("{} has more than {MAX_FORMER_NAMES} former names", feature.name),
             );
         }
     }
@@ -172,8 +161,7 @@ impl PlanDraft {
             .map_or(String::new(), |default| format!(", default {default}"));
         let summary = format!("{}{default}", added_feature.ty());
         let label = feature_label(object, &added_feature.name);
-        self.add_change(view.project, DefinitionAction::Create, label)
-            .to = Some(summary);
+        self.add_change(view.project, DefinitionAction::Create, label).to = Some(summary);
         view.features.push(added_feature);
     }
 
@@ -283,17 +271,15 @@ impl PlanDraft {
     /// The services that read a feature before the plan.
     fn readers_of(&self, view: &View, feature: &Feature) -> Vec<String> {
         let found = view.feature(&feature.name);
-        found.map_or_else(Vec::new, |(id, _)| {
-            self.original_registry.readers_of_feature(view.id, id)
-        })
+        found
+            .map_or_else(Vec::new, |(id, _)| self.original_registry.readers_of_feature(view.id, id))
     }
 
     fn deprecate(&mut self, view: &View, feature: &mut Feature, deprecated: bool, label: String) {
         match (feature.deprecated, deprecated) {
             (false, true) => {
                 let read_by = self.readers_of(view, feature);
-                self.add_change(view.project, DefinitionAction::Deprecate, label)
-                    .read_by = read_by;
+                self.add_change(view.project, DefinitionAction::Deprecate, label).read_by = read_by;
             }
             (true, false) => self.add_setting_change(
                 view.project,
@@ -347,10 +333,7 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
         names,
         types: vec![(schema, definition.ty)],
         combine: definition.combine.unwrap_or_default(),
-        default: definition
-            .default
-            .clone()
-            .filter(|default| *default != Literal::Null),
+        default: definition.default.clone().filter(|default| *default != Literal::Null),
         default_for_null: definition.default_for_null.unwrap_or_default(),
         deprecated: definition.deprecated.unwrap_or_default(),
         is_omitted: false,
@@ -361,16 +344,11 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
 /// Whether a definition has one of a feature's names.
 fn defines(definition: &FeatureDefinition, feature: &Feature) -> bool {
     feature.has_name(&definition.name)
-        || definition
-            .renamed_from
-            .iter()
-            .any(|name| feature.has_name(name))
+        || definition.renamed_from.iter().any(|name| feature.has_name(name))
 }
 
 fn is_listed(view: &ViewDefinition, feature: &Feature) -> bool {
-    view.features
-        .iter()
-        .any(|definition| defines(definition, feature))
+    view.features.iter().any(|definition| defines(definition, feature))
 }
 
 fn feature_label(view_object: &str, name: &Name) -> String {

@@ -36,8 +36,7 @@ impl PlanDraft {
             let object = format!("service {}", service.name);
             if self.must_remove(project, &object) {
                 self.registry.services.remove(&service.id);
-                self.add_change(project, DefinitionAction::Remove, object)
-                    .breaks_readers = true;
+                self.add_change(project, DefinitionAction::Remove, object).breaks_readers = true;
             }
         }
     }
@@ -74,20 +73,14 @@ impl PlanDraft {
     fn deprecate_view(&mut self, view: Arc<View>, object: String) {
         let mut deprecated_view = View::clone(&view);
         let mut count = 0;
-        for feature in deprecated_view
-            .features
-            .iter_mut()
-            .filter(|it| !it.deprecated)
-        {
+        for feature in deprecated_view.features.iter_mut().filter(|it| !it.deprecated) {
             (feature.deprecated, feature.is_omitted) = (true, true);
             count += 1;
         }
         if count > 0 {
             let change = self.add_change(view.project, DefinitionAction::Deprecate, object);
             change.to = Some(format!("all {count} features; its rows stay"));
-            self.registry
-                .views
-                .insert(view.id, Arc::new(deprecated_view));
+            self.registry.views.insert(view.id, Arc::new(deprecated_view));
         }
     }
 

@@ -28,10 +28,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            let present = self
-                .registry
-                .service(project, definition.name.as_str())
-                .cloned();
+            let present = self.registry.service(project, definition.name.as_str()).cloned();
             let present =
                 present.map(|present| self.update_object_info(&present, definition, &object));
             let unchanged = present.as_ref().filter(|present| {
@@ -68,13 +65,8 @@ impl PlanDraft {
         if info == present.info {
             return Arc::clone(present);
         }
-        let service = Arc::new(Service {
-            info,
-            ..Service::clone(present)
-        });
-        self.registry
-            .services
-            .insert(present.id, Arc::clone(&service));
+        let service = Arc::new(Service { info, ..Service::clone(present) });
+        self.registry.services.insert(present.id, Arc::clone(&service));
         service
     }
 
@@ -89,26 +81,18 @@ impl PlanDraft {
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
         let mut version_counts = BTreeMap::<_, usize>::new();
-        for view in self
-            .registry
-            .views
-            .values()
-            .filter(|view| view.project == project)
-        {
+        for view in self.registry.views.values().filter(|view| view.project == project) {
             *version_counts.entry(&view.name).or_default() += 1;
         }
         let references = self.registry.column_references(&columns).into_iter();
         // If a view has several versions, the plan says which one the service reads.
         let names = references.map(|mut column| {
-            column.view.version = column
-                .view
-                .version
-                .filter(|_| version_counts[&column.view.name] > 1);
+            column.view.version =
+                column.view.version.filter(|_| version_counts[&column.view.name] > 1);
             column.to_string()
         });
         let names = Vec::from_iter(names).join(", ");
-        self.add_change(project, DefinitionAction::Create, object)
-            .to = Some(names);
+        self.add_change(project, DefinitionAction::Create, object).to = Some(names);
         let references = definition.features.clone();
         let service = Service {
             id,
@@ -132,10 +116,8 @@ impl PlanDraft {
     ) -> Vec<FeatureType> {
         let mut named = definition.types.clone();
         let types = columns.iter().map(|column| {
-            let (name, ty) = (
-                self.registry.column_name(*column),
-                self.registry.type_of_column(*column),
-            );
+            let (name, ty) =
+                (self.registry.column_name(*column), self.registry.type_of_column(*column));
             match named.get(&name) {
                 Some(narrower) if *narrower == ty || narrower.widens_to(ty) => {
                     named.remove(&name).unwrap_or(ty)
@@ -190,11 +172,7 @@ impl PlanDraft {
             return self.replace_service(present, definition, columns);
         }
         let text = |references: &[FeatureReference]| {
-            references
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(", ")
+            references.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
         };
         self.add_setting_change(
             present.project,
@@ -212,14 +190,9 @@ impl PlanDraft {
         definition: &ServiceDefinition,
         columns: Vec<ServiceColumn>,
     ) {
-        let switched = Service {
-            references: definition.features.clone(),
-            columns,
-            ..Service::clone(present)
-        };
-        self.registry
-            .services
-            .insert(present.id, Arc::new(switched));
+        let switched =
+            Service { references: definition.features.clone(), columns, ..Service::clone(present) };
+        self.registry.services.insert(present.id, Arc::new(switched));
     }
 
     /// Returns the columns of a service after a change of its references. They keep their places, and
@@ -231,11 +204,8 @@ impl PlanDraft {
         can_add: bool,
     ) -> Result<Vec<ServiceColumn>, ColumnDifference> {
         let names = self.column_names(requested);
-        let mut requested_by_name: BTreeMap<&str, ServiceColumn> = names
-            .iter()
-            .map(String::as_str)
-            .zip(requested.iter().copied())
-            .collect();
+        let mut requested_by_name: BTreeMap<&str, ServiceColumn> =
+            names.iter().map(String::as_str).zip(requested.iter().copied()).collect();
         let mut difference = ColumnDifference::default();
         let mut columns = Vec::with_capacity(requested.len());
         for column in &present.columns {
@@ -261,11 +231,7 @@ impl PlanDraft {
             difference.added = added.map(|(name, _)| name.clone()).collect();
             difference.is_reordered = difference.is_empty() && columns != requested;
         }
-        if difference.is_empty() {
-            Ok(columns)
-        } else {
-            Err(difference)
-        }
+        if difference.is_empty() { Ok(columns) } else { Err(difference) }
     }
 
     /// The columns that a service's references select now.
@@ -280,15 +246,11 @@ impl PlanDraft {
         let references = definition.columns.as_ref().unwrap_or(&definition.features);
         for reference in references {
             let selected = self.registry.select_columns(project, reference);
-            let selected = selected.map_err(|error| RequestError {
-                field: object.to_owned(),
-                ..error
-            })?;
+            let selected =
+                selected.map_err(|error| RequestError { field: object.to_owned(), ..error })?;
             for column in selected {
                 if reference.feature.is_none()
-                    && self
-                        .omitted_features
-                        .contains(&(column.view, column.feature))
+                    && self.omitted_features.contains(&(column.view, column.feature))
                 {
                     continue;
                 }
@@ -311,20 +273,13 @@ impl PlanDraft {
                 "{object} has {} columns and a lookup returns at most {FEATURES_PER_LOOKUP}; split it",
                 columns.len()
             );
-            return Err(RequestError::for_field(
-                ErrorReason::InvalidDefinition,
-                object,
-                message,
-            ));
+            return Err(RequestError::for_field(ErrorReason::InvalidDefinition, object, message));
         }
         Ok(columns)
     }
 
     fn column_names(&self, columns: &[ServiceColumn]) -> Vec<String> {
-        columns
-            .iter()
-            .map(|column| self.registry.column_name(*column))
-            .collect()
+        columns.iter().map(|column| self.registry.column_name(*column)).collect()
     }
 }
 
@@ -350,11 +305,8 @@ impl ColumnDifference {
 
 impl fmt::Display for ColumnDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = [
-            ("adds", &self.added),
-            ("leaves out", &self.left_out),
-            ("changes", &self.retyped),
-        ];
+        let parts =
+            [("adds", &self.added), ("leaves out", &self.left_out), ("changes", &self.retyped)];
         let parts = parts.into_iter().filter(|(_, names)| !names.is_empty());
         let mut parts: Vec<String> = parts
             .map(|(verb, names)| format!("{verb} {}", shorten_list(&names.join(", "))))
@@ -367,15 +319,6 @@ impl fmt::Display for ColumnDifference {
 }
 
 fn object_info_input(definition: &ServiceDefinition) -> ObjectInfoInput<'_> {
-    let ServiceDefinition {
-        owner,
-        description,
-        tags,
-        ..
-    } = definition;
-    ObjectInfoInput {
-        owner,
-        description,
-        tags,
-    }
+    let ServiceDefinition { owner, description, tags, .. } = definition;
+    ObjectInfoInput { owner, description, tags }
 }

@@ -98,8 +98,7 @@ impl PlanDraft {
             self.region_name(region),
             settings.start
         );
-        self.add_change(project, DefinitionAction::Create, object)
-            .to = Some(summary);
+        self.add_change(project, DefinitionAction::Create, object).to = Some(summary);
         let source = Source {
             id,
             project,
@@ -121,15 +120,8 @@ impl PlanDraft {
         object: &str,
     ) {
         let settings = self.resolve_source_options(definition, &present.settings);
-        let (from, to) = (
-            describe_options(&present.settings),
-            describe_options(&settings),
-        );
-        let regions = (
-            "region",
-            self.region_name(present.region),
-            self.region_name(region),
-        );
+        let (from, to) = (describe_options(&present.settings), describe_options(&settings));
+        let regions = ("region", self.region_name(present.region), self.region_name(region));
         let fields = from.into_iter().zip(to);
         let fields = fields.map(|((field, from), (_, to))| (field, from, to));
         for (field, from, to) in std::iter::once(regions).chain(fields) {
@@ -193,10 +185,7 @@ impl PlanDraft {
             return self.resolve_setting(None, &present.cloned(), None);
         };
         if let Some(source) = self.registry.source(project, requested.source.as_str()) {
-            return Some(ViewSource {
-                id: source.id,
-                definition: requested.clone(),
-            });
+            return Some(ViewSource { id: source.id, definition: requested.clone() });
         }
         let sources = self.registry.sources.values();
         let names = sources.filter(|source| source.project == project);
@@ -218,18 +207,15 @@ impl PlanDraft {
             let Some(view_source) = &view.settings.source else {
                 continue;
             };
-            let (Some(source), original) = (
-                registry.sources.get(&view_source.id),
-                &self.original_registry,
-            ) else {
+            let (Some(source), original) =
+                (registry.sources.get(&view_source.id), &self.original_registry)
+            else {
                 continue;
             };
             let old_source = original.sources.get(&source.id);
-            let is_unchanged = original
-                .views
-                .get(&view.id)
-                .is_some_and(|old| Arc::ptr_eq(old, view))
-                && old_source.is_some_and(|old| Arc::ptr_eq(old, source));
+            let is_unchanged =
+                original.views.get(&view.id).is_some_and(|old| Arc::ptr_eq(old, view))
+                    && old_source.is_some_and(|old| Arc::ptr_eq(old, source));
             if !is_unchanged {
                 self.check_view_source(view, view_source, source);
             }
@@ -252,10 +238,7 @@ impl PlanDraft {
         let features = view.features.iter().map(|feature| feature.name.as_str());
         let features: Vec<&str> = features.collect();
         let definition = &view_source.definition;
-        let named_keys = definition
-            .keys
-            .keys()
-            .map(|name| (name, &keys, "join keys"));
+        let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));
         let named_features = definition.features.keys();
         let named_features = named_features.map(|name| (name, &features, "features"));
         for (name, known, kind) in named_keys.chain(named_features) {
@@ -279,10 +262,7 @@ fn describe_options(options: &SourceOptions) -> [(&'static str, String); 9] {
         ("format", format!("{:?}", options.format).to_lowercase()),
         ("registry", text(&options.registry)),
         ("schema", text(&options.schema)),
-        (
-            "key_format",
-            key_format.as_str().unwrap_or_default().to_owned(),
-        ),
+        ("key_format", key_format.as_str().unwrap_or_default().to_owned()),
         ("key_schema", text(&options.key_schema)),
         ("time_zone", text(&options.time_zone)),
         ("start", options.start.to_string()),

@@ -31,10 +31,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            let Some(entity) = self
-                .registry
-                .entity(project, definition.entity.as_str())
-                .cloned()
+            let Some(entity) = self.registry.entity(project, definition.entity.as_str()).cloned()
             else {
                 self.refuse_entity(project, &definition.entity, &object);
                 continue;
@@ -64,12 +61,7 @@ impl PlanDraft {
                 .cloned()
             {
                 None => {
-                    self.create_view(
-                        definition,
-                        &entity,
-                        residency.unwrap_or(ALL_REGIONS),
-                        object,
-                    );
+                    self.create_view(definition, &entity, residency.unwrap_or(ALL_REGIONS), object);
                 }
                 Some(present) => self.alter_view(&present, definition, &entity, residency, &object),
             }
@@ -154,8 +146,7 @@ impl PlanDraft {
             entity.name,
             view.settings.ttl
         );
-        self.add_change(entity.project, DefinitionAction::Create, object)
-            .to = Some(summary);
+        self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
         self.registry.views.insert(id, Arc::new(view));
     }
 
@@ -176,9 +167,7 @@ impl PlanDraft {
         self.alter_settings(present.project, object, &present.settings, &settings);
         view.settings = settings;
         if let (Some(before), Some(after)) = (present.retention(), view.retention()) {
-            view.retention_cut = before
-                .saturating_add(present.retention_cut)
-                .saturating_sub(after);
+            view.retention_cut = before.saturating_add(present.retention_cut).saturating_sub(after);
         }
         let max_late = self.resolve_fixed_setting(
             definition.max_late.as_ref(),
@@ -313,24 +302,12 @@ impl PlanDraft {
             |settings: &ViewOptions| format!("{:?}", settings.remote_reads).to_lowercase();
         let fields = [
             ("ttl", from.ttl.to_string(), to.ttl.to_string()),
-            (
-                "purge_after",
-                from.purge_after.to_string(),
-                to.purge_after.to_string(),
-            ),
+            ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
             ("remote_reads", remote_reads(from), remote_reads(to)),
             ("owner", from.owner.clone(), to.owner.clone()),
-            (
-                "description",
-                from.description.clone(),
-                to.description.clone(),
-            ),
+            ("description", from.description.clone(), to.description.clone()),
             ("tags", from.tags.join(", "), to.tags.join(", ")),
-            (
-                "freshness",
-                from.freshness.to_string(),
-                to.freshness.to_string(),
-            ),
+            ("freshness", from.freshness.to_string(), to.freshness.to_string()),
             (
                 "from",
                 describe_view_source(from.source.as_ref()),
@@ -364,15 +341,9 @@ impl PlanDraft {
                 RequestError::for_field(ErrorReason::InvalidDefinition, object, message)
             })
         };
-        let set = names
-            .iter()
-            .map(find_region)
-            .collect::<Result<BTreeSet<RegionId>, _>>()?;
-        if let Some((id, _)) = self
-            .registry
-            .residencies
-            .iter()
-            .find(|(_, present)| **present == set)
+        let set = names.iter().map(find_region).collect::<Result<BTreeSet<RegionId>, _>>()?;
+        if let Some((id, _)) =
+            self.registry.residencies.iter().find(|(_, present)| **present == set)
         {
             return Ok(Some(*id));
         }
@@ -395,10 +366,6 @@ fn default_versions(registry: &Registry) -> BTreeMap<(ProjectId, Name), Arc<View
     let mut views: Vec<_> = registry.views.values().cloned().collect();
     views.sort_by_key(|view| view.precedence());
     let mut versions = BTreeMap::new();
-    versions.extend(
-        views
-            .into_iter()
-            .map(|view| ((view.project, view.name.clone()), view)),
-    );
+    versions.extend(views.into_iter().map(|view| ((view.project, view.name.clone()), view)));
     versions
 }

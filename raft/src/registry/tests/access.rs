@@ -28,10 +28,7 @@ pub(super) fn token(id: u64, purpose: TokenPurpose) -> AccessToken {
 }
 
 pub(super) fn grant_role(role: AccessRole) -> TokenPurpose {
-    TokenPurpose::Access(vec![RoleGrant {
-        role,
-        project: None,
-    }])
+    TokenPurpose::Access(vec![RoleGrant { role, project: None }])
 }
 
 pub(super) fn secured_registry() -> Registry {
@@ -62,10 +59,7 @@ fn expect_refusal(registry: &mut Registry, request: RegistryRequest) -> String {
 #[track_caller]
 fn expect_success(registry: &mut Registry, request: RegistryRequest) {
     let outcome = registry.apply(command(request));
-    assert!(
-        matches!(outcome, RegistryOutcome::Done { .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
 }
 
 pub(super) fn create(token: AccessToken) -> RegistryRequest {
@@ -75,10 +69,7 @@ pub(super) fn create(token: AccessToken) -> RegistryRequest {
 fn join(id: u64, node: u64, key: &str) -> RegistryRequest {
     RegistryRequest::UseJoinToken {
         id: TokenId(id),
-        node: JoinedNode {
-            node: NodeId(node),
-            public_key: key.into(),
-        },
+        node: JoinedNode { node: NodeId(node), public_key: key.into() },
     }
 }
 
@@ -86,35 +77,23 @@ fn join(id: u64, node: u64, key: &str) -> RegistryRequest {
 fn open_cluster_refuses_tokens() {
     let mut registry = Registry::default();
     registry.apply(cluster_creation());
-    let reason = expect_refusal(
-        &mut registry,
-        create(token(2, grant_role(AccessRole::Reader))),
-    );
+    let reason = expect_refusal(&mut registry, create(token(2, grant_role(AccessRole::Reader))));
     assert!(reason.contains("cluster.secure = true"), "{reason}");
 }
 
 #[test]
 fn join_token_admits_one_node_until_it_expires() {
     let mut registry = secured_registry();
-    expect_success(
-        &mut registry,
-        create(token(2, TokenPurpose::Join { used_by: None })),
-    );
+    expect_success(&mut registry, create(token(2, TokenPurpose::Join { used_by: None })));
     expect_success(&mut registry, join(2, 7, "aa"));
     // A node that lost the response repeats its request with the same key.
     expect_success(&mut registry, join(2, 7, "aa"));
     for (node, key) in [(8, "aa"), (7, "bb")] {
         let reason = expect_refusal(&mut registry, join(2, node, key));
-        assert!(
-            reason.contains("was used by node 0000000000000007 already"),
-            "{reason}"
-        );
+        assert!(reason.contains("was used by node 0000000000000007 already"), "{reason}");
     }
     // A second token does not admit a node that has joined with another key.
-    expect_success(
-        &mut registry,
-        create(token(4, TokenPurpose::Join { used_by: None })),
-    );
+    expect_success(&mut registry, create(token(4, TokenPurpose::Join { used_by: None })));
     let reason = expect_refusal(&mut registry, join(4, 7, "bb"));
     assert!(reason.contains("has joined with another key"), "{reason}");
     expect_success(&mut registry, join(4, 7, "aa"));
@@ -124,15 +103,9 @@ fn join_token_admits_one_node_until_it_expires() {
     short.expires_at_millis = Some(NOW + 1);
     expect_success(&mut registry, create(short));
     expect_success(&mut registry, join(5, 9, "dd"));
-    let repeated = RegistryCommand {
-        at_millis: NOW + 1,
-        ..command(join(5, 9, "dd"))
-    };
+    let repeated = RegistryCommand { at_millis: NOW + 1, ..command(join(5, 9, "dd")) };
     let outcome = registry.apply(repeated);
-    assert!(
-        matches!(outcome, RegistryOutcome::Refused { .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Refused { .. }), "{outcome:?}");
     let mut late = token(3, TokenPurpose::Join { used_by: None });
     late.expires_at_millis = Some(NOW);
     expect_success(&mut registry, create(late));
@@ -149,10 +122,7 @@ fn last_administrator_token_cannot_be_revoked() {
     expiring.expires_at_millis = Some(NOW + 1);
     expect_success(&mut registry, create(expiring));
     assert!(expect_refusal(&mut registry, revoke(1)).contains("last token that administers"));
-    expect_success(
-        &mut registry,
-        create(token(3, grant_role(AccessRole::Admin))),
-    );
+    expect_success(&mut registry, create(token(3, grant_role(AccessRole::Admin))));
     expect_success(&mut registry, revoke(1));
     assert!(expect_refusal(&mut registry, revoke(1)).contains("there is no token"));
 }
@@ -160,39 +130,23 @@ fn last_administrator_token_cannot_be_revoked() {
 #[test]
 fn tokens_are_stored_and_removed_as_state_entries() {
     let mut registry = secured_registry();
-    expect_success(
-        &mut registry,
-        create(token(2, grant_role(AccessRole::Writer))),
-    );
-    assert_eq!(
-        Registry::from_entries(&registry.entries()).unwrap(),
-        registry
-    );
+    expect_success(&mut registry, create(token(2, grant_role(AccessRole::Writer))));
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), registry);
     let before = registry.clone();
     let revoke = RegistryRequest::RevokeToken { id: TokenId(2) };
     expect_success(&mut registry, revoke);
     let changes = before.changes_to(&registry);
-    assert!(
-        changes
-            .iter()
-            .any(|(key, value)| key.starts_with("token/") && value.is_none())
-    );
+    assert!(changes.iter().any(|(key, value)| key.starts_with("token/") && value.is_none()));
 }
 
 #[test]
 fn token_roles_and_names_are_limited() {
     let mut registry = secured_registry();
-    let reason = expect_refusal(
-        &mut registry,
-        create(token(2, TokenPurpose::Access(Vec::new()))),
-    );
+    let reason = expect_refusal(&mut registry, create(token(2, TokenPurpose::Access(Vec::new()))));
     assert!(reason.contains("1 to 64 roles"), "{reason}");
     let mut access_token = token(2, grant_role(AccessRole::Reader));
     access_token.name = "a\nb".into();
     assert!(expect_refusal(&mut registry, create(access_token)).contains("in one line"));
-    let reason = expect_refusal(
-        &mut registry,
-        create(token(1, grant_role(AccessRole::Reader))),
-    );
+    let reason = expect_refusal(&mut registry, create(token(1, grant_role(AccessRole::Reader))));
     assert!(reason.contains("already"), "{reason}");
 }

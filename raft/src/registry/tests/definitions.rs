@@ -18,10 +18,7 @@ fn check_error(yaml: &str, line: u64, words: &[&str]) {
 fn example_file_is_parsed_as_written() {
     let files = parse_yaml("shop.yaml", SHOP).unwrap();
     let view = &files[0].views[0];
-    assert_eq!(
-        (view.version, view.ttl.unwrap().to_string().as_str()),
-        (1, "30d")
-    );
+    assert_eq!((view.version, view.ttl.unwrap().to_string().as_str()), (1, "30d"));
     assert!(matches!(&view.regions, Some(ViewResidency::Only(names)) if names[0].as_str() == "eu"));
     assert_eq!(view.features[0].default, Some(Literal::Integer(0)));
     assert_eq!(view.features[1].default, None);
@@ -42,16 +39,10 @@ fn nan_and_infinity_are_valid_defaults() {
              entity: e\n    features: [{{name: f, type: float64, default: {default}}}]\n"
         )
     };
-    for (written, stored) in [
-        (".nan", "NaN"),
-        ("-.inf", "-Infinity"),
-        ("\"Infinity\"", "Infinity"),
-    ] {
+    for (written, stored) in [(".nan", "NaN"), ("-.inf", "-Infinity"), ("\"Infinity\"", "Infinity")]
+    {
         let files = parse_yaml("f.yaml", &yaml(written)).unwrap();
-        assert_eq!(
-            files[0].views[0].features[0].default,
-            Some(Literal::Text(stored.into()))
-        );
+        assert_eq!(files[0].views[0].features[0].default, Some(Literal::Text(stored.into())));
     }
     let none = parse_yaml("f.yaml", &yaml("null")).unwrap();
     assert_eq!(none[0].views[0].features[0].default, Some(Literal::Null));
@@ -59,77 +50,36 @@ fn nan_and_infinity_are_valid_defaults() {
 
 #[test]
 fn errors_name_the_line() {
-    check_error(
-        &SHOP.replace("type: int32", "type: int33"),
-        19,
-        &["int33", "types are bool"],
-    );
-    check_error(
-        &SHOP.replace("name: orders,", "name: Orders,"),
-        19,
-        &["Orders", "lower-case"],
-    );
+    check_error(&SHOP.replace("type: int32", "type: int33"), 19, &["int33", "types are bool"]);
+    check_error(&SHOP.replace("name: orders,", "name: Orders,"), 19, &["Orders", "lower-case"]);
     check_error(
         &SHOP.replace("name: views,", "name: orders,"),
         20,
         &["feature orders is defined twice"],
     );
-    check_error(
-        &SHOP.replace("ttl: 30d", "ttl: 30 days"),
-        15,
-        &["30 days", "none"],
-    );
+    check_error(&SHOP.replace("ttl: 30d", "ttl: 30 days"), 15, &["30 days", "none"]);
     check_error(&SHOP.replace("ttl: 30d", "tlt: 30d"), 15, &["tlt"]);
-    check_error(
-        &SHOP.replace("default: 0", "default: zero"),
-        19,
-        &["zero", "int32"],
-    );
-    check_error(
-        &SHOP.replace("default: 0", "default: 5000000000"),
-        19,
-        &["int32"],
-    );
-    check_error(
-        &SHOP.replace("combine: sum", "combine: max, default: x"),
-        20,
-        &["\"x\""],
-    );
+    check_error(&SHOP.replace("default: 0", "default: zero"), 19, &["zero", "int32"]);
+    check_error(&SHOP.replace("default: 0", "default: 5000000000"), 19, &["int32"]);
+    check_error(&SHOP.replace("combine: sum", "combine: max, default: x"), 20, &["\"x\""]);
     check_error(&SHOP.replace("activity:*", "activity"), 24, &["no colon"]);
-    check_error(
-        &SHOP.replace("shard_by: [customer_id]", "shard_by: [item, item]"),
-        8,
-        &["twice"],
-    );
+    check_error(&SHOP.replace("shard_by: [customer_id]", "shard_by: [item, item]"), 8, &["twice"]);
     check_error(&SHOP.replace("[eu]", "[]"), 16, &["regions"]);
     check_error("project: shop\nviews: 3\n", 2, &[]);
     check_error("", 1, &["project: NAME"]);
-    check_error(
-        "services:\n  web:\n    image: nginx\n",
-        1,
-        &["not a definition file"],
-    );
+    check_error("services:\n  web:\n    image: nginx\n", 1, &["not a definition file"]);
     let keys = "keys: [{ name: customer_id, type: int64 }]";
     check_error(&SHOP.replacen(keys, "keys: [customer_id]", 1), 5, &[keys]);
-    check_error(
-        &SHOP.replacen(keys, "keys: customer_id", 1),
-        5,
-        &["keys is a list"],
-    );
-    check_error(
-        "project: shop\nonline_store: { type: redis }\n",
-        1,
-        &["Feast"],
-    );
+    check_error(&SHOP.replacen(keys, "keys: customer_id", 1), 5, &["keys is a list"]);
+    check_error("project: shop\nonline_store: { type: redis }\n", 1, &["Feast"]);
     check_error(&SHOP.replace('"', ""), 21, &["in quotes"]);
     check_error("project: shop\nproject: shop\n", 2, &["project"]);
 }
 
 #[test]
 fn oversized_files_are_refused() {
-    let features: Vec<_> = (0..2_049)
-        .map(|n| format!("      - {{ name: f{n}, type: bool }}\n"))
-        .collect();
+    let features: Vec<_> =
+        (0..2_049).map(|n| format!("      - {{ name: f{n}, type: bool }}\n")).collect();
     let view = format!(
         "project: p\nviews:\n  - name: v\n    entity: e\n    features:\n{}",
         features.concat()
@@ -138,24 +88,13 @@ fn oversized_files_are_refused() {
     let wide: Vec<_> = (0..16)
         .map(|n| format!("      - {{ name: f{n}, type: \"vector<float32, 16384>\" }}\n"))
         .collect();
-    let view = format!(
-        "project: p\nviews:\n  - name: v\n    entity: e\n    features:\n{}",
-        wide.concat()
-    );
+    let view =
+        format!("project: p\nviews:\n  - name: v\n    entity: e\n    features:\n{}", wide.concat());
     check_error(&view, 6, &["split the view"]);
-    let nested = format!(
-        "project: p\nviews: {}{}\n",
-        "[".repeat(200),
-        "]".repeat(200)
-    );
+    let nested = format!("project: p\nviews: {}{}\n", "[".repeat(200), "]".repeat(200));
     assert!(parse_yaml("n.yaml", &nested).is_err());
     let long = format!("project: p # {}\n", "x".repeat(9 << 20));
-    assert!(
-        parse_yaml("n.yaml", &long)
-            .unwrap_err()
-            .to_string()
-            .contains("split it")
-    );
+    assert!(parse_yaml("n.yaml", &long).unwrap_err().to_string().contains("split it"));
 }
 
 #[test]
@@ -190,11 +129,7 @@ fn errors_name_the_column_and_suggest_a_correction() {
         (11, 13),
         "did you mean every_node?",
     );
-    check(
-        SHOP.replace("    entity: customer\n", ""),
-        (17, 5),
-        "field entity is missing",
-    );
+    check(SHOP.replace("    entity: customer\n", ""), (17, 5), "field entity is missing");
     check(
         SHOP.replace("name: views,", "name: orders,"),
         (20, 9),

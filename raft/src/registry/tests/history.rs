@@ -20,9 +20,7 @@ fn describe_changes(plan: &RegistryPlan) -> Vec<String> {
 fn roll_back(registry: &mut Registry, to: u64) -> Vec<String> {
     let planned = registry.plan_rollback(Revision(to)).unwrap();
     match rollback(registry, to) {
-        RegistryOutcome::Done {
-            plan: Some(plan), ..
-        } => {
+        RegistryOutcome::Done { plan: Some(plan), .. } => {
             assert_eq!(plan, planned, "the plan that was shown is applied");
             describe_changes(&plan)
         }
@@ -77,10 +75,7 @@ pub fn check_round_trip(registry: &Registry) {
         assert_eq!(columns(&other, name), columns(registry, name));
         assert_eq!(definition.features, service.features);
     }
-    assert_eq!(
-        (copy.entities, copy.views),
-        (exported.entities, exported.views)
-    );
+    assert_eq!((copy.entities, copy.views), (exported.entities, exported.views));
 }
 
 const OBJECT_INFO: &str =
@@ -109,23 +104,13 @@ fn export_matches_the_registry() {
 #[test]
 fn export_lists_columns_if_star_would_select_more() {
     let mut registry = shop_registry();
-    let wider = SHOP.replace(
-        "services:",
-        "      - { name: spend, type: float64 }\nservices:",
-    );
+    let wider = SHOP.replace("services:", "      - { name: spend, type: float64 }\nservices:");
     apply(&mut registry, &wider).unwrap();
     let project = registry.project("shop").unwrap();
     let exported = registry.export(project).unwrap();
     let columns = exported.services[0].columns.as_ref().unwrap();
     let texts: Vec<String> = columns.iter().map(ToString::to_string).collect();
-    assert_eq!(
-        texts,
-        [
-            "activity@1:orders",
-            "activity@1:views",
-            "activity@1:embedding"
-        ]
-    );
+    assert_eq!(texts, ["activity@1:orders", "activity@1:views", "activity@1:embedding"]);
     check_round_trip(&registry);
     // The original file changes nothing either.
     assert_eq!(apply(&mut registry, &wider).unwrap(), Vec::<String>::new());
@@ -149,12 +134,7 @@ fn objects_record_the_revisions_that_created_and_changed_them() {
             registry.views.values().next().unwrap().revisions,
             registry.entities.values().next().unwrap().revisions,
         );
-        [
-            view.created.0,
-            view.changed.0,
-            entity.created.0,
-            entity.changed.0,
-        ]
+        [view.created.0, view.changed.0, entity.created.0, entity.changed.0]
     };
     assert_eq!(revisions(&registry), [2, 3, 2, 2]);
     roll_back(&mut registry, 2);
@@ -192,16 +172,12 @@ fn removal_of_objects_with_readers_needs_confirmation() {
             "remove view activity@1; breaks readers, of services model_v1"
         ]
     );
-    let refusals = expect_refusal(
-        &mut registry,
-        apply_request(bare, true, BreakingChanges::Refused),
-    );
+    let refusals =
+        expect_refusal(&mut registry, apply_request(bare, true, BreakingChanges::Refused));
     assert_eq!(refusals.len(), 2, "{refusals:?}");
     assert_eq!(refusals[1].reason, ErrorReason::IncompatibleChange);
     assert!(
-        refusals[1]
-            .message
-            .contains("services that read it: model_v1")
+        refusals[1].message.contains("services that read it: model_v1")
             && refusals[1].message.contains("--break-readers"),
         "{refusals:?}"
     );
@@ -238,10 +214,7 @@ fn rollback_removes_no_rows() {
         breaking_changes: breaking,
     };
     let refusals = expect_refusal(&mut registry, request(BreakingChanges::Refused));
-    assert!(
-        refusals[0].message.contains("removing service two breaks"),
-        "{refusals:?}"
-    );
+    assert!(refusals[0].message.contains("removing service two breaks"), "{refusals:?}");
     assert_eq!(
         roll_back(&mut registry, 2),
         [
@@ -267,17 +240,11 @@ fn rollback_removes_no_rows() {
 #[test]
 fn rollback_restores_removed_views_without_their_rows() {
     let mut registry = shop_registry();
-    let wider = SHOP.replace(
-        "services:",
-        "      - { name: spend, type: float64 }\nservices:",
-    );
+    let wider = SHOP.replace("services:", "      - { name: spend, type: float64 }\nservices:");
     apply(&mut registry, &wider).unwrap();
     apply_with(&mut registry, "project: shop\n", true).unwrap();
     let changes = roll_back(&mut registry, 3);
-    let view = changes
-        .iter()
-        .find(|change| change.starts_with("create view"))
-        .unwrap();
+    let view = changes.iter().find(|change| change.starts_with("create view")).unwrap();
     assert!(view.contains("without the rows that it had"), "{view}");
     let service = changes.last().unwrap();
     assert_eq!(
@@ -285,10 +252,7 @@ fn rollback_restores_removed_views_without_their_rows() {
         "the service has the columns that the star selected then"
     );
     assert_eq!(registry.views.keys().next(), Some(&ViewId(2)));
-    assert_eq!(
-        registry.services.values().next().unwrap().references[0].to_string(),
-        "activity:*"
-    );
+    assert_eq!(registry.services.values().next().unwrap().references[0].to_string(), "activity:*");
 }
 
 #[test]
@@ -304,11 +268,7 @@ fn rollback_of_a_widened_type_is_refused_with_a_workaround() {
         },
     );
     assert_eq!(refusals[0].reason, ErrorReason::IncompatibleChange);
-    for word in [
-        "orders was widened from int32 to int64",
-        "may hold values",
-        "--revision",
-    ] {
+    for word in ["orders was widened from int32 to int64", "may hold values", "--revision"] {
         assert!(refusals[0].message.contains(word), "{refusals:?}");
     }
     // The workaround: the earlier definitions with the present type.
@@ -329,10 +289,7 @@ fn revisions_outside_the_history_are_not_available() {
         apply(&mut registry, &format!("project: p{round}\n")).unwrap();
     }
     let error = registry.plan_rollback(Revision(1)).unwrap_err();
-    assert_eq!(
-        error.message,
-        "revision 1 is not available; choose one from 2 to 1002"
-    );
+    assert_eq!(error.message, "revision 1 is not available; choose one from 2 to 1002");
     assert!(registry.at_revision(Revision(2)).is_some());
 }
 

@@ -43,10 +43,7 @@ fn quota_change_creates_a_revision_and_is_stored() {
     );
 
     let mut entries: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    for (from, to) in [
-        (Registry::default(), before.clone()),
-        (before, registry.clone()),
-    ] {
+    for (from, to) in [(Registry::default(), before.clone()), (before, registry.clone())] {
         for (key, value) in from.changes_to(&to) {
             match value {
                 Some(bytes) => drop(entries.insert(key, bytes)),
@@ -67,9 +64,7 @@ fn quota_change_creates_a_revision_and_is_stored() {
 fn unchanged_quota_creates_no_revision() {
     let mut registry = shop_registry();
     set_quota(&mut registry, "shop", QUOTA);
-    let RegistryOutcome::Done {
-        revision, changed, ..
-    } = set_quota(&mut registry, "shop", QUOTA)
+    let RegistryOutcome::Done { revision, changed, .. } = set_quota(&mut registry, "shop", QUOTA)
     else {
         panic!("the command was refused")
     };
@@ -80,23 +75,10 @@ fn unchanged_quota_creates_no_revision() {
 #[test]
 fn quota_of_unknown_project_or_of_zero_is_refused() {
     let mut registry = shop_registry();
-    let zero_rows = Quota {
-        rows: Some(0),
-        ..QUOTA
-    };
+    let zero_rows = Quota { rows: Some(0), ..QUOTA };
     for (project, quota, reason, words) in [
-        (
-            "shoe",
-            QUOTA,
-            ErrorReason::UnknownProject,
-            "no project shoe",
-        ),
-        (
-            "shop",
-            zero_rows,
-            ErrorReason::InvalidRequest,
-            "would refuse everything",
-        ),
+        ("shoe", QUOTA, ErrorReason::UnknownProject, "no project shoe"),
+        ("shop", zero_rows, ErrorReason::InvalidRequest, "would refuse everything"),
     ] {
         let RegistryOutcome::Refused { refusals, .. } = set_quota(&mut registry, project, quota)
         else {

@@ -4,12 +4,8 @@ use super::*;
 
 /// A file with one view, and with services that select all its features.
 fn file(features: &[&str], services: &[&str]) -> String {
-    let features = features
-        .iter()
-        .map(|feature| format!("{{ type: int64, name: {feature} }}"));
-    let services = services
-        .iter()
-        .map(|name| format!("{{ name: {name}, features: ['stock:*'] }}"));
+    let features = features.iter().map(|feature| format!("{{ type: int64, name: {feature} }}"));
+    let services = services.iter().map(|name| format!("{{ name: {name}, features: ['stock:*'] }}"));
     format!(
         "project: shop\nentities: [{{ name: item, keys: [{{ name: sku, type: int64 }}] }}]\n\
          views: [{{ name: stock, entity: item, features: [{}] }}]\nservices: [{}]",
@@ -22,9 +18,7 @@ fn file(features: &[&str], services: &[&str]) -> String {
 fn columns(registry: &Registry, service: &str) -> Vec<String> {
     let service = registry.service(registry.project("shop").unwrap(), service);
     let columns = service.unwrap().columns.iter();
-    columns
-        .map(|it| format!("{} {}", registry.column_name(*it), it.feature.0))
-        .collect()
+    columns.map(|it| format!("{} {}", registry.column_name(*it), it.feature.0)).collect()
 }
 
 fn registry_with(features: &[&str]) -> Registry {
@@ -39,26 +33,14 @@ fn renamed_feature_keeps_its_id_and_its_name_in_older_services() {
     let first = registry.revision.0;
     let renamed = file(&["units, renamed_from: n", "price"], &["old", "new"]);
     let changes = apply(&mut registry, &renamed).unwrap();
-    assert_eq!(
-        changes[0],
-        "alter feature stock@1:n: name n → units; read by old"
-    );
+    assert_eq!(changes[0], "alter feature stock@1:n: name n → units; read by old");
     assert_eq!(columns(&registry, "old"), ["stock:n 0", "stock:price 1"]);
-    assert_eq!(
-        columns(&registry, "new"),
-        ["stock:units 0", "stock:price 1"]
-    );
+    assert_eq!(columns(&registry, "new"), ["stock:units 0", "stock:price 1"]);
     assert_eq!(apply(&mut registry, &renamed).unwrap(), [""; 0]);
     let without_former_name = file(&["units", "price"], &["old", "new"]);
-    assert_eq!(
-        apply_with(&mut registry, &without_former_name, true).unwrap(),
-        [""; 0]
-    );
+    assert_eq!(apply_with(&mut registry, &without_former_name, true).unwrap(), [""; 0]);
 
-    assert!(matches!(
-        rollback(&mut registry, first),
-        RegistryOutcome::Done { changed: true, .. }
-    ));
+    assert!(matches!(rollback(&mut registry, first), RegistryOutcome::Done { changed: true, .. }));
     apply(&mut registry, &file(&["n", "price"], &["old", "third"])).unwrap();
     assert_eq!(columns(&registry, "third"), columns(&registry, "old"));
 }
@@ -66,11 +48,7 @@ fn renamed_feature_keeps_its_id_and_its_name_in_older_services() {
 #[test]
 fn rename_that_could_mean_something_else_is_refused() {
     let mut registry = registry_with(&["pieces", "price"]);
-    apply(
-        &mut registry,
-        &file(&["units, renamed_from: pieces", "price"], &[]),
-    )
-    .unwrap();
+    apply(&mut registry, &file(&["units, renamed_from: pieces", "price"], &[])).unwrap();
     for (features, words) in [
         (&["pieces", "price"][..], "add renamed_from: units"),
         (&["units", "pieces", "price"], "choose another name"),
@@ -94,10 +72,7 @@ fn star_selects_what_the_file_lists() {
     let mut registry = registry_with(&["n", "price"]);
     apply(&mut registry, &file(&["units", "price"], &["old", "new"])).unwrap();
     assert_eq!(columns(&registry, "old"), ["stock:n 0", "stock:price 1"]);
-    assert_eq!(
-        columns(&registry, "new"),
-        ["stock:price 1", "stock:units 2"]
-    );
+    assert_eq!(columns(&registry, "new"), ["stock:price 1", "stock:units 2"]);
 }
 
 #[test]

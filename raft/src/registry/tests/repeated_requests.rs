@@ -20,14 +20,9 @@ use proto::{
 };
 
 pub(super) fn identified_command(number: u128, request: RegistryRequest) -> RegistryCommand {
-    let key = IdempotencyKey {
-        request_id: RequestId::from_parts(1_700_000_000_000, number),
-        digest: 7,
-    };
-    RegistryCommand {
-        idempotency_key: Some(key),
-        ..command(request)
-    }
+    let key =
+        IdempotencyKey { request_id: RequestId::from_parts(1_700_000_000_000, number), digest: 7 };
+    RegistryCommand { idempotency_key: Some(key), ..command(request) }
 }
 
 fn apply_request(yaml: &str, expect_revision: u64) -> RegistryRequest {
@@ -54,27 +49,18 @@ fn repeated_requests_get_their_first_outcomes_and_change_nothing() {
         },
         RegistryRequest::SetQuota {
             project: Name::new("shop").unwrap(),
-            quota: Quota {
-                lookups: Some(100),
-                ..Quota::default()
-            },
+            quota: Quota { lookups: Some(100), ..Quota::default() },
         },
     ];
     let commands = (0..).zip(requests);
-    let commands: Vec<RegistryCommand> = commands
-        .map(|(number, request)| identified_command(number, request))
-        .collect();
-    let outcomes: Vec<RegistryOutcome> = commands
-        .iter()
-        .map(|command| registry.apply(command.clone()))
-        .collect();
+    let commands: Vec<RegistryCommand> =
+        commands.map(|(number, request)| identified_command(number, request)).collect();
+    let outcomes: Vec<RegistryOutcome> =
+        commands.iter().map(|command| registry.apply(command.clone())).collect();
     // A replica that received a snapshot recognizes them too.
     let mut replica = Registry::from_entries(&registry.entries()).unwrap();
     for (command, first) in commands.iter().zip(&outcomes) {
-        assert!(
-            matches!(first, RegistryOutcome::Done { changed: true, .. }),
-            "{first:?}"
-        );
+        assert!(matches!(first, RegistryOutcome::Done { changed: true, .. }), "{first:?}");
         assert_eq!(&replica.apply(command.clone()), first);
     }
     assert_eq!(replica, registry);
@@ -100,14 +86,8 @@ fn refused_request_is_evaluated_again() {
     let new_token = create(token(2, grant_role(AccessRole::Reader)));
     let revocation = identified_command(1, RegistryRequest::RevokeToken { id: TokenId(2) });
     let refused = registry.apply(revocation.clone());
-    assert!(
-        matches!(refused, RegistryOutcome::Refused { .. }),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, RegistryOutcome::Refused { .. }), "{refused:?}");
     registry.apply(command(new_token));
     let done = registry.apply(revocation);
-    assert!(
-        matches!(done, RegistryOutcome::Done { changed: true, .. }),
-        "{done:?}"
-    );
+    assert!(matches!(done, RegistryOutcome::Done { changed: true, .. }), "{done:?}");
 }

@@ -34,10 +34,7 @@ fn sample_requests() -> Vec<RegistryRequest> {
             false,
         ),
         apply("project: shop\n", true),
-        apply(
-            "project: other\nentities: [{name: e, keys: [{name: k, type: bytes}]}]\n",
-            false,
-        ),
+        apply("project: other\nentities: [{name: e, keys: [{name: k, type: bytes}]}]\n", false),
         RegistryRequest::Rollback {
             target_revision: Revision(2),
             expect_revision: None,
@@ -119,10 +116,7 @@ fn commands_of_unknown_version_or_form_are_errors() {
     let newer = format!("{}{}", char::from(version), &known[1..]);
     let error = RegistryCommand::decode(&newer).unwrap_err().to_string();
     let expected = format!("version {version}");
-    assert!(
-        error.contains(&expected) && error.contains("the node stops"),
-        "{error}"
-    );
+    assert!(error.contains(&expected) && error.contains("the node stops"), "{error}");
     let unknown = known.replace("\"create_cluster\"", "\"dissolve_cluster\"");
     assert_ne!(unknown, known);
     assert!(RegistryCommand::decode(&unknown).is_err());

@@ -18,12 +18,7 @@ use std::collections::BTreeMap;
 fn registry_with_regions(regions: &[&str]) -> Registry {
     let mut registry = Registry::default();
     let RegistryCommand {
-        request:
-            RegistryRequest::CreateCluster {
-                settings: cluster,
-                security,
-                ..
-            },
+        request: RegistryRequest::CreateCluster { settings: cluster, security, .. },
         ..
     } = cluster_creation()
     else {
@@ -40,10 +35,7 @@ fn registry_with_regions(regions: &[&str]) -> Registry {
 fn restore(registry: &mut Registry, source: &Registry, part_count: u32) -> Result<bool, String> {
     let decoded = Registry::from_backup(&source.to_backup()).unwrap();
     into_result(registry.apply(command(RegistryRequest::Restore {
-        source: RestoreSource {
-            id: "first".into(),
-            part_count,
-        },
+        source: RestoreSource { id: "first".into(), part_count },
         registry: Box::new(decoded),
     })))
 }
@@ -53,12 +45,10 @@ fn record_progress(
     backup_id: &str,
     loaded_parts: u32,
 ) -> Result<bool, String> {
-    into_result(
-        registry.apply(command(RegistryRequest::RecordRestoreProgress {
-            backup_id: backup_id.into(),
-            loaded_parts,
-        })),
-    )
+    into_result(registry.apply(command(RegistryRequest::RecordRestoreProgress {
+        backup_id: backup_id.into(),
+        loaded_parts,
+    })))
 }
 
 fn into_result(outcome: RegistryOutcome) -> Result<bool, String> {
@@ -85,10 +75,7 @@ fn restore_keeps_ids_and_matches_regions_by_name() {
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let regions = &catalog.view(ViewId(1)).unwrap().regions;
     assert!(regions.iter().eq([&RegionId(2)]), "{regions:?}");
-    assert_eq!(
-        Registry::from_entries(&registry.entries()).as_ref(),
-        Ok(&registry)
-    );
+    assert_eq!(Registry::from_entries(&registry.entries()).as_ref(), Ok(&registry));
 }
 
 #[test]
@@ -96,10 +83,7 @@ fn announced_restore_refuses_other_changes_until_it_begins_and_ends() {
     let source = shop_registry();
     let mut registry = registry_with_regions(&["eu"]);
     let announce = |registry: &mut Registry, id: &str| {
-        let source = RestoreSource {
-            id: id.into(),
-            part_count: 1,
-        };
+        let source = RestoreSource { id: id.into(), part_count: 1 };
         into_result(registry.apply(command(RegistryRequest::AnnounceRestore { source })))
     };
     assert_eq!(announce(&mut registry, "unreadable"), Ok(true));
@@ -123,16 +107,8 @@ fn restore_accepts_only_its_backup_and_ends_with_the_last_part() {
     let source = shop_registry();
     let mut registry = registry_with_regions(&["eu"]);
     restore(&mut registry, &source, 3).unwrap();
-    assert_eq!(
-        restore(&mut registry, &source, 3),
-        Ok(false),
-        "a repeated command changes nothing"
-    );
-    assert!(
-        restore(&mut registry, &source, 4)
-            .unwrap_err()
-            .contains("another backup")
-    );
+    assert_eq!(restore(&mut registry, &source, 3), Ok(false), "a repeated command changes nothing");
+    assert!(restore(&mut registry, &source, 4).unwrap_err().contains("another backup"));
     let definitions = || parse_yaml("shop.yaml", SHOP).unwrap();
     let apply_now = |registry: &mut Registry| {
         into_result(registry.apply(command(RegistryRequest::Apply {
@@ -142,11 +118,7 @@ fn restore_accepts_only_its_backup_and_ends_with_the_last_part() {
             breaking_changes: BreakingChanges::Allowed,
         })))
     };
-    assert!(
-        apply_now(&mut registry)
-            .unwrap_err()
-            .contains("0 of 3 parts")
-    );
+    assert!(apply_now(&mut registry).unwrap_err().contains("0 of 3 parts"));
     assert_eq!(record_progress(&mut registry, "first", 2), Ok(true));
     assert_eq!(
         record_progress(&mut registry, "first", 1),
@@ -159,21 +131,14 @@ fn restore_accepts_only_its_backup_and_ends_with_the_last_part() {
     }
     let last_part = identified_command(
         1,
-        RegistryRequest::RecordRestoreProgress {
-            backup_id: "first".into(),
-            loaded_parts: 3,
-        },
+        RegistryRequest::RecordRestoreProgress { backup_id: "first".into(), loaded_parts: 3 },
     );
     for _attempt in 0..2 {
         let outcome = registry.apply(last_part.clone());
         assert_eq!(into_result(outcome), Ok(true), "the client may repeat it");
     }
     assert_eq!(registry.restore_progress, None);
-    assert_eq!(
-        apply_now(&mut registry),
-        Ok(false),
-        "the registry matches the file"
-    );
+    assert_eq!(apply_now(&mut registry), Ok(false), "the registry matches the file");
 }
 
 #[test]
@@ -185,10 +150,7 @@ fn refused_restore_changes_nothing() {
     let mut registry = registry_with_regions(&["ap"]);
     let before = registry.clone();
     let reason = restore(&mut registry, &source, 1).unwrap_err();
-    assert!(
-        reason.contains("activity@1 is held by eu alone"),
-        "{reason}"
-    );
+    assert!(reason.contains("activity@1 is held by eu alone"), "{reason}");
     let mut broken = source.clone();
     broken.entities.clear();
     let reason = restore(&mut registry, &broken, 1).unwrap_err();
@@ -202,19 +164,13 @@ fn backup_excludes_tokens_and_history_and_truncated_text_is_refused() {
     source.access.authority = Some("PEM".into());
     let text = source.to_backup();
     let decoded = Registry::from_backup(&text).unwrap();
-    assert_eq!(
-        (decoded.access, decoded.history.len()),
-        (Default::default(), 0)
-    );
+    assert_eq!((decoded.access, decoded.history.len()), (Default::default(), 0));
     assert_eq!(decoded.views, source.views);
     assert!(Registry::from_backup(&text[..text.len() / 2]).is_err());
     assert!(Registry::from_backup("").is_err());
     // A cluster without definitions is a valid backup too: its restore ends at once.
     let mut registry = registry_with_regions(&["eu"]);
-    assert_eq!(
-        restore(&mut registry, &registry_with_regions(&["eu"]), 0),
-        Ok(true)
-    );
+    assert_eq!(restore(&mut registry, &registry_with_regions(&["eu"]), 0), Ok(true));
     assert_eq!(registry.restore_progress, None);
     apply(&mut registry, SHOP).unwrap();
 }

@@ -34,31 +34,18 @@ fn applying_the_same_file_twice_changes_nothing() {
 #[test]
 fn service_keeps_the_columns_it_was_created_with() {
     let mut registry = shop_registry();
-    let wider = SHOP.replace(
-        "services:",
-        "      - { name: spend, type: float64, default: 1.5 }\nservices:",
-    );
+    let wider = SHOP
+        .replace("services:", "      - { name: spend, type: float64, default: 1.5 }\nservices:");
     assert_eq!(
         apply(&mut registry, &wider).unwrap(),
         ["create feature activity@1:spend (float64, default 1.5)"]
     );
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let project = catalog.project("shop").unwrap();
-    let names: Vec<_> = project
-        .service("model_v1")
-        .unwrap()
-        .columns
-        .iter()
-        .map(|c| c.name.to_string())
-        .collect();
-    assert_eq!(
-        names,
-        ["activity:orders", "activity:views", "activity:embedding"]
-    );
-    let text = wider.replace(
-        "[\"activity:*\"]",
-        "[\"activity:orders\", \"activity:spend\"]",
-    );
+    let names: Vec<_> =
+        project.service("model_v1").unwrap().columns.iter().map(|c| c.name.to_string()).collect();
+    assert_eq!(names, ["activity:orders", "activity:views", "activity:embedding"]);
+    let text = wider.replace("[\"activity:*\"]", "[\"activity:orders\", \"activity:spend\"]");
     check_refused(
         &mut registry,
         &text,
@@ -77,17 +64,13 @@ fn service_of_another_store_grows_at_its_end() {
     let imported = |features: &str| {
         let service = format!("features: [{features}]\n    add_columns: true");
         let feature = "      - { name: spend, type: float64 }\nservices:";
-        SHOP.replace("features: [\"activity:*\"]", &service)
-            .replace("services:", feature)
+        SHOP.replace("features: [\"activity:*\"]", &service).replace("services:", feature)
     };
     let grown = imported(
         "\"activity:spend\", \"activity:views\", \"activity:orders\", \"activity:embedding\"",
     );
     let changes = apply(&mut registry, &grown).unwrap();
-    assert_eq!(
-        changes[1],
-        "alter service model_v1: new columns (activity:spend)"
-    );
+    assert_eq!(changes[1], "alter service model_v1: new columns (activity:spend)");
     assert_eq!(apply(&mut registry, &grown).unwrap(), Vec::<String>::new());
     let columns = |registry: &Registry| {
         let service = registry.services.values().next().unwrap();
@@ -101,10 +84,7 @@ fn service_of_another_store_grows_at_its_end() {
         ErrorReason::IncompatibleChange,
         &["leaves out activity:orders, activity:embedding;"],
     );
-    assert!(matches!(
-        rollback(&mut registry, 2),
-        RegistryOutcome::Done { .. }
-    ));
+    assert!(matches!(rollback(&mut registry, 2), RegistryOutcome::Done { .. }));
     assert_eq!(columns(&registry), [0, 1, 2, 3], "readers may use it");
 }
 
@@ -121,9 +101,7 @@ fn order_in_a_file_means_nothing_for_an_existing_view() {
     );
     let names = |registry: &Registry| {
         let features = registry.views[&ViewId(1)].features.iter();
-        features
-            .map(|feature| feature.name.to_string())
-            .collect::<Vec<_>>()
+        features.map(|feature| feature.name.to_string()).collect::<Vec<_>>()
     };
     let expected = ["orders", "views", "embedding", "spend"];
     assert_eq!(names(&registry), expected);
@@ -150,10 +128,7 @@ fn old_and_new_schemas_are_readable_after_a_type_is_widened() {
     let mut registry = shop_registry();
     let widened = SHOP.replace("type: int32", "type: int64");
     let changes = apply(&mut registry, &widened).unwrap();
-    assert_eq!(
-        changes,
-        ["alter feature activity@1:orders: type int32 → int64"]
-    );
+    assert_eq!(changes, ["alter feature activity@1:orders: type int32 → int64"]);
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let column = |version| {
         catalog
@@ -165,10 +140,7 @@ fn old_and_new_schemas_are_readable_after_a_type_is_widened() {
         [Some("int32".into()), Some("int64".into()), None]
     );
     let view = catalog.view(ViewId(1)).unwrap();
-    assert_eq!(
-        view.default_of(FeatureId(0)).unwrap().as_ref(),
-        0_i64.to_le_bytes()
-    );
+    assert_eq!(view.default_of(FeatureId(0)).unwrap().as_ref(), 0_i64.to_le_bytes());
     let service = catalog.project("shop").unwrap().service("model_v1");
     assert_eq!(
         service.unwrap().columns[0].ty.to_string(),
@@ -193,10 +165,7 @@ fn only_changed_columns_create_a_schema_version() {
         )
         .replace("default: 0", "default: 5, deprecated: true");
     let changes = apply(&mut registry, &yaml).unwrap();
-    assert!(
-        changes.contains(&"alter view activity@1: ttl 30d → 7d".to_owned()),
-        "{changes:?}"
-    );
+    assert!(changes.contains(&"alter view activity@1: ttl 30d → 7d".to_owned()), "{changes:?}");
     assert!(
         changes.contains(&"alter feature activity@1:orders: default 0 → 5".to_owned()),
         "{changes:?}"
@@ -221,22 +190,11 @@ fn changes_of_the_meaning_of_rows_need_a_new_version() {
     };
     check(SHOP.replace("ttl: 30d", "order_by: write_time"), "order_by");
     check(SHOP.replace("[eu]", "all"), "regions");
-    check(
-        SHOP.replace("entity: customer", "entity: article"),
-        "entity",
-    );
-    check(
-        SHOP.replace("type: int32", "type: string")
-            .replace("default: 0, ", ""),
-        "cannot become",
-    );
+    check(SHOP.replace("entity: customer", "entity: article"), "entity");
+    check(SHOP.replace("type: int32", "type: string").replace("default: 0, ", ""), "cannot become");
     check(SHOP.replace("combine: sum", "combine: max"), "combine");
     let mut with_max_late = shop_registry();
-    apply(
-        &mut with_max_late,
-        &SHOP.replace("ttl: 30d", "max_late: 1h"),
-    )
-    .unwrap();
+    apply(&mut with_max_late, &SHOP.replace("ttl: 30d", "max_late: 1h")).unwrap();
     check_refused(
         &mut with_max_late,
         &SHOP.replace("ttl: 30d", "max_late: 2h"),
@@ -259,17 +217,11 @@ fn services_switch_to_a_new_view_version_in_one_revision() {
         "    entity: customer\n",
         "    version: 2\n    entity: customer\n    order_by: write_time\n",
     );
-    let retained = registry
-        .plan(&parse_yaml("s", &second).unwrap(), OmittedObjects::Keep)
-        .unlisted;
+    let retained = registry.plan(&parse_yaml("s", &second).unwrap(), OmittedObjects::Keep).unlisted;
     assert_eq!(retained, Vec::<String>::new(), "the service reads it");
     apply(&mut registry, &second).unwrap();
     let service = |registry: &Registry| registry.services.values().next().unwrap().columns[0].view;
-    assert_eq!(
-        service(&registry),
-        ViewId(1),
-        "a service does not switch by itself"
-    );
+    assert_eq!(service(&registry), ViewId(1), "a service does not switch by itself");
     let switched = second.replace("activity:*", "activity@2:*");
     assert_eq!(
         apply(&mut registry, &switched).unwrap(),
@@ -282,14 +234,8 @@ fn services_switch_to_a_new_view_version_in_one_revision() {
 fn omitted_objects_stay_without_prune() {
     let mut registry = shop_registry();
     let only_project = "project: shop\n";
-    let plan = registry.plan(
-        &parse_yaml("s", only_project).unwrap(),
-        OmittedObjects::Keep,
-    );
-    assert!(
-        plan.changes.is_empty() && plan.unlisted.len() == 5,
-        "{plan:?}"
-    );
+    let plan = registry.plan(&parse_yaml("s", only_project).unwrap(), OmittedObjects::Keep);
+    assert!(plan.changes.is_empty() && plan.unlisted.len() == 5, "{plan:?}");
     let fewer = SHOP
         .replace("      - { name: views, type: int64, combine: sum }\n", "")
         .replace("    ttl: 30d\n", "");
@@ -306,19 +252,13 @@ fn omitted_objects_stay_without_prune() {
     assert_eq!(again, Vec::<String>::new());
 
     let no_service = SHOP.split("services:").next().unwrap();
-    let plan = registry.plan(
-        &parse_yaml("s", no_service).unwrap(),
-        OmittedObjects::Remove,
-    );
+    let plan = registry.plan(&parse_yaml("s", no_service).unwrap(), OmittedObjects::Remove);
     let removal = plan.changes.last().unwrap();
     assert!(removal.breaks_readers && removal.action == DefinitionAction::Remove);
     let no_view = SHOP.split("views:").next().unwrap().to_owned()
         + "services: [{name: model_v1, features: [\"activity:*\"]}]";
     let no_view = parse_yaml("s", &no_view).unwrap();
-    assert_eq!(
-        registry.plan(&no_view, OmittedObjects::Keep).unlisted,
-        [""; 0]
-    );
+    assert_eq!(registry.plan(&no_view, OmittedObjects::Keep).unlisted, [""; 0]);
     let plan = registry.plan(&no_view, OmittedObjects::Remove);
     assert!(plan.changes.is_empty() && plan.is_possible(), "{plan:?}");
     assert_eq!(plan.unlisted, ["view activity@1 (read by model_v1)"]);
@@ -326,15 +266,8 @@ fn omitted_objects_stay_without_prune() {
     assert_eq!(changes.len(), 5, "{changes:?}");
     apply(&mut registry, SHOP).unwrap();
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    assert_eq!(
-        [1, 2, 3].map(|id| catalog.was_removed(ViewId(id))),
-        [true, false, false]
-    );
-    assert_eq!(
-        registry.views.keys().next(),
-        Some(&ViewId(2)),
-        "ids are never reused"
-    );
+    assert_eq!([1, 2, 3].map(|id| catalog.was_removed(ViewId(id))), [true, false, false]);
+    assert_eq!(registry.views.keys().next(), Some(&ViewId(2)), "ids are never reused");
 }
 
 #[test]
@@ -345,26 +278,15 @@ fn rollback_creates_a_revision_with_the_old_definitions() {
         .replace("services:", "      - { name: spend, type: float64 }\nservices:\n  - { name: two, features: [\"activity:spend\"] }");
     apply(&mut registry, &changed).unwrap();
     let outcome = rollback(&mut registry, 2);
-    let RegistryOutcome::Done {
-        revision,
-        plan: Some(plan),
-        ..
-    } = outcome
-    else {
+    let RegistryOutcome::Done { revision, plan: Some(plan), .. } = outcome else {
         panic!("{outcome:?}")
     };
     let changes: Vec<_> = plan.changes.iter().map(ToString::to_string).collect();
     assert_eq!(revision, Revision(4));
     assert_eq!(changes[0], "alter view activity@1: ttl 7d → 30d");
-    assert!(
-        changes[1].starts_with("deprecate feature activity@1:spend"),
-        "{changes:?}"
-    );
+    assert!(changes[1].starts_with("deprecate feature activity@1:spend"), "{changes:?}");
     assert!(changes[2].starts_with("remove service two"), "{changes:?}");
-    assert!(matches!(
-        rollback(&mut registry, 9),
-        RegistryOutcome::Refused { .. }
-    ));
+    assert!(matches!(rollback(&mut registry, 9), RegistryOutcome::Refused { .. }));
 }
 
 #[test]
@@ -391,23 +313,15 @@ fn plan_stays_valid_while_only_other_things_change() {
     for request in [
         RegistryRequest::SetQuota {
             project: Name::new("shop").unwrap(),
-            quota: Quota {
-                rows: Some(10),
-                ..Quota::default()
-            },
+            quota: Quota { rows: Some(10), ..Quota::default() },
         },
-        RegistryRequest::AddRegion {
-            settings: region("ap"),
-        },
+        RegistryRequest::AddRegion { settings: region("ap") },
         RegistryRequest::RaiseExpiryWatermarks {
             watermarks: vec![(ViewId(1), EventTime::saturating(5))],
         },
     ] {
         let outcome = registry.apply(command(request));
-        assert!(
-            matches!(outcome, RegistryOutcome::Done { changed: true, .. }),
-            "{outcome:?}"
-        );
+        assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
         assert_eq!(registry.plan(&definitions, OmittedObjects::Keep), planned);
     }
     let apply_planned = RegistryRequest::Apply {
@@ -417,17 +331,11 @@ fn plan_stays_valid_while_only_other_things_change() {
         breaking_changes: BreakingChanges::Allowed,
     };
     let outcome = registry.apply(command(apply_planned.clone()));
-    assert!(
-        matches!(outcome, RegistryOutcome::Done { changed: true, .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
     assert_eq!(registry.definitions_revision, registry.revision);
     // The plan's own change makes it outdated.
     let outcome = registry.apply(command(apply_planned));
-    assert!(
-        matches!(outcome, RegistryOutcome::Refused { .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Refused { .. }), "{outcome:?}");
 }
 
 #[test]
@@ -458,12 +366,7 @@ fn references_to_missing_objects_are_refused() {
         &["mars", "regions are us, eu"],
     );
     let clash = SHOP.replace("name: orders", "name: customer_id");
-    check_refused(
-        &mut registry,
-        &clash,
-        ErrorReason::InvalidDefinition,
-        &["join key"],
-    );
+    check_refused(&mut registry, &clash, ErrorReason::InvalidDefinition, &["join key"]);
 }
 
 #[test]
@@ -471,18 +374,9 @@ fn views_with_equal_region_sets_share_a_residency() {
     let mut registry = shop_registry();
     let more = SHOP.replace("services:", "  - { name: other, entity: customer, regions: [us, eu], features: [{ name: a, type: bool }] }\n  - { name: third, entity: customer, regions: [eu, us], features: [{ name: a, type: bool }] }\nservices:");
     apply(&mut registry, &more).unwrap();
-    let residencies: Vec<_> = registry
-        .views
-        .values()
-        .map(|view| view.residency.0)
-        .collect();
+    let residencies: Vec<_> = registry.views.values().map(|view| view.residency.0).collect();
     assert_eq!(residencies, [1, 2, 2]);
-    assert_eq!(
-        registry
-            .residency_regions(registry.views[&ViewId(1)].residency)
-            .len(),
-        1
-    );
+    assert_eq!(registry.residency_regions(registry.views[&ViewId(1)].residency).len(), 1);
 }
 
 #[test]
@@ -495,19 +389,10 @@ fn expiry_watermarks_only_rise_and_respect_the_ttl() {
             (ViewId(1), EventTime::from_micros(watermark).unwrap()),
             (ViewId(9), EventTime::MAX),
         ];
-        registry.apply(command(RegistryRequest::RaiseExpiryWatermarks {
-            watermarks,
-        }));
-        registry.views[&ViewId(1)]
-            .expiry_watermark
-            .micros()
-            .cast_signed()
+        registry.apply(command(RegistryRequest::RaiseExpiryWatermarks { watermarks }));
+        registry.views[&ViewId(1)].expiry_watermark.micros().cast_signed()
     };
-    assert_eq!(
-        raise(now - 36 * day),
-        0,
-        "30 days of ttl and 7 of purge_after are not over"
-    );
+    assert_eq!(raise(now - 36 * day), 0, "30 days of ttl and 7 of purge_after are not over");
     assert_eq!(raise(now - 37 * day), now - 37 * day);
     assert_eq!(raise(now - 40 * day), now - 37 * day);
 }
@@ -520,15 +405,11 @@ fn expiry_watermarks_rise_in_steps() {
     let due = |registry: &Registry, at| {
         let watermarks = registry.due_expiry_watermarks(at).into_iter();
         let mut watermarks = watermarks.filter(|(view, _)| *view == ViewId(1));
-        watermarks
-            .next()
-            .map(|(_, watermark)| watermark.micros() / 1_000)
+        watermarks.next().map(|(_, watermark)| watermark.micros() / 1_000)
     };
     assert_eq!(due(&registry, now), Some(now - 37 * day));
     let watermarks = registry.due_expiry_watermarks(now);
-    registry.apply(command(RegistryRequest::RaiseExpiryWatermarks {
-        watermarks,
-    }));
+    registry.apply(command(RegistryRequest::RaiseExpiryWatermarks { watermarks }));
     assert_eq!(due(&registry, now + 2 * day), None, "the step is too small");
     assert_eq!(due(&registry, now + 3 * day), Some(now - 34 * day));
 }
@@ -539,10 +420,7 @@ fn expiry_watermark_of_a_short_retention_keeps_up_with_the_time() {
     let short = SHOP.replace("ttl: 30d\n", "ttl: 10s\n    purge_after: 1s\n");
     apply(&mut registry, &short).unwrap();
     for at_millis in [1_700_000_000_000, 1_700_000_010_000, 1_700_000_020_000] {
-        assert_eq!(
-            raise_watermark(&mut registry, at_millis),
-            at_millis - 11_000
-        );
+        assert_eq!(raise_watermark(&mut registry, at_millis), at_millis - 11_000);
     }
 }
 
@@ -576,28 +454,15 @@ fn expiry_watermark_of_a_clock_that_is_far_ahead_rises_by_one_step_and_stands_in
     let first = raise_watermark(&mut registry, now);
     let entries = registry.history.len();
     let second = raise_watermark(&mut registry, now + 90 * day);
-    assert_eq!(
-        second - first,
-        37 * day / 8,
-        "an eighth of the retention time"
-    );
-    assert_eq!(
-        registry.history.len(),
-        entries,
-        "successive entries are combined"
-    );
+    assert_eq!(second - first, 37 * day / 8, "an eighth of the retention time");
+    assert_eq!(registry.history.len(), entries, "successive entries are combined");
     let changes = &registry.history.back().unwrap().changes;
     let expected = "with event times before 2023-10-13T";
-    assert!(
-        changes.iter().any(|change| change.contains(expected)),
-        "{changes:?}"
-    );
+    assert!(changes.iter().any(|change| change.contains(expected)), "{changes:?}");
     let far = EventTime::saturating((now + 10 * day) * 1_000);
     registry.apply(RegistryCommand {
         at_millis: now + 90 * day,
-        ..command(RegistryRequest::RaiseExpiryWatermarks {
-            watermarks: vec![(ViewId(1), far)],
-        })
+        ..command(RegistryRequest::RaiseExpiryWatermarks { watermarks: vec![(ViewId(1), far)] })
     });
     let unchanged = registry.views[&ViewId(1)].expiry_watermark.micros() / 1_000;
     assert_eq!(unchanged, second, "a larger step is ignored");
@@ -612,15 +477,9 @@ fn regional_group_is_created_once_and_replaced_by_number() {
             expected_number,
             created_by: NodeId(node),
         };
-        matches!(
-            registry.apply(command(request)),
-            RegistryOutcome::Done { .. }
-        )
+        matches!(registry.apply(command(request)), RegistryOutcome::Done { .. })
     };
-    assert!(
-        create_group(None, 1) && create_group(None, 1),
-        "the same node may repeat its request"
-    );
+    assert!(create_group(None, 1) && create_group(None, 1), "the same node may repeat its request");
     assert!(!create_group(None, 2), "another node is refused");
     assert!(create_group(Some(1), 2) && !create_group(Some(1), 3));
 }
@@ -628,24 +487,13 @@ fn regional_group_is_created_once_and_replaced_by_number() {
 #[test]
 fn region_states_follow_the_lifecycle() {
     let mut registry = empty_registry();
-    registry.apply(command(RegistryRequest::AddRegion {
-        settings: region("ap"),
-    }));
+    registry.apply(command(RegistryRequest::AddRegion { settings: region("ap") }));
     let mut change_state = |expected_state, new_state| {
-        let request = RegistryRequest::SetRegionState {
-            region: RegionId(3),
-            expected_state,
-            new_state,
-        };
-        matches!(
-            registry.apply(command(request)),
-            RegistryOutcome::Done { changed: true, .. }
-        )
+        let request =
+            RegistryRequest::SetRegionState { region: RegionId(3), expected_state, new_state };
+        matches!(registry.apply(command(request)), RegistryOutcome::Done { changed: true, .. })
     };
-    assert!(
-        !change_state(RegionState::Active, RegionState::Draining),
-        "the region is joining"
-    );
+    assert!(!change_state(RegionState::Active, RegionState::Draining), "the region is joining");
     assert!(change_state(RegionState::Joining, RegionState::Active));
     assert!(!change_state(RegionState::Active, RegionState::Removed));
     assert!(
@@ -665,16 +513,10 @@ fn definitions_are_refused_before_the_cluster_is_created() {
         expect_revision: None,
         breaking_changes: BreakingChanges::Allowed,
     };
-    assert!(matches!(
-        registry.apply(command(request)),
-        RegistryOutcome::Refused { .. }
-    ));
+    assert!(matches!(registry.apply(command(request)), RegistryOutcome::Refused { .. }));
     let mut registry = empty_registry();
     assert!(
-        matches!(
-            registry.apply(super::cluster_creation()),
-            RegistryOutcome::Refused { .. }
-        ),
+        matches!(registry.apply(super::cluster_creation()), RegistryOutcome::Refused { .. }),
         "a cluster is created only once"
     );
 }

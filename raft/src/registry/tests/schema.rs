@@ -26,14 +26,9 @@ fn check_accepted(validator: &Validator, yaml: &str) {
 
 #[track_caller]
 fn check_refused(validator: &Validator, yaml: &str) {
-    assert!(
-        parse_yaml("refused.yaml", yaml).is_err(),
-        "the parser accepts: {yaml}"
-    );
+    assert!(parse_yaml("refused.yaml", yaml).is_err(), "the parser accepts: {yaml}");
     let documents = documents(yaml);
-    let is_accepted = documents
-        .iter()
-        .all(|document| validator.is_valid(document));
+    let is_accepted = documents.iter().all(|document| validator.is_valid(document));
     assert!(!is_accepted, "the schema accepts: {yaml}");
 }
 
@@ -84,26 +79,11 @@ fn reference_explains_every_key_of_a_definition_file() {
 }
 
 const EXAMPLES: [(&str, &str); 5] = [
-    (
-        "articles",
-        include_str!("../../../../examples/shop/articles.yaml"),
-    ),
-    (
-        "customers",
-        include_str!("../../../../examples/shop/customers.yaml"),
-    ),
-    (
-        "items",
-        include_str!("../../../../examples/shop/items.yaml"),
-    ),
-    (
-        "services",
-        include_str!("../../../../examples/shop/services.yaml"),
-    ),
-    (
-        "purchases",
-        include_str!("../../../../examples/stream/purchases.yaml"),
-    ),
+    ("articles", include_str!("../../../../examples/shop/articles.yaml")),
+    ("customers", include_str!("../../../../examples/shop/customers.yaml")),
+    ("items", include_str!("../../../../examples/shop/items.yaml")),
+    ("services", include_str!("../../../../examples/shop/services.yaml")),
+    ("purchases", include_str!("../../../../examples/stream/purchases.yaml")),
 ];
 
 #[test]

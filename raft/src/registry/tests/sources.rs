@@ -18,8 +18,7 @@ const FROM: &str = "regions: [eu]
 
 /// The shop with a topic that feeds the view `activity`.
 fn fed_shop() -> String {
-    SHOP.replace("views:", SOURCE)
-        .replace("regions: [eu]", FROM)
+    SHOP.replace("views:", SOURCE).replace("regions: [eu]", FROM)
 }
 
 fn read_registry() -> Registry {
@@ -34,19 +33,15 @@ fn source_and_the_view_that_it_feeds_are_created_and_exported() {
     let changes = apply(&mut registry, &fed_shop()).unwrap();
     let summary = "create source activity (topic shop.activity.v1, read in eu, from latest)";
     assert!(changes.contains(&summary.to_owned()), "{changes:?}");
-    assert_eq!(
-        apply(&mut registry, &fed_shop()).unwrap(),
-        Vec::<String>::new()
-    );
+    assert_eq!(apply(&mut registry, &fed_shop()).unwrap(), Vec::<String>::new());
     check_round_trip(&registry);
 }
 
 #[test]
 fn another_region_may_read_a_source_but_its_values_count_for_the_first_one() {
     let mut registry = read_registry();
-    let moved = fed_shop()
-        .replace("region: eu", "region: us")
-        .replace("regions: [eu]", "regions: all");
+    let moved =
+        fed_shop().replace("region: eu", "region: us").replace("regions: [eu]", "regions: all");
     check_refused(
         &mut registry,
         &fed_shop().replace("region: eu", "region: us"),
@@ -59,10 +54,7 @@ fn another_region_may_read_a_source_but_its_values_count_for_the_first_one() {
     let changes = apply(&mut registry, &moved).unwrap();
     assert_eq!(changes, ["alter source activity: region eu → us"]);
     let source = registry.sources.values().next().unwrap();
-    assert_eq!(
-        (source.region, source.value_region),
-        (RegionId(2), RegionId(1))
-    );
+    assert_eq!((source.region, source.value_region), (RegionId(2), RegionId(1)));
 }
 
 #[test]
@@ -71,35 +63,14 @@ fn contradictions_between_a_source_and_its_views_are_refused() {
     for (text, replacement, words) in [
         (", region: eu", "", "add region: eu or us"),
         ("region: eu", "region: ue", "there is no region ue"),
-        (
-            "source: activity",
-            "source: activty",
-            "did you mean activity",
-        ),
-        (
-            "orders: orders_30d",
-            "order: orders_30d",
-            "did you mean orders",
-        ),
-        (
-            "customer_id: user.id",
-            "customer: user.id",
-            "none of the join keys",
-        ),
-        (
-            "start: latest",
-            "schema: a.avsc",
-            "schema file that was not sent",
-        ),
+        ("source: activity", "source: activty", "did you mean activity"),
+        ("orders: orders_30d", "order: orders_30d", "did you mean orders"),
+        ("customer_id: user.id", "customer: user.id", "none of the join keys"),
+        ("start: latest", "schema: a.avsc", "schema file that was not sent"),
     ] {
         let yaml = fed_shop().replace(text, replacement);
         assert_ne!(yaml, fed_shop(), "{text} does not occur");
-        check_refused(
-            &mut registry,
-            &yaml,
-            ErrorReason::InvalidDefinition,
-            &[words],
-        );
+        check_refused(&mut registry, &yaml, ErrorReason::InvalidDefinition, &[words]);
     }
 }
 
@@ -107,18 +78,12 @@ fn contradictions_between_a_source_and_its_views_are_refused() {
 fn source_that_feeds_a_view_stays_until_the_view_no_longer_names_it() {
     let mut registry = read_registry();
     let without_source = fed_shop().replace(SOURCE, "views:");
-    assert_eq!(
-        apply_with(&mut registry, &without_source, true).unwrap(),
-        Vec::<String>::new()
-    );
+    assert_eq!(apply_with(&mut registry, &without_source, true).unwrap(), Vec::<String>::new());
     assert_eq!(registry.sources.len(), 1);
     let changes = apply_with(&mut registry, SHOP, true).unwrap();
     assert_eq!(changes.last().unwrap(), "remove source activity");
     assert!(registry.sources.is_empty());
     let outcome = rollback(&mut registry, 2);
-    assert!(
-        matches!(outcome, RegistryOutcome::Done { .. }),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
     assert_eq!(registry.sources.len(), 1, "a rollback restores it");
 }

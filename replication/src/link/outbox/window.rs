@@ -44,17 +44,13 @@ impl OutboxWindow {
 
     /// The last entry that is delivered or in memory.
     pub(super) fn last(&self) -> StreamPosition {
-        self.entries
-            .back()
-            .map_or(self.delivered_position, stream_position)
+        self.entries.back().map_or(self.delivered_position, stream_position)
     }
 
     /// The last entry that was sent in this session or is delivered.
     pub(super) fn sent(&self) -> StreamPosition {
         let last = self.sent_count.checked_sub(1);
-        last.map_or(self.delivered_position, |last| {
-            stream_position(&self.entries[last])
-        })
+        last.map_or(self.delivered_position, |last| stream_position(&self.entries[last]))
     }
 
     pub(super) const fn has_capacity(&self) -> bool {
@@ -108,10 +104,7 @@ impl OutboxWindow {
     pub(super) fn deliver(&mut self, through: StreamPosition) -> bool {
         let before = self.delivered_position;
         while self.sent_count > 0 && stream_position(&self.entries[0]) <= through {
-            let entry = self
-                .entries
-                .pop_front()
-                .expect("an entry was sent, so the window has one");
+            let entry = self.entries.pop_front().expect("an entry was sent, so the window has one");
             self.delivered_position = stream_position(&entry);
             self.bytes -= entry.bytes().len();
             self.sent_bytes -= entry.bytes().len();
@@ -132,15 +125,8 @@ impl OutboxWindow {
             *self = Self::after(from);
             return;
         }
-        while self
-            .entries
-            .front()
-            .is_some_and(|first| stream_position(first) <= from)
-        {
-            let entry = self
-                .entries
-                .pop_front()
-                .expect("the loop condition found a first entry");
+        while self.entries.front().is_some_and(|first| stream_position(first) <= from) {
+            let entry = self.entries.pop_front().expect("the loop condition found a first entry");
             self.bytes -= entry.bytes().len();
         }
         self.delivered_position = from;

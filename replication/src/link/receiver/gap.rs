@@ -103,18 +103,12 @@ impl RegionLink {
         evidence: LossEvidence,
         effects: &mut Vec<LinkEffect>,
     ) {
-        if let ReceiverState::Snapshot {
-            evidence: known, ..
-        } = &mut self.state
-        {
+        if let ReceiverState::Snapshot { evidence: known, .. } = &mut self.state {
             *known = (*known).max(evidence);
             return;
         }
         let requested_at = now.monotonic;
-        self.state = ReceiverState::Snapshot {
-            requested_at,
-            evidence,
-        };
+        self.state = ReceiverState::Snapshot { requested_at, evidence };
         effects.push(LinkEffect::RequestRegionCopy);
     }
 

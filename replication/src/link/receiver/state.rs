@@ -43,10 +43,7 @@ pub(super) enum ReceiverState {
     Live,
     Gap(OpenGap),
     Blocked(BlockReason),
-    Snapshot {
-        requested_at: MonotonicMicros,
-        evidence: LossEvidence,
-    },
+    Snapshot { requested_at: MonotonicMicros, evidence: LossEvidence },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,11 +60,7 @@ pub(super) struct OpenGap {
 
 impl OpenGap {
     pub(super) const fn evidence(&self) -> LossEvidence {
-        if self.proof.is_some() {
-            LossEvidence::Proof
-        } else {
-            LossEvidence::Suspicion
-        }
+        if self.proof.is_some() { LossEvidence::Proof } else { LossEvidence::Suspicion }
     }
 }
 

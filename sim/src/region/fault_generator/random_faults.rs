@@ -40,11 +40,7 @@ fn add_outages(
             return;
         }
         now = outage_period.end;
-        let outage = if is_crash {
-            OutageKind::Crash
-        } else {
-            OutageKind::Pause
-        };
+        let outage = if is_crash { OutageKind::Crash } else { OutageKind::Pause };
         scenario.disable_host(outage, host, &outage_period);
     }
 }
@@ -69,19 +65,12 @@ fn add_partitions(random: &mut Random, scenario: &mut RandomScenario, period: &R
         }
         next_partition_from[index] = end + Duration::from_millis(2);
         let (one, other) = pairs[index];
-        let (one, other) = if is_swapped {
-            (other, one)
-        } else {
-            (one, other)
-        };
+        let (one, other) = if is_swapped { (other, one) } else { (one, other) };
         let (fault, recovery) = if is_one_way {
             let recovery = HostFault::RepairOneWay(one, other);
             (HostFault::PartitionOneWay(one, other), recovery)
         } else {
-            (
-                HostFault::Partition(one, other),
-                HostFault::Repair(one, other),
-            )
+            (HostFault::Partition(one, other), HostFault::Repair(one, other))
         };
         scenario.add_temporary_fault(&(begin..end), fault, recovery);
     }

@@ -43,19 +43,10 @@ pub type NamedScenario = (&'static str, fn(&mut Random, &mut RandomScenario));
 pub const RANDOM_SCENARIOS: [NamedScenario; 14] = [
     ("short-power-losses", short_power_losses),
     ("short-power-losses", short_power_losses),
-    (
-        "primary-isolated-during-growth",
-        primary_isolated_during_growth,
-    ),
+    ("primary-isolated-during-growth", primary_isolated_during_growth),
     ("primary-isolated-during-join", primary_isolated_during_join),
-    (
-        "primary-isolated-after-shrink",
-        primary_isolated_after_shrink,
-    ),
-    (
-        "primary-isolated-after-shrink",
-        primary_isolated_after_shrink,
-    ),
+    ("primary-isolated-after-shrink", primary_isolated_after_shrink),
+    ("primary-isolated-after-shrink", primary_isolated_after_shrink),
     ("late-promise", late_promise),
     ("uncommitted-tail", uncommitted_tail),
     ("uncommitted-tail", uncommitted_tail),
@@ -96,10 +87,7 @@ fn primary_isolated_during_growth(random: &mut Random, scenario: &mut RandomScen
     let armed = outage.end..outage.end + Duration::from_secs(3);
     let duration = random_duration(random, OUTAGE_WITH_ELECTION);
     scenario.now = armed.end + duration;
-    scenario.triggers.push(FaultTrigger {
-        active_during: armed,
-        duration,
-    });
+    scenario.triggers.push(FaultTrigger { active_during: armed, duration });
 }
 
 /// A host crashes. While it restarts and rejoins its shards, another host that is primary of some
@@ -114,15 +102,10 @@ fn primary_isolated_during_join(random: &mut Random, scenario: &mut RandomScenar
     let partition_start = outage.end + random_duration(random, 250_000..1_800_000);
     let partition =
         partition_start..partition_start + random_duration(random, 2_500_000..5_000_000);
-    let partition_kind = if random.next_chance(70) {
-        OutageKind::Isolation
-    } else {
-        OutageKind::OutboundPartition
-    };
+    let partition_kind =
+        if random.next_chance(70) { OutageKind::Isolation } else { OutageKind::OutboundPartition };
     scenario.disable_host(partition_kind, leader, &partition);
-    let client_pause_start = partition
-        .start
-        .saturating_sub(random_duration(random, 0..400_000));
+    let client_pause_start = partition.start.saturating_sub(random_duration(random, 0..400_000));
     if random.next_chance(50) {
         scenario.pause_client(leader.0, client_pause_start..partition.end);
     }
@@ -165,10 +148,7 @@ fn late_promise(random: &mut Random, scenario: &mut RandomScenario) {
     scenario.add_fault(outage.start, HostFault::SetClock(late, -2_400));
     scenario.add_fault(partition.end, HostFault::SetClock(late, 0));
     for client in 0..NODES {
-        scenario.pause_client(
-            client,
-            pause.start..partition.start + Duration::from_millis(1_300),
-        );
+        scenario.pause_client(client, pause.start..partition.start + Duration::from_millis(1_300));
     }
     scenario.now = partition.end;
 }
@@ -180,11 +160,8 @@ fn uncommitted_tail(random: &mut Random, scenario: &mut RandomScenario) {
     scenario.add_quiet_period(random, 1_500_000..3_000_000);
     let [first, second, _] = shuffle_hosts(random);
     let partition = scenario.now..scenario.now + random_duration(random, OUTAGE_WITH_ELECTION);
-    let partition_kind = if random.next_chance(70) {
-        OutageKind::Isolation
-    } else {
-        OutageKind::OutboundPartition
-    };
+    let partition_kind =
+        if random.next_chance(70) { OutageKind::Isolation } else { OutageKind::OutboundPartition };
     scenario.disable_host(partition_kind, first, &partition);
     let outage_start = partition.end + random_duration(random, 1_200_000..3_500_000);
     let outage = outage_start..outage_start + random_duration(random, OUTAGE_WITH_ELECTION);
@@ -361,12 +338,7 @@ fn damage_volume(random: &mut Random, scenario: &mut RandomScenario, kind: Volum
     } else {
         snapshot_at
     };
-    scenario.volume_fault = Some(VolumeFault {
-        host,
-        kind,
-        snapshot_at,
-        at,
-    });
+    scenario.volume_fault = Some(VolumeFault { host, kind, snapshot_at, at });
 }
 
 /// A second process starts from a snapshot of a running host. In half of the cases another host
@@ -382,12 +354,8 @@ fn second_process_from_a_copy(random: &mut Random, scenario: &mut RandomScenario
         scenario.crash_host(other, crash..restart);
     }
     scenario.now = at + COPY_LIFETIME;
-    scenario.volume_fault = Some(VolumeFault {
-        host,
-        kind: VolumeFaultKind::SecondProcess,
-        snapshot_at,
-        at,
-    });
+    scenario.volume_fault =
+        Some(VolumeFault { host, kind: VolumeFaultKind::SecondProcess, snapshot_at, at });
 }
 
 impl RandomScenario {

@@ -106,10 +106,8 @@ impl RandomScenario {
             }
             OutageKind::Isolation => {
                 for other in others() {
-                    let (begin, end) = (
-                        HostFault::Partition(host, other),
-                        HostFault::Repair(host, other),
-                    );
+                    let (begin, end) =
+                        (HostFault::Partition(host, other), HostFault::Repair(host, other));
                     self.add_temporary_fault(span, begin, end);
                 }
             }

@@ -29,19 +29,13 @@ impl DiskFile for FaultFile {
             state.begin_read()?;
             let content = &state.tree.inodes[&self.inode].current;
             let start = usize::try_from(offset).expect("files fit into memory");
-            content
-                .read(start, buffer)
-                .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+            content.read(start, buffer).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
         })
     }
 
     fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let cached = self.with_state(|state| Ok(state.is_cached))?;
-        if cached {
-            self.read_at(offset, buffer)
-        } else {
-            Err(io::ErrorKind::WouldBlock.into())
-        }
+        if cached { self.read_at(offset, buffer) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -52,11 +46,8 @@ impl DiskFile for FaultFile {
                 (start + bytes.len()).saturating_sub(state.tree.inodes[&self.inode].current.len());
             state.check_space(added_bytes as u64)?;
             let random = proto::random::split_mix(&mut state.random_state);
-            let content = state
-                .tree
-                .inodes
-                .get_mut(&self.inode)
-                .expect("the content of open files is kept");
+            let content =
+                state.tree.inodes.get_mut(&self.inode).expect("the content of open files is kept");
             match fault {
                 Some(DiskFault::PowerLoss) => {
                     content.write(start, bytes);

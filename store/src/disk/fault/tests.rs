@@ -21,17 +21,9 @@ fn crash_keeps_synced_data_and_tears_unsynced_writes_between_sectors() {
         file.sync().unwrap();
         file.write_at(512, &[2; 1024]).unwrap();
         disk.crash();
-        assert!(
-            file.sync().is_err(),
-            "file handles are invalid after a crash"
-        );
+        assert!(file.sync().is_err(), "file handles are invalid after a crash");
         let bytes = read(&disk, "a").unwrap();
-        assert!(
-            bytes[..512]
-                .iter()
-                .chain(&bytes[1536..])
-                .all(|byte| *byte == 1)
-        );
+        assert!(bytes[..512].iter().chain(&bytes[1536..]).all(|byte| *byte == 1));
         let halves = [bytes[512], bytes[1024]];
         assert!(bytes[512..1024].iter().all(|byte| *byte == halves[0]));
         torn += u32::from(halves[0] != halves[1]);
@@ -59,11 +51,7 @@ fn crash_loses_unsynced_names_only() {
 fn faults_affect_the_operation_they_are_set_for() {
     let disk = FaultDisk::new(1);
     let file = disk.create("a", 4096).unwrap();
-    for fault in [
-        DiskFault::IoError,
-        DiskFault::NoSpace,
-        DiskFault::ShortWrite,
-    ] {
+    for fault in [DiskFault::IoError, DiskFault::NoSpace, DiskFault::ShortWrite] {
         disk.fail_change(disk.change_count() + 1, fault);
         file.write_at(0, &[7; 4096]).unwrap();
         file.write_at(0, &[8; 4096]).unwrap_err();
@@ -75,10 +63,7 @@ fn faults_affect_the_operation_they_are_set_for() {
     file.sync().unwrap_err();
     file.sync().unwrap_err();
     disk.crash();
-    assert!(
-        disk.open("a").is_err(),
-        "its name was never synced, and this seed loses it"
-    );
+    assert!(disk.open("a").is_err(), "its name was never synced, and this seed loses it");
 }
 
 #[test]
@@ -86,10 +71,7 @@ fn full_disk_refuses_only_writes_that_need_space() {
     let disk = FaultDisk::new(1);
     disk.set_capacity(1000);
     let file = disk.create("a", 900).unwrap();
-    assert_eq!(
-        disk.create("b", 101).err().unwrap().kind(),
-        io::ErrorKind::StorageFull
-    );
+    assert_eq!(disk.create("b", 101).err().unwrap().kind(), io::ErrorKind::StorageFull);
     file.write_at(0, &[1; 900]).unwrap();
     assert_eq!(disk.capacity().unwrap().free_bytes, 100);
 }
@@ -102,8 +84,5 @@ fn disk_reports_latency_and_uncached_reads() {
     file.sync().unwrap();
     assert_eq!(disk.take_elapsed_micros(), 500);
     disk.set_cached(false);
-    assert_eq!(
-        file.read_cached(0, &mut [0]).unwrap_err().kind(),
-        io::ErrorKind::WouldBlock
-    );
+    assert_eq!(file.read_cached(0, &mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
 }

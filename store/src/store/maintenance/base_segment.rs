@@ -71,8 +71,7 @@ impl Store {
                         );
                         let new_record = RecordId::new(row.hash, tracked.segment.id, new_location);
                         self.cache.on_move(old_record, new_record);
-                        self.segments
-                            .move_row(Some(*old_location), Some(new_location));
+                        self.segments.move_row(Some(*old_location), Some(new_location));
                     }
                 }
             }
@@ -86,13 +85,7 @@ impl Store {
         mut output: BaseSegmentWriter,
     ) -> io::Result<SealedSegment> {
         output.flush()?;
-        let BaseSegmentWriter {
-            writer,
-            created_after_group,
-            groups,
-            rows,
-            ..
-        } = output;
+        let BaseSegmentWriter { writer, created_after_group, groups, rows, .. } = output;
         let mut content = HintContent {
             rows: rows.iter().map(|relocated| relocated.row).collect(),
             ..HintContent::default()
@@ -106,11 +99,7 @@ impl Store {
             created_after_group,
             // The segment has no entries, so this is the time of its creation.
             largest_hlc: Hlc::from_millis(self.wall_millis()),
-            row_bytes: content
-                .rows
-                .iter()
-                .map(|row| row.location.length() as u64)
-                .sum(),
+            row_bytes: content.rows.iter().map(|row| row.location.length() as u64).sum(),
         };
         let id = writer.id();
         hint::encode(&summary, &content, &self.views.read().views_by_number())
@@ -118,10 +107,7 @@ impl Store {
         let segment = writer.publish("base")?;
         self.directory.sync()?;
         self.directory.manifest.add(id)?;
-        let hint = HintFile::open(
-            self.directory.disk().as_ref(),
-            &hint_path(&self.directory, id),
-        )?;
+        let hint = HintFile::open(self.directory.disk().as_ref(), &hint_path(&self.directory, id))?;
         let lifecycle = SegmentLifecycle {
             end: Some(summary.end),
             last_group: created_after_group,
@@ -129,24 +115,14 @@ impl Store {
             unwritten_hint: HintContent::default(),
             ..SegmentLifecycle::default()
         };
-        Ok(SealedSegment {
-            segment,
-            lifecycle,
-            rows,
-        })
+        Ok(SealedSegment { segment, lifecycle, rows })
     }
 
     /// Gives the segment a slot. The caller holds the maintenance lock until the index points at
     /// the segment's rows, since compaction considers a segment without live rows dead.
     pub(crate) fn add_sealed_segment(&self, sealed: SealedSegment) -> PublishedSegment {
-        let SealedSegment {
-            segment,
-            lifecycle,
-            rows,
-        } = sealed;
-        let tracked = self
-            .segments
-            .add(|slot| TrackedSegment::new(slot, segment, true, lifecycle));
+        let SealedSegment { segment, lifecycle, rows } = sealed;
+        let tracked = self.segments.add(|slot| TrackedSegment::new(slot, segment, true, lifecycle));
         PublishedSegment { tracked, rows }
     }
 }
@@ -169,10 +145,7 @@ impl BaseSegmentWriter {
 
     /// Adds a record. `row` contains the location that the record was read from.
     pub(crate) fn push(&mut self, row: HintRow, record: Vec<u8>) -> io::Result<()> {
-        let is_other_shard = self
-            .group
-            .last()
-            .is_some_and(|(last, _)| last.shard != row.shard);
+        let is_other_shard = self.group.last().is_some_and(|(last, _)| last.shard != row.shard);
         if is_other_shard || self.group_bytes + record.len() > GROUP_BYTES {
             self.flush()?;
         }
@@ -190,16 +163,8 @@ impl BaseSegmentWriter {
             return Ok(());
         };
         let hashes = self.group.iter().map(|(row, _)| row.hash).collect();
-        let prefix = BaseGroupPrefix {
-            shard: first.shard,
-            hashes,
-        }
-        .encode();
-        let parts: Vec<&[u8]> = self
-            .group
-            .iter()
-            .map(|(_, record)| record.as_slice())
-            .collect();
+        let prefix = BaseGroupPrefix { shard: first.shard, hashes }.encode();
+        let parts: Vec<&[u8]> = self.group.iter().map(|(_, record)| record.as_slice()).collect();
         let mut offset = self.writer.append(&prefix, &parts, parts.len() as u32)?;
         self.groups += 1;
         for (row, record) in self.group.drain(..) {

@@ -66,9 +66,8 @@ impl Store {
             ..CompactionOutcome::default()
         };
         if maintenance.compaction.is_none() {
-            maintenance.compaction = self
-                .plan_compaction(&maintenance)
-                .map_err(with_context("planning compaction"))?;
+            maintenance.compaction =
+                self.plan_compaction(&maintenance).map_err(with_context("planning compaction"))?;
         }
         let Some(mut job) = maintenance.compaction.take() else {
             outcome.is_idle = outcome.freed_bytes == 0;
@@ -81,10 +80,7 @@ impl Store {
             }
             Err(error) => {
                 job.abandon();
-                return Err(MaintenanceError {
-                    operation: "copying rows",
-                    error,
-                });
+                return Err(MaintenanceError { operation: "copying rows", error });
             }
         }
         let is_copied = job.next_row == job.rows.len();
@@ -97,16 +93,13 @@ impl Store {
             return Ok(outcome);
         }
         if let Some(output) = job.output.take() {
-            self.publish_base_segment(output)
-                .map_err(with_context("publishing a base segment"))?;
+            self.publish_base_segment(output).map_err(with_context("publishing a base segment"))?;
         }
         // Delete the old rows only after their replacements, and the commits of these, are durable.
         let last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
-        maintenance.compacted.extend(
-            job.victims
-                .into_iter()
-                .map(|victim| (victim, last_commit_group)),
-        );
+        maintenance
+            .compacted
+            .extend(job.victims.into_iter().map(|victim| (victim, last_commit_group)));
         outcome.freed_bytes += self.delete_compacted_segments(&mut maintenance)?;
         self.refresh_disk_space();
         Ok(outcome)
@@ -117,11 +110,7 @@ impl Store {
     #[must_use]
     pub fn compaction_budget(&self, appended_bytes: u64) -> u64 {
         let (used, live) = self.used_and_live_bytes();
-        let dead_fraction = if used == 0 {
-            0.0
-        } else {
-            1.0 - live as f64 / used as f64
-        };
+        let dead_fraction = if used == 0 { 0.0 } else { 1.0 - live as f64 / used as f64 };
         let by_dead_rows = 0.5 * (dead_fraction / 0.2).min(2.0);
         let by_disk_space = 4.0 * self.fullness();
         (appended_bytes as f64 * by_dead_rows.max(by_disk_space)) as u64
@@ -144,17 +133,11 @@ impl Store {
         let Some(hint) = lifecycle.hint.as_ref().filter(|_| !tracked.is_damaged()) else {
             return false;
         };
-        let rows: u64 = hint
-            .sections
-            .iter()
-            .map(|section| u64::from(section.row_count))
-            .sum();
+        let rows: u64 = hint.sections.iter().map(|section| u64::from(section.row_count)).sum();
         // A log segment also contains deltas: the written cells for other regions. They are never
         // indexed, so they are dead from the start.
         let has_dead_rows = !tracked.is_base || rows > tracked.live_rows();
-        let age = self
-            .wall_millis()
-            .saturating_sub(hint.summary.largest_hlc.millis());
+        let age = self.wall_millis().saturating_sub(hint.summary.largest_hlc.millis());
         has_dead_rows && Duration::from_millis(age) > self.settings.erase_within / 2
     }
 
@@ -177,10 +160,7 @@ impl Store {
         let last_group = self.progress.appended_group.load(Ordering::Acquire);
         let all = self.segments.all();
         let is_compacted = |tracked: &Arc<TrackedSegment>| {
-            maintenance
-                .compacted
-                .iter()
-                .any(|(compacted, _)| Arc::ptr_eq(compacted, tracked))
+            maintenance.compacted.iter().any(|(compacted, _)| Arc::ptr_eq(compacted, tracked))
         };
         let score = |tracked: &TrackedSegment| {
             compaction_score(tracked, last_group)
@@ -221,8 +201,7 @@ impl Store {
             }
         }
         job.last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
-        job.rows
-            .sort_by_key(|row| (row.shard, index_order(row.hash), row.position));
+        job.rows.sort_by_key(|row| (row.shard, index_order(row.hash), row.position));
         Ok((!job.victims.is_empty()).then_some(job))
     }
 
@@ -236,12 +215,7 @@ impl Store {
     ) -> io::Result<Vec<HintRow>> {
         let mut rows_to_copy = Vec::new();
         let mut retained = RetainedTombstones::default();
-        let hint = victim
-            .lifecycle
-            .lock()
-            .hint
-            .clone()
-            .expect("victims have a hint file");
+        let hint = victim.lifecycle.lock().hint.clone().expect("victims have a hint file");
         let oldest_dead = oldest_dead_positions(victim, segments);
         for section in &hint.sections {
             let rows = hint.rows(section, victim.slot, &self.views)?;
@@ -261,9 +235,7 @@ impl Store {
                 let has_row_in_index = || {
                     let entries = guard.index.find(row.hash);
                     let view = row.view_and_event_time.view();
-                    entries
-                        .iter()
-                        .any(|entry| entry.view_and_event_time.view() == view)
+                    entries.iter().any(|entry| entry.view_and_event_time.view() == view)
                 };
                 let hides_older_record = row.location.is_tombstone()
                     && has_older_dead_record
@@ -291,15 +263,9 @@ impl Store {
             job.next_row += 1;
             let tracked = self.segments.get(row.location.slot());
             let mut bytes = vec![0; row.location.length()];
-            tracked
-                .segment
-                .file()?
-                .read_at(row.location.offset(), &mut bytes)?;
+            tracked.segment.file()?.read_at(row.location.offset(), &mut bytes)?;
             // A corrupt record stays where it is until it is repaired, and so does its segment.
-            if self
-                .verify_record(row.shard, row.hash, &tracked, row.location, &bytes)
-                .is_none()
-            {
+            if self.verify_record(row.shard, row.hash, &tracked, row.location, &bytes).is_none() {
                 continue;
             }
             copied_bytes += bytes.len() as u64;
@@ -339,17 +305,10 @@ fn oldest_dead_positions(
         let smallest = oldest.entry(shard).or_insert(position);
         *smallest = (*smallest).min(position);
     };
-    for tracked in segments
-        .iter()
-        .filter(|tracked| !Arc::ptr_eq(tracked, victim))
-    {
+    for tracked in segments.iter().filter(|tracked| !Arc::ptr_eq(tracked, victim)) {
         let lifecycle = tracked.lifecycle.lock();
         if let Some(hint) = &lifecycle.hint {
-            let rows: u64 = hint
-                .sections
-                .iter()
-                .map(|section| u64::from(section.row_count))
-                .sum();
+            let rows: u64 = hint.sections.iter().map(|section| u64::from(section.row_count)).sum();
             if rows > tracked.live_rows() + lifecycle.retained.rows {
                 hint.sections
                     .iter()
@@ -357,11 +316,7 @@ fn oldest_dead_positions(
                     .for_each(|section| update(section.shard, section.smallest_position));
             }
         }
-        lifecycle
-            .unwritten_hint
-            .rows
-            .iter()
-            .for_each(|row| update(row.shard, row.position));
+        lifecycle.unwritten_hint.rows.iter().for_each(|row| update(row.shard, row.position));
     }
     oldest
 }

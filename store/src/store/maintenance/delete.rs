@@ -53,10 +53,7 @@ impl Store {
             let deletion = self.delete_segment(tracked);
             if let Err(error) = deletion {
                 maintenance.compacted.extend(retained);
-                return Err(MaintenanceError {
-                    operation: "deleting a segment",
-                    error,
-                });
+                return Err(MaintenanceError { operation: "deleting a segment", error });
             }
         }
         maintenance.compacted = retained;
@@ -91,9 +88,7 @@ impl Store {
         self.directory.remove_segment(segment)?;
         // Delete the hint file after the segment. A segment without a hint file would be read
         // completely; a hint file without a segment is harmless.
-        self.directory
-            .disk()
-            .delete(&hint_path(&self.directory, id))
+        self.directory.disk().delete(&hint_path(&self.directory, id))
     }
 
     /// Whether a segment could be deleted if it had no live rows.
@@ -105,10 +100,7 @@ impl Store {
         let Some(hint) = lifecycle.hint.clone() else {
             return false;
         };
-        if lifecycle
-            .covered_by_group
-            .is_none_or(|group| group > self.synced_through())
-        {
+        if lifecycle.covered_by_group.is_none_or(|group| group > self.synced_through()) {
             return false;
         }
         let has_truncations = lifecycle.has_truncations;
@@ -124,10 +116,8 @@ impl Store {
         if has_truncations && !is_oldest() {
             return false;
         }
-        let oldest_request = window_start(
-            self.deduplication_time(),
-            self.settings.deduplication_window,
-        );
+        let oldest_request =
+            window_start(self.deduplication_time(), self.settings.deduplication_window);
         let has_recent_requests = hint.summary.largest_hlc >= oldest_request;
         let has_entries = hint.sections.iter().any(|section| section.entry_count > 0);
         let is_needed =

@@ -38,8 +38,7 @@ impl Store {
         let Some(tracked) = next_segment else {
             return Ok(false);
         };
-        self.write_hint(tracked)
-            .map_err(MaintenanceError::with_context("writing a hint file"))?;
+        self.write_hint(tracked).map_err(MaintenanceError::with_context("writing a hint file"))?;
         Ok(true)
     }
 
@@ -50,12 +49,7 @@ impl Store {
         lifecycle.unwritten_hint.sort_and_deduplicate();
         let views = self.views.read().views_by_number();
         let encoded = hint::encode(
-            &summarize(
-                tracked,
-                lifecycle.end,
-                lifecycle.last_group,
-                &lifecycle.unwritten_hint,
-            ),
+            &summarize(tracked, lifecycle.end, lifecycle.last_group, &lifecycle.unwritten_hint),
             &lifecycle.unwritten_hint,
             &views,
         );
@@ -87,16 +81,7 @@ fn summarize(
         first_group: header.first_group,
         last_group,
         created_after_group: header.created_after_group,
-        largest_hlc: content
-            .entries
-            .iter()
-            .map(|entry| entry.hlc)
-            .max()
-            .unwrap_or(Hlc::ZERO),
-        row_bytes: content
-            .rows
-            .iter()
-            .map(|row| row.location.length() as u64)
-            .sum(),
+        largest_hlc: content.entries.iter().map(|entry| entry.hlc).max().unwrap_or(Hlc::ZERO),
+        row_bytes: content.rows.iter().map(|row| row.location.length() as u64).sum(),
     }
 }

@@ -40,10 +40,7 @@ impl Store {
     pub fn has_new_key(&self, shard: ShardId, hashes: &[u64]) -> bool {
         let indexed_shard = self.shard(shard);
         let rows = indexed_shard.as_ref().map(|shard| shard.rows.read());
-        hashes.iter().any(|hash| {
-            rows.as_ref()
-                .is_none_or(|rows| rows.index.find(*hash).is_empty())
-        })
+        hashes.iter().any(|hash| rows.as_ref().is_none_or(|rows| rows.index.find(*hash).is_empty()))
     }
 
     /// How close the index is to refusing new keys. It may visit every shard.
@@ -91,11 +88,7 @@ impl Store {
     #[must_use]
     pub fn is_disk_filled_by_other_files(&self) -> bool {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
-        let free = self
-            .progress
-            .free_bytes
-            .load(Ordering::Relaxed)
-            .saturating_add(spares);
+        let free = self.progress.free_bytes.load(Ordering::Relaxed).saturating_add(spares);
         let total = self.progress.total_bytes.load(Ordering::Relaxed);
         let reserve = self.reserve_bytes(total.min(self.settings.max_bytes));
         let space_for_store = free.saturating_add(self.used_bytes());
@@ -139,12 +132,8 @@ impl Store {
     /// Asks the file system how much space is left. [`Self::check_write`] uses the last result.
     pub fn refresh_disk_space(&self) {
         if let Ok(capacity) = self.directory.disk().capacity() {
-            self.progress
-                .free_bytes
-                .store(capacity.free_bytes, Ordering::Relaxed);
-            self.progress
-                .total_bytes
-                .store(capacity.total_bytes, Ordering::Relaxed);
+            self.progress.free_bytes.store(capacity.free_bytes, Ordering::Relaxed);
+            self.progress.total_bytes.store(capacity.total_bytes, Ordering::Relaxed);
         }
     }
 
@@ -154,16 +143,8 @@ impl Store {
     pub fn free_and_total_bytes(&self) -> (u64, u64) {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
         let remaining_quota = self.settings.max_bytes.saturating_sub(self.used_bytes());
-        let free = self
-            .progress
-            .free_bytes
-            .load(Ordering::Relaxed)
-            .saturating_add(spares);
-        let total = self
-            .progress
-            .total_bytes
-            .load(Ordering::Relaxed)
-            .min(self.settings.max_bytes);
+        let free = self.progress.free_bytes.load(Ordering::Relaxed).saturating_add(spares);
+        let total = self.progress.total_bytes.load(Ordering::Relaxed).min(self.settings.max_bytes);
         (remaining_quota.min(free), total)
     }
 

@@ -191,11 +191,7 @@ impl Store {
             rows.index.has_row_at(row.hash, row.location)
                 && self.segments.get(row.location.slot()).segment.id == candidate.segment
         });
-        if is_current {
-            Ok(())
-        } else {
-            Err(RepairError::NotDamaged)
-        }
+        if is_current { Ok(()) } else { Err(RepairError::NotDamaged) }
     }
 
     /// The corrupt records of a row that the index still points at.
@@ -208,8 +204,7 @@ impl Store {
         let last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
         for ((entry, tracked), bytes) in self.find_records(row.shard, row.hash) {
             let is_valid = bytes.is_ok_and(|bytes| {
-                self.verify_record(row.shard, row.hash, &tracked, entry.location, &bytes)
-                    .is_some()
+                self.verify_record(row.shard, row.hash, &tracked, entry.location, &bytes).is_some()
             });
             if is_valid {
                 continue;
@@ -237,11 +232,7 @@ impl Store {
         let found = {
             let rows = shard.rows.read();
             let pin = |entry: IndexEntry| (entry, self.segments.get(entry.location.slot()));
-            rows.index
-                .find(hash)
-                .into_iter()
-                .map(pin)
-                .collect::<Vec<_>>()
+            rows.index.find(hash).into_iter().map(pin).collect::<Vec<_>>()
         };
         let read = |(entry, tracked): PinnedRow| {
             let mut bytes = vec![0; entry.location.length()];
@@ -262,19 +253,14 @@ impl Store {
     ) -> io::Result<Option<HintRow>> {
         let hint = {
             let lifecycle = tracked.lifecycle.lock();
-            let content = lifecycle
-                .unwritten_hint
-                .rows
-                .iter()
-                .find(|row| row.location == location);
+            let content = lifecycle.unwritten_hint.rows.iter().find(|row| row.location == location);
             if content.is_some() {
                 return Ok(content.copied());
             }
             lifecycle.hint.clone()
         };
-        let Some((hint, section)) = hint
-            .as_ref()
-            .and_then(|hint| hint.section(shard).map(|section| (hint, section)))
+        let Some((hint, section)) =
+            hint.as_ref().and_then(|hint| hint.section(shard).map(|section| (hint, section)))
         else {
             return Ok(None);
         };

@@ -35,9 +35,7 @@ impl Store {
         let mut outcome = SweepOutcome::default();
         while outcome.checked < budget_rows {
             let shards = self.all_shards();
-            let Some(shard) = shards
-                .iter()
-                .find(|shard| shard.id >= maintenance.sweep.shard)
+            let Some(shard) = shards.iter().find(|shard| shard.id >= maintenance.sweep.shard)
             else {
                 let counter = &self.progress.tombstone_count;
                 counter.store(maintenance.sweep.tombstones, Ordering::Relaxed);
@@ -75,9 +73,7 @@ impl Store {
         let (purgeable, remaining): (Vec<&IndexEntry>, Vec<&IndexEntry>) = entries
             .iter()
             .partition(|entry| self.is_purgeable(shard.id, entry, tombstone_watermark));
-        let tombstones = remaining
-            .iter()
-            .filter(|entry| entry.location.is_tombstone());
+        let tombstones = remaining.iter().filter(|entry| entry.location.is_tombstone());
         let mut removed = 0;
         for chunk in purgeable.chunks(ROWS_PER_LOCK) {
             let mut rows = shard.rows.write();

@@ -118,9 +118,7 @@ impl LinkEndpoint for QuicLinkEndpoint {
         let (client, name) = client_config(&configs)?;
         let connecting = self.endpoint.connect_with(client, address, &name);
         let connecting = connecting.map_err(io::Error::other)?;
-        let connection = timeout(CONNECT_TIMEOUT, connecting)
-            .await?
-            .map_err(io::Error::other)?;
+        let connection = timeout(CONNECT_TIMEOUT, connecting).await?.map_err(io::Error::other)?;
         if configs.is_secured() {
             close_on_removal(&connection, self.security.removed_nodes())?;
         }
@@ -193,11 +191,7 @@ async fn accept_streams(
         return;
     }
     while let Ok((send, receive)) = connection.accept_bi().await {
-        if streams
-            .send((QuicStream { send, receive }, from))
-            .await
-            .is_err()
-        {
+        if streams.send((QuicStream { send, receive }, from)).await.is_err() {
             return;
         }
     }

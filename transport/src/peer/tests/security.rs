@@ -33,23 +33,13 @@ fn issue_identity(
     signed_at: u64,
 ) -> NodeIdentity {
     let (key, public_key) = generate_key_pair().unwrap();
-    let request = CertificateRequest {
-        node: NodeId(node),
-        public_key,
-        names: Vec::new(),
-    };
+    let request = CertificateRequest { node: NodeId(node), public_key, names: Vec::new() };
     let credentials = authority.issue_credentials(ClusterId(cluster), &request, signed_at);
-    NodeIdentity {
-        key,
-        credentials: credentials.unwrap(),
-    }
+    NodeIdentity { key, credentials: credentials.unwrap() }
 }
 
 fn node_with_identity(cluster: u128, node: u64, identity: &NodeIdentity) -> LocalNode {
-    let node = LocalNode {
-        security: PeerSecurity::default(),
-        ..local_node(cluster, node)
-    };
+    let node = LocalNode { security: PeerSecurity::default(), ..local_node(cluster, node) };
     node.security.use_identity(identity, &clock()).unwrap();
     node
 }
@@ -60,29 +50,14 @@ async fn call(caller: LocalNode, callee: LocalNode) -> Result<Bytes, PeerCallErr
     let (client_sender, _client_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee, server_sender).await;
     let mesh = mesh(caller, &address, client_sender);
-    mesh.call(
-        NodeId(2),
-        TrafficClass::Request,
-        1,
-        Bytes::from("abc"),
-        Duration::from_secs(5),
-    )
-    .await
+    mesh.call(NodeId(2), TrafficClass::Request, 1, Bytes::from("abc"), Duration::from_secs(5)).await
 }
 
 /// The reason with which the callee refuses a caller.
 async fn refusal(caller: LocalNode, callee: LocalNode, method: u8) -> String {
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee, server_sender).await;
-    let result = call_address(
-        &TcpNetwork,
-        &caller,
-        &address,
-        method,
-        Bytes::new(),
-        TIMEOUT,
-    )
-    .await;
+    let result = call_address(&TcpNetwork, &caller, &address, method, Bytes::new(), TIMEOUT).await;
     match result {
         Err(SingleCallError::Unreachable(error)) => error.to_string(),
         other => panic!("{other:?}"),
@@ -99,10 +74,8 @@ async fn nodes_with_certificates_of_one_authority_can_connect() {
 
 #[tokio::test]
 async fn node_of_another_cluster_is_refused_by_both_sides() {
-    let (ours, theirs) = (
-        CertificateAuthority::generate().unwrap(),
-        CertificateAuthority::generate().unwrap(),
-    );
+    let (ours, theirs) =
+        (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
     // The node claims to belong to this cluster, but another authority signed its certificate.
     let foreign_node =
         || node_with_identity(CLUSTER, 1, &issue_identity(&theirs, CLUSTER, 1, now()));
@@ -115,32 +88,20 @@ async fn node_of_another_cluster_is_refused_by_both_sides() {
     let mut mixed = issue_identity(&theirs, CLUSTER, 1, now());
     mixed.credentials.authority = ours.certificate().unwrap();
     let reason = refusal(node_with_identity(CLUSTER, 1, &mixed), valid_node(), 1).await;
-    assert!(
-        reason.contains("this node's certificate belongs to another cluster"),
-        "{reason}"
-    );
+    assert!(reason.contains("this node's certificate belongs to another cluster"), "{reason}");
 }
 
 #[tokio::test]
 async fn stranger_at_the_address_of_a_node_does_not_take_its_place() {
-    let (ours, theirs) = (
-        CertificateAuthority::generate().unwrap(),
-        CertificateAuthority::generate().unwrap(),
-    );
+    let (ours, theirs) =
+        (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
     let node = |authority, node| {
-        node_with_identity(
-            CLUSTER,
-            node,
-            &issue_identity(authority, CLUSTER, node, now()),
-        )
+        node_with_identity(CLUSTER, node, &issue_identity(authority, CLUSTER, node, now()))
     };
     // Both strangers claim to be node 2. The second one even has a certificate of this cluster, but
     // that of another node.
     let other_identity = issue_identity(&ours, CLUSTER, 3, now());
-    let strangers = [
-        node(&theirs, 2),
-        node_with_identity(CLUSTER, 2, &other_identity),
-    ];
+    let strangers = [node(&theirs, 2), node_with_identity(CLUSTER, 2, &other_identity)];
     let (sender, mut events) = mpsc::unbounded_channel();
     let (genuine_address, _server) = start_server(node(&ours, 2), sender.clone()).await;
     let mut servers = Vec::new();
@@ -152,11 +113,7 @@ async fn stranger_at_the_address_of_a_node_does_not_take_its_place() {
     mesh.suggest_address(NodeId(2), &servers[1].0);
     let class = TrafficClass::Request;
     let message = Bytes::from("secret");
-    while mesh
-        .call(NodeId(2), class, 1, message.clone(), TIMEOUT)
-        .await
-        != Ok("terces".into())
-    {
+    while mesh.call(NodeId(2), class, 1, message.clone(), TIMEOUT).await != Ok("terces".into()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(events.recv().await.unwrap(), "0000000000000002 up Request");
@@ -167,25 +124,14 @@ async fn stranger_at_the_address_of_a_node_does_not_take_its_place() {
 async fn expired_certificate_is_refused_by_both_sides() {
     let authority = CertificateAuthority::generate().unwrap();
     let long_ago = now() - 40 * 24 * 3_600_000;
-    let expired = || {
-        node_with_identity(
-            CLUSTER,
-            1,
-            &issue_identity(&authority, CLUSTER, 1, long_ago),
-        )
-    };
+    let expired =
+        || node_with_identity(CLUSTER, 1, &issue_identity(&authority, CLUSTER, 1, long_ago));
     let valid_node =
         || node_with_identity(CLUSTER, 2, &issue_identity(&authority, CLUSTER, 2, now()));
     let reason = refusal(expired(), valid_node(), 1).await;
-    assert!(
-        reason.contains("this node's certificate has expired"),
-        "{reason}"
-    );
+    assert!(reason.contains("this node's certificate has expired"), "{reason}");
     let reason = refusal(valid_node(), expired(), 1).await;
-    assert!(
-        reason.contains("the other node's certificate has expired"),
-        "{reason}"
-    );
+    assert!(reason.contains("the other node's certificate has expired"), "{reason}");
 }
 
 #[tokio::test]
@@ -195,17 +141,11 @@ async fn certificate_of_another_node_is_refused() {
     let valid_node =
         || node_with_identity(CLUSTER, 2, &issue_identity(&authority, CLUSTER, 2, now()));
     let reason = refusal(node_with_identity(CLUSTER, 1, &other), valid_node(), 1).await;
-    assert!(
-        reason.contains("did not present its certificate"),
-        "{reason}"
-    );
+    assert!(reason.contains("did not present its certificate"), "{reason}");
     // The caller also refuses a callee with the certificate of another node.
     let one = node_with_identity(CLUSTER, 1, &issue_identity(&authority, CLUSTER, 1, now()));
     let reason = refusal(one, node_with_identity(CLUSTER, 2, &other), 1).await;
-    assert!(
-        reason.contains("the certificate of another node"),
-        "{reason}"
-    );
+    assert!(reason.contains("the certificate of another node"), "{reason}");
 }
 
 #[tokio::test]
@@ -215,49 +155,28 @@ async fn node_without_a_certificate_may_only_join() {
         || node_with_identity(CLUSTER, 2, &issue_identity(&authority, CLUSTER, 2, now()));
     let identity = issue_identity(&authority, CLUSTER, 1, now());
     let trusting = |cluster| {
-        let node = LocalNode {
-            security: PeerSecurity::default(),
-            ..local_node(cluster, 1)
-        };
+        let node = LocalNode { security: PeerSecurity::default(), ..local_node(cluster, 1) };
         let certificate = &identity.credentials.authority;
-        node.security
-            .trust_authority_pem(ClusterId(CLUSTER), certificate, &clock())
-            .unwrap();
+        node.security.trust_authority_pem(ClusterId(CLUSTER), certificate, &clock()).unwrap();
         node
     };
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(valid_node(), server_sender).await;
-    let welcome = call_address(
-        &TcpNetwork,
-        &trusting(0),
-        &address,
-        JOIN,
-        Bytes::new(),
-        TIMEOUT,
-    )
-    .await;
+    let welcome =
+        call_address(&TcpNetwork, &trusting(0), &address, JOIN, Bytes::new(), TIMEOUT).await;
     assert_eq!(welcome.unwrap().1, Bytes::from("welcome"));
     for method in [1, AUTHENTICATED_JOIN] {
         let node = trusting(0);
         let result =
             call_address(&TcpNetwork, &node, &address, method, Bytes::new(), TIMEOUT).await;
-        let is_broken = matches!(
-            result,
-            Err(SingleCallError::Call(PeerCallError::ConnectionLost))
-        );
+        let is_broken = matches!(result, Err(SingleCallError::Call(PeerCallError::ConnectionLost)));
         assert!(is_broken, "{method}: {result:?}");
     }
     // A node with a certificate may call this method before it belongs to the cluster.
     let new_node = node_with_identity(0, 1, &issue_identity(&authority, CLUSTER, 1, now()));
-    let response = call_address(
-        &TcpNetwork,
-        &new_node,
-        &address,
-        AUTHENTICATED_JOIN,
-        Bytes::new(),
-        TIMEOUT,
-    )
-    .await;
+    let response =
+        call_address(&TcpNetwork, &new_node, &address, AUTHENTICATED_JOIN, Bytes::new(), TIMEOUT)
+            .await;
     assert_eq!(response.unwrap().1, Bytes::from("welcome"));
     let reason = refusal(trusting(CLUSTER), valid_node(), JOIN).await;
     assert!(reason.contains("cluster.join_token_file"), "{reason}");
@@ -266,14 +185,9 @@ async fn node_without_a_certificate_may_only_join() {
 #[tokio::test]
 async fn node_without_a_certificate_accepts_no_connection() {
     let authority = CertificateAuthority::generate().unwrap();
-    let callee = LocalNode {
-        security: PeerSecurity::default(),
-        ..local_node(CLUSTER, 2)
-    };
+    let callee = LocalNode { security: PeerSecurity::default(), ..local_node(CLUSTER, 2) };
     let certificate = authority.certificate().unwrap();
-    let trusted = callee
-        .security
-        .trust_authority_pem(ClusterId(CLUSTER), &certificate, &clock());
+    let trusted = callee.security.trust_authority_pem(ClusterId(CLUSTER), &certificate, &clock());
     trusted.unwrap();
     for caller in [
         local_node(CLUSTER, 1),
@@ -282,35 +196,21 @@ async fn node_without_a_certificate_accepts_no_connection() {
         let (server_sender, _server_events) = mpsc::unbounded_channel();
         let (address, _server) = start_server(callee.clone(), server_sender).await;
         let result = call_address(&TcpNetwork, &caller, &address, 1, Bytes::new(), TIMEOUT).await;
-        assert!(
-            matches!(result, Err(SingleCallError::Unreachable(_))),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(SingleCallError::Unreachable(_))), "{result:?}");
     }
 }
 
 #[tokio::test]
 async fn nodes_with_and_without_tls_refuse_each_other_with_the_reason() {
     let authority = CertificateAuthority::generate().unwrap();
-    let secured = |node| {
-        node_with_identity(
-            CLUSTER,
-            node,
-            &issue_identity(&authority, CLUSTER, node, now()),
-        )
-    };
+    let secured =
+        |node| node_with_identity(CLUSTER, node, &issue_identity(&authority, CLUSTER, node, now()));
     let reason = refusal(local_node(CLUSTER, 1), secured(2), 1).await;
-    assert!(
-        reason.contains("a secure cluster") && reason.contains("join_token_file"),
-        "{reason}"
-    );
+    assert!(reason.contains("a secure cluster") && reason.contains("join_token_file"), "{reason}");
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(CLUSTER, 2), server_sender).await;
     let result = call_address(&TcpNetwork, &secured(1), &address, 1, Bytes::new(), TIMEOUT).await;
-    assert!(
-        matches!(result, Err(SingleCallError::Unreachable(_))),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(SingleCallError::Unreachable(_))), "{result:?}");
 }
 
 #[tokio::test]
@@ -332,11 +232,7 @@ async fn removed_node_is_refused_with_its_certificate_and_learns_it() {
 async fn removed_node_is_not_called_and_cannot_remove_its_caller() {
     let authority = CertificateAuthority::generate().unwrap();
     let [caller, callee] = [1, 2].map(|node| {
-        node_with_identity(
-            CLUSTER,
-            node,
-            &issue_identity(&authority, CLUSTER, node, now()),
-        )
+        node_with_identity(CLUSTER, node, &issue_identity(&authority, CLUSTER, node, now()))
     });
     caller.security.removed_nodes().insert(NodeId(2));
     callee.security.removed_nodes().insert(NodeId(1));

@@ -100,9 +100,7 @@ impl KafkaReader {
     }
 
     fn consumer(&self) -> &BaseConsumer<LastError> {
-        self.consumer
-            .as_ref()
-            .expect("the consumer exists until the reader is dropped")
+        self.consumer.as_ref().expect("the consumer exists until the reader is dropped")
     }
 
     fn partition_list(
@@ -185,8 +183,7 @@ impl KafkaReader {
     pub fn watermarks(&self, partition: LogPartition) -> Result<(u64, u64), KafkaError> {
         let partition = i32::from(partition.0);
         let (low, high) =
-            self.consumer()
-                .fetch_watermarks(&self.topic, partition, REQUEST_TIMEOUT)?;
+            self.consumer().fetch_watermarks(&self.topic, partition, REQUEST_TIMEOUT)?;
         let to_position = |watermark| u64::try_from(watermark).unwrap_or(0);
         Ok((to_position(low), to_position(high)))
     }
@@ -196,11 +193,8 @@ impl KafkaReader {
     /// library has stopped one of them.
     fn check_positions(&mut self) -> Vec<LogReadEvent> {
         let mut events = Vec::new();
-        let all: Vec<_> = self
-            .next_positions
-            .iter()
-            .map(|(partition, next)| (*partition, *next))
-            .collect();
+        let all: Vec<_> =
+            self.next_positions.iter().map(|(partition, next)| (*partition, *next)).collect();
         for (partition, next) in &all {
             let ReadPosition::At(position) = next else {
                 continue;
@@ -237,11 +231,7 @@ impl KafkaReader {
                 let record = Bytes::copy_from_slice(message.payload().unwrap_or_default());
                 // The library may still return a record of a partition that is no longer assigned.
                 *self.next_positions.get_mut(&partition)? = ReadPosition::At(position);
-                Some(vec![LogReadEvent::Record {
-                    partition,
-                    position,
-                    record,
-                }])
+                Some(vec![LogReadEvent::Record { partition, position, record }])
             }
             Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)) => {
                 self.has_unassigned_error = true;
@@ -261,10 +251,7 @@ impl KafkaReader {
 impl RegionLogReader for KafkaReader {
     fn read(&mut self, partition: LogPartition, from: ReadStart) -> Result<(), PartitionReadError> {
         self.start_reading(partition, from)
-            .map_err(|error| PartitionReadError {
-                partition,
-                error: error.to_string(),
-            })
+            .map_err(|error| PartitionReadError { partition, error: error.to_string() })
     }
 
     fn set_flow(
@@ -278,10 +265,7 @@ impl RegionLogReader for KafkaReader {
         };
         let list = self.partition_list(partition, Offset::Invalid);
         list.and_then(|list| set(&list))
-            .map_err(|error| PartitionReadError {
-                partition,
-                error: error.to_string(),
-            })
+            .map_err(|error| PartitionReadError { partition, error: error.to_string() })
     }
 
     fn poll(&mut self, wait: Duration) -> Vec<LogReadEvent> {

@@ -119,22 +119,11 @@ impl TopicConfig {
     pub fn ensure(&self, brokers: &BrokerConfig, runtime: &Handle) -> Result<(), TopicError> {
         let client = brokers.config().create_with_context(KafkaLogContext);
         let ensured = match client {
-            Ok(client) => TopicAdmin {
-                topic: self,
-                brokers,
-                client,
-                runtime,
-            }
-            .ensure(),
+            Ok(client) => TopicAdmin { topic: self, brokers, client, runtime }.ensure(),
             Err(error) => Err(self.broker_error("connect to the brokers of", error)),
         };
         ensured.map_err(|error| match error {
-            TopicError::Brokers {
-                action,
-                name,
-                cause,
-                ..
-            } => TopicError::Brokers {
+            TopicError::Brokers { action, name, cause, .. } => TopicError::Brokers {
                 action,
                 name,
                 cause,
@@ -228,19 +217,12 @@ impl TopicAdmin<'_> {
             thread::sleep(LOOKUP_INTERVAL);
         }
         let code = RDKafkaErrorCode::UnknownTopicOrPartition;
-        Err(self
-            .topic
-            .broker_error("find", KafkaError::MetadataFetch(code)))
+        Err(self.topic.broker_error("find", KafkaError::MetadataFetch(code)))
     }
 
     /// Creates the topic unless it exists. Returns an error to report if the brokers refuse it.
     fn create(&self) -> Result<Option<TopicError>, TopicError> {
-        let TopicConfig {
-            name,
-            partitions,
-            replication,
-            ..
-        } = self.topic;
+        let TopicConfig { name, partitions, replication, .. } = self.topic;
         let settings = self.topic.settings();
         let copies = TopicReplication::Fixed(i32::from(*replication));
         let mut new_topic = NewTopic::new(name, i32::from(*partitions), copies);
@@ -275,20 +257,13 @@ impl TopicAdmin<'_> {
         let metadata = metadata.map_err(|error| self.topic.broker_error("look up", error))?;
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
         let partitions = topic.map_or(&[][..], MetadataTopic::partitions);
-        let copies = partitions
-            .iter()
-            .map(|partition| partition.replicas().len());
-        Ok(TopicLayout {
-            partitions: partitions.len(),
-            copies: copies.min().unwrap_or(0),
-        })
+        let copies = partitions.iter().map(|partition| partition.replicas().len());
+        Ok(TopicLayout { partitions: partitions.len(), copies: copies.min().unwrap_or(0) })
     }
 
     /// Warns if fewer brokers store the topic than configured. The library cannot change this.
     fn check_copies(&self, copies: usize) {
-        let TopicConfig {
-            name, replication, ..
-        } = self.topic;
+        let TopicConfig { name, replication, .. } = self.topic;
         if copies < usize::from(*replication) {
             tracing::warn!(
                 topic = name,
@@ -302,9 +277,7 @@ impl TopicAdmin<'_> {
     /// Adds the missing partitions. No shard moves to another partition, because shards are assigned
     /// by the settings and not by the topic.
     fn add_partitions(&self, found: usize) -> Result<(), TopicError> {
-        let TopicConfig {
-            name, partitions, ..
-        } = self.topic;
+        let TopicConfig { name, partitions, .. } = self.topic;
         let new_partitions = [NewPartitions::new(name, usize::from(*partitions))];
         let call = self.client.create_partitions(&new_partitions, &options());
         match self.run("add partitions to", call)? {
@@ -349,17 +322,15 @@ impl TopicAdmin<'_> {
         let results = results.map_err(|error| self.topic.broker_error("describe", error))?;
         let found = results.into_iter().find_map(Result::ok);
         // The library does not report a refusal, but returns no settings.
-        found
-            .filter(|found| !found.entries.is_empty())
-            .ok_or_else(|| {
-                self.unsuitable(
-                    "has unknown settings".to_owned(),
-                    "the brokers refuse to show them to this user".to_owned(),
-                    &format!(
-                        "kafka-acls.sh --add --allow-principal User:NAME --operation All --topic {name}"
-                    ),
-                )
-            })
+        found.filter(|found| !found.entries.is_empty()).ok_or_else(|| {
+            self.unsuitable(
+                "has unknown settings".to_owned(),
+                "the brokers refuse to show them to this user".to_owned(),
+                &format!(
+                    "kafka-acls.sh --add --allow-principal User:NAME --operation All --topic {name}"
+                ),
+            )
+        })
     }
 
     /// Whether the topic has any records.
@@ -421,20 +392,14 @@ impl TopicAdmin<'_> {
             format!("{key} = {} and needs {needed}", value.unwrap_or("unknown"))
         });
         let problems: Vec<String> = problems.collect();
-        let changes = unsuitable
-            .iter()
-            .map(|(key, needed)| format!("{key}={needed}"));
+        let changes = unsuitable.iter().map(|(key, needed)| format!("{key}={needed}"));
         let changes: Vec<String> = changes.collect();
         let command = format!(
             "kafka-configs.sh --alter --entity-type topics --entity-name {} --add-config {}",
             self.topic.name,
             changes.join(",")
         );
-        self.unsuitable(
-            format!("has {}", problems.join(", ")),
-            cause.to_owned(),
-            &command,
-        )
+        self.unsuitable(format!("has {}", problems.join(", ")), cause.to_owned(), &command)
     }
 
     fn unsuitable(&self, problem: String, cause: String, command: &str) -> TopicError {
@@ -442,10 +407,7 @@ impl TopicAdmin<'_> {
             name: self.topic.name.clone(),
             problem,
             cause,
-            command: format!(
-                "{command} --bootstrap-server {}",
-                self.brokers.addresses.join(",")
-            ),
+            command: format!("{command} --bootstrap-server {}", self.brokers.addresses.join(",")),
         }
     }
 }

@@ -77,14 +77,8 @@ impl KafkaWriter {
             .set("linger.ms", "20")
             .set("compression.type", "lz4")
             .set("message.max.bytes", MESSAGE_BYTES.to_string())
-            .set(
-                "queue.buffering.max.messages",
-                MAX_RECORDS_IN_FLIGHT.to_string(),
-            )
-            .set(
-                "queue.buffering.max.kbytes",
-                (MAX_BYTES_IN_FLIGHT >> 10).to_string(),
-            );
+            .set("queue.buffering.max.messages", MAX_RECORDS_IN_FLIGHT.to_string())
+            .set("queue.buffering.max.kbytes", (MAX_BYTES_IN_FLIGHT >> 10).to_string());
         let producer = config.create_with_context(reports.clone());
         Ok(Self {
             topic: topic.to_owned(),

@@ -179,10 +179,7 @@ impl ShardDriver {
             let Some((view, hash)) = view.zip(hash) else {
                 continue;
             };
-            let key = HashedRowKey {
-                view: record.view(),
-                hash,
-            };
+            let key = HashedRowKey { view: record.view(), hash };
             if merged_rows.must_append_first(key, &record) {
                 self.append_all(source, mem::take(&mut merged_rows))?;
             }
@@ -216,14 +213,8 @@ impl ShardDriver {
 
     /// Counts a conflict, and logs one from time to time.
     fn record_conflict(&mut self, view: &CatalogView, conflict: &MergeConflict) {
-        let MergeConflict {
-            cell_count,
-            existing,
-            incoming,
-        } = *conflict;
-        self.status_table
-            .replication_counters()
-            .add_conflicts(view.view.id, cell_count as u64);
+        let MergeConflict { cell_count, existing, incoming } = *conflict;
+        self.status_table.replication_counters().add_conflicts(view.view.id, cell_count as u64);
         let now = step_time(self.now).monotonic;
         if now < self.links.next_conflict_log_at {
             return;
@@ -258,23 +249,14 @@ impl ShardDriver {
         if rows.is_empty() {
             return Ok(());
         }
-        let RowOrigin {
-            shard,
-            origin,
-            residency,
-            hlc,
-            ..
-        } = *source;
+        let RowOrigin { shard, origin, residency, hlc, .. } = *source;
         let remote = RemoteEntry::from_merged_rows(origin, residency, hlc, rows);
         self.step(shard, ReplicaEvent::Remote(remote));
         self.check_can_append(shard)
     }
 
     pub(super) fn check_can_append(&self, shard: ShardId) -> Result<(), String> {
-        let can_append = self
-            .replicas
-            .get(&shard)
-            .is_some_and(ReplicaProtocol::can_append);
+        let can_append = self.replicas.get(&shard).is_some_and(ReplicaProtocol::can_append);
         if !can_append {
             return Err("this node cannot append to the shard now".into());
         }

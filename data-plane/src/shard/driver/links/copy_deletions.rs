@@ -34,14 +34,9 @@ impl ShardDriver {
         let has_covered_rows = |entry: &Bytes| {
             let view =
                 EntryView::parse(entry).expect("entries are validated when they are received");
-            view.records()
-                .any(|(_, record)| copy.covers(&record.version()))
+            view.records().any(|(_, record)| copy.covers(&record.version()))
         };
-        if self
-            .writer
-            .uncommitted_entries(shard)
-            .any(|entry| has_covered_rows(&entry))
-        {
+        if self.writer.uncommitted_entries(shard).any(|entry| has_covered_rows(&entry)) {
             return Err("earlier entries are not committed yet".into());
         }
         Ok(())

@@ -99,9 +99,7 @@ impl ShardDriver {
         }
         let previous_position =
             mem::replace(&mut incoming_stream.position, entry.stream_position());
-        let batch = incoming_stream
-            .batch
-            .get_or_insert_with(|| EntryBatch::new(previous_position));
+        let batch = incoming_stream.batch.get_or_insert_with(|| EntryBatch::new(previous_position));
         batch.push(entry, position);
         self.links.pending_batches.insert((shard, stream));
     }

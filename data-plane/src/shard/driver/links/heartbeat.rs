@@ -70,9 +70,7 @@ impl ShardDriver {
         }
         let now = MonotonicMicros(self.now.monotonic_micros());
         if !self.links.has_shared_log() {
-            let reports = contents
-                .into_values()
-                .flat_map(|content| content.durability_reports);
+            let reports = contents.into_values().flat_map(|content| content.durability_reports);
             let heartbeat = self.links.heartbeats.next_heartbeat(now, [], reports);
             self.links.own_streams.set_heartbeat(heartbeat);
             let sent_entries = self.links.own_streams.take_sent_entry_count();
@@ -196,10 +194,7 @@ impl ShardDriver {
         let replica = self.replicas.get(&shard);
         let complete_as_of = |origin: RegionId| match links {
             Some(links) => {
-                let streams = links
-                    .incoming_streams
-                    .iter()
-                    .filter(|(key, _)| key.origin == origin);
+                let streams = links.incoming_streams.iter().filter(|(key, _)| key.origin == origin);
                 // `None` is less than every instant, so one unknown stream makes the result
                 // unknown.
                 let instants = streams.map(|(_, stream)| stream.complete_as_of(self.now));

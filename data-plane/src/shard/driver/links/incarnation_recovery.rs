@@ -67,9 +67,7 @@ impl ShardDriver {
                 }
             }
         }
-        self.links
-            .own_streams
-            .start_leading(shard, recovering.clone());
+        self.links.own_streams.start_leading(shard, recovering.clone());
         for residency in recovering {
             self.step(
                 shard,
@@ -121,16 +119,11 @@ impl ShardDriver {
         command: &RegionCopyCommand,
     ) -> Result<(), String> {
         self.check_can_append(command.shard)?;
-        let end = self
-            .replicas
-            .get(&command.shard)
-            .map(ReplicaProtocol::log_end);
+        let end = self.replicas.get(&command.shard).map(ReplicaProtocol::log_end);
         let stream = self.links.outgoing_stream(command.shard, command.residency);
         let recovery = stream.and_then(|stream| stream.recovery.as_mut());
         if let Some((recovery, end)) = recovery.zip(end) {
-            recovery
-                .merged_through
-                .insert(command.source_region, end.position);
+            recovery.merged_through.insert(command.source_region, end.position);
         }
         Ok(())
     }
@@ -141,18 +134,10 @@ impl ShardDriver {
         source: &RowOrigin<'_>,
         rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
     ) -> Result<(), String> {
-        let RowOrigin {
-            shard,
-            residency,
-            hlc,
-            ..
-        } = *source;
+        let RowOrigin { shard, residency, hlc, .. } = *source;
         // The stream accepts entries only after the first entry of its incarnation, which may have
         // to wait for the clock's bound.
-        self.step(
-            shard,
-            ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation),
-        );
+        self.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation));
         let replica = self.replicas.get(&shard);
         if !replica.is_some_and(|replica| replica.has_started_stream(residency)) {
             return Err("this region's stream has not started its new incarnation yet".into());
@@ -188,9 +173,7 @@ impl ShardDriver {
         let Some(recovery) = &mut outgoing_stream.recovery else {
             return;
         };
-        let committed_copies = recovery
-            .merged_through
-            .extract_if(.., |_, end| *end <= committed);
+        let committed_copies = recovery.merged_through.extract_if(.., |_, end| *end <= committed);
         for (source_region, _) in committed_copies.collect::<Vec<_>>() {
             let merged = IncarnationRecoveryEvent::Merged(source_region);
             recovery.protocol.step(merged, &mut Vec::new());

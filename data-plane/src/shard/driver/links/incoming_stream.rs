@@ -95,15 +95,9 @@ impl ShardDriver {
         shard: ShardId,
         stream: StreamKey,
     ) -> (AppliedWatermark, StreamPosition) {
-        let committed = self
-            .writer
-            .store()
-            .applied_watermark(shard, stream)
-            .unwrap_or_default();
-        let committed_through = StreamPosition {
-            incarnation: committed.incarnation,
-            sequence: committed.sequence,
-        };
+        let committed = self.writer.store().applied_watermark(shard, stream).unwrap_or_default();
+        let committed_through =
+            StreamPosition { incarnation: committed.incarnation, sequence: committed.sequence };
         let mut watermark = AppliedWatermark {
             stream_position: committed_through,
             hlc: committed.hlc,
@@ -140,18 +134,12 @@ impl ShardDriver {
 
     /// Sends the requested read positions to all readers.
     pub(super) fn send_read_positions(&mut self) {
-        self.links
-            .remote_logs
-            .values_mut()
-            .for_each(RemoteLog::send_positions);
+        self.links.remote_logs.values_mut().for_each(RemoteLog::send_positions);
     }
 
     pub(super) fn handle_remote_records(&mut self, batch: RemoteLogBatch) {
         let source = RecordSource {
-            stream: StreamKey {
-                origin: batch.origin,
-                residency: batch.residency,
-            },
+            stream: StreamKey { origin: batch.origin, residency: batch.residency },
             read_generation: batch.read_generation,
         };
         if let Some(remote_log) = self.links.remote_logs.get_mut(&source.stream) {
@@ -167,18 +155,13 @@ impl ShardDriver {
         }
         for event in batch.events {
             match event {
-                RemoteLogEvent::Record {
-                    partition,
-                    position,
-                    record,
-                } => self.handle_record(source, partition, position, record),
+                RemoteLogEvent::Record { partition, position, record } => {
+                    self.handle_record(source, partition, position, record)
+                }
                 RemoteLogEvent::PositionUnavailable(partition) => {
                     self.handle_partition_event(source, partition, &LinkEvent::PositionUnavailable);
                 }
-                RemoteLogEvent::Heartbeat(NodeHeartbeat {
-                    positions,
-                    heartbeat,
-                }) => {
+                RemoteLogEvent::Heartbeat(NodeHeartbeat { positions, heartbeat }) => {
                     self.handle_heartbeat(source, &heartbeat, |shard| {
                         positions.get(&shard).copied()
                     });
@@ -247,11 +230,7 @@ impl ShardDriver {
         }
         let block_reason = find_block_reason(&entry, &self.catalog);
         let stream_position = entry.stream_position();
-        let event = LinkEvent::Entry {
-            entry,
-            position,
-            block_reason,
-        };
+        let event = LinkEvent::Entry { entry, position, block_reason };
         let was_logged = self.is_logged(stream_id.shard, stream, stream_position);
         self.handle_remote_event(source, stream_id.shard, event);
         let is_logged = self.is_logged(stream_id.shard, stream, stream_position);
@@ -261,9 +240,7 @@ impl ShardDriver {
             (false, true) => return,
             (false, false) => RecordOutcome::Deferred,
         };
-        self.status_table
-            .replication_counters()
-            .add_records(stream.origin, outcome, 1);
+        self.status_table.replication_counters().add_records(stream.origin, outcome, 1);
     }
 
     /// Ignores a record of another cluster that writes to the same topic, and logs a warning at
@@ -305,14 +282,10 @@ impl ShardDriver {
         let now = step_time(self.now).monotonic;
         self.links.heartbeats.receive_heartbeat(heartbeat, now);
         let own_region_id = self.host.region;
-        for report in heartbeat
-            .reports
-            .iter()
-            .filter(|report| report.stream.origin == own_region_id)
+        for report in
+            heartbeat.reports.iter().filter(|report| report.stream.origin == own_region_id)
         {
-            let StreamId {
-                shard, residency, ..
-            } = report.stream;
+            let StreamId { shard, residency, .. } = report.stream;
             let confirmations = &self.links.confirmations;
             confirmations.record((shard, residency), heartbeat.origin, report.position);
             self.handle_confirmed_position(shard, residency, heartbeat.origin, report.position);
@@ -332,10 +305,7 @@ impl ShardDriver {
                 continue;
             }
             if let Some(position) = transport_position(closed_stream.shard) {
-                let event = LinkEvent::ClosedTimestamp {
-                    timestamp,
-                    position,
-                };
+                let event = LinkEvent::ClosedTimestamp { timestamp, position };
                 self.handle_remote_event(source, closed_stream.shard, event);
             }
         }
@@ -390,9 +360,7 @@ impl ShardDriver {
         let now = step_time(self.now).monotonic;
         let incoming_stream = self.links.incoming_stream(shard, stream);
         let is_due = |incoming_stream: &&mut IncomingStream| {
-            incoming_stream
-                .retry_at
-                .is_some_and(|retry_at| now >= retry_at)
+            incoming_stream.retry_at.is_some_and(|retry_at| now >= retry_at)
         };
         if let Some(incoming_stream) = incoming_stream.filter(is_due) {
             incoming_stream.retry_at = None;
@@ -437,12 +405,10 @@ impl ShardDriver {
                     }
                 }
                 LinkEffect::Pause => {
-                    self.links
-                        .set_partition_flow(shard, stream, PartitionFlow::Paused);
+                    self.links.set_partition_flow(shard, stream, PartitionFlow::Paused);
                 }
                 LinkEffect::Resume => {
-                    self.links
-                        .set_partition_flow(shard, stream, PartitionFlow::Open);
+                    self.links.set_partition_flow(shard, stream, PartitionFlow::Open);
                 }
                 LinkEffect::RequestRegionCopy => self.request_copy(shard, stream),
             }
@@ -456,10 +422,7 @@ impl RegionLinks {
         shard: ShardId,
         stream: StreamKey,
     ) -> Option<&mut IncomingStream> {
-        self.shards
-            .get_mut(&shard)?
-            .incoming_streams
-            .get_mut(&stream)
+        self.shards.get_mut(&shard)?.incoming_streams.get_mut(&stream)
     }
 }
 
@@ -473,10 +436,8 @@ fn apply_uncommitted_entry(watermark: &mut AppliedWatermark, entry: &[u8], strea
     match header.kind {
         // An entry with sequence 0 belongs to no stream, and leaves the watermark unchanged.
         EntryKind::Remote if header.sequence > Sequence(0) => {
-            watermark.stream_position = StreamPosition {
-                incarnation: header.incarnation,
-                sequence: header.sequence,
-            };
+            watermark.stream_position =
+                StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
             watermark.hlc = watermark.hlc.max(header.hlc);
             watermark.transport_position = header.transport_position;
         }
@@ -510,10 +471,7 @@ impl IncomingStream {
     pub(super) fn complete_as_of(&self, now: ClockReading) -> Option<MonotonicMicros> {
         let now = step_time(now);
         let staleness = self.link.staleness(now)?;
-        now.monotonic
-            .0
-            .checked_sub(staleness.0)
-            .map(MonotonicMicros)
+        now.monotonic.0.checked_sub(staleness.0).map(MonotonicMicros)
     }
 
     /// Returns the closed timestamp of the stream.

@@ -90,13 +90,10 @@ impl ShardDriver {
         let Some(logs) = &self.links.logs else {
             return;
         };
-        self.links
-            .outgoing_logs
-            .entry(residency)
-            .or_insert_with(|| {
-                logs.open_writer(residency);
-                OutgoingLog::default()
-            });
+        self.links.outgoing_logs.entry(residency).or_insert_with(|| {
+            logs.open_writer(residency);
+            OutgoingLog::default()
+        });
     }
 
     pub(super) fn handle_writer_opened(
@@ -122,10 +119,7 @@ impl ShardDriver {
         );
         let shards: Vec<ShardId> = self.links.shards.keys().copied().collect();
         for shard in shards {
-            let opened = OutboxEvent::Opened {
-                session,
-                from: None,
-            };
+            let opened = OutboxEvent::Opened { session, from: None };
             self.step_outbox(shard, residency, opened);
         }
     }
@@ -137,14 +131,10 @@ impl ShardDriver {
             .outgoing_logs
             .iter()
             .filter(|(_, outgoing_log)| outgoing_log.writer.is_some());
-        let sessions: Vec<(ResidencyId, u64)> = open_logs
-            .map(|(residency, outgoing_log)| (*residency, outgoing_log.session))
-            .collect();
+        let sessions: Vec<(ResidencyId, u64)> =
+            open_logs.map(|(residency, outgoing_log)| (*residency, outgoing_log.session)).collect();
         for (residency, session) in sessions {
-            let opened = OutboxEvent::Opened {
-                session,
-                from: None,
-            };
+            let opened = OutboxEvent::Opened { session, from: None };
             self.step_outbox(shard, residency, opened);
         }
     }
@@ -170,10 +160,8 @@ impl ShardDriver {
             let ready = OutboxEvent::Ready(entry);
             self.step_outbox(shard, header.residency, ready);
         } else {
-            let position = StreamPosition {
-                incarnation: header.incarnation,
-                sequence: header.sequence,
-            };
+            let position =
+                StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
             let stream = StreamKey::from(&header);
             self.handle_committed_remote_entry(shard, stream, position);
         }
@@ -186,28 +174,19 @@ impl ShardDriver {
         round: &CloseRound,
         sent_at: MonotonicMicros,
     ) {
-        round
-            .closed_timestamps()
-            .for_each(|timestamp| log_closed_timestamp(shard, timestamp));
-        self.tombstone_collectors
-            .record_closed_timestamp(shard, round.hlc);
+        round.closed_timestamps().for_each(|timestamp| log_closed_timestamp(shard, timestamp));
+        self.tombstone_collectors.record_closed_timestamp(shard, round.hlc);
         let Some(links) = self.links.shards.get(&shard) else {
             return;
         };
         if !self.links.has_shared_log() {
-            self.links
-                .own_streams
-                .record_closed_round(shard, round, sent_at);
+            self.links.own_streams.record_closed_round(shard, round, sent_at);
             return;
         }
         let residencies: Vec<ResidencyId> = links.outgoing_streams.keys().copied().collect();
         for residency in residencies {
             let position = round.position_of(residency);
-            let closed = OutboxEvent::Closed {
-                position,
-                hlc: round.hlc,
-                sent_at,
-            };
+            let closed = OutboxEvent::Closed { position, hlc: round.hlc, sent_at };
             self.step_outbox(shard, residency, closed);
         }
     }
@@ -234,10 +213,7 @@ impl ShardDriver {
             self.end_session(residency, session);
             return;
         }
-        let reports = outgoing_log
-            .writer
-            .as_mut()
-            .map(|writer| writer.take_delivery_reports());
+        let reports = outgoing_log.writer.as_mut().map(|writer| writer.take_delivery_reports());
         if reports.as_ref().is_some_and(|reports| !reports.is_empty()) {
             outgoing_log.unconfirmed_since = None;
         }
@@ -281,11 +257,7 @@ impl ShardDriver {
                 stream.shipped_through = stream.shipped_through.max(record.position);
             }
             let through = record.stream_position;
-            self.step_outbox(
-                shard,
-                residency,
-                OutboxEvent::Delivered { session, through },
-            );
+            self.step_outbox(shard, residency, OutboxEvent::Delivered { session, through });
         }
         self.resume_outboxes(residency);
     }
@@ -366,23 +338,13 @@ impl ShardDriver {
         entry: &LogEntry,
     ) -> Option<OutboxEvent> {
         let header = *entry.header();
-        let stream_position = StreamPosition {
-            incarnation: header.incarnation,
-            sequence: header.sequence,
-        };
-        let (cluster, partition) = (
-            self.links.cluster,
-            self.links.partition(self.host.region, shard),
-        );
+        let stream_position =
+            StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
+        let (cluster, partition) =
+            (self.links.cluster, self.links.partition(self.host.region, shard));
         let outgoing_log = self.links.outgoing_logs.get_mut(&residency)?;
-        let full = OutboxEvent::Full {
-            session,
-            position: stream_position,
-        };
-        let writer = outgoing_log
-            .writer
-            .as_mut()
-            .filter(|_| !outgoing_log.is_full);
+        let full = OutboxEvent::Full { session, position: stream_position };
+        let writer = outgoing_log.writer.as_mut().filter(|_| !outgoing_log.is_full);
         let Some(writer) = writer else {
             return Some(full);
         };
@@ -394,11 +356,7 @@ impl ShardDriver {
         match writer.send(partition, RecordTag(tag), &record) {
             Ok(()) => {
                 let position = header.position;
-                let in_flight_record = InFlightRecord {
-                    shard,
-                    stream_position,
-                    position,
-                };
+                let in_flight_record = InFlightRecord { shard, stream_position, position };
                 outgoing_log.in_flight.insert(tag, in_flight_record);
                 outgoing_log.record_send(step_time(self.now).monotonic);
                 failpoint::reach("link-sent");
@@ -427,10 +385,7 @@ impl ShardDriver {
         if let Some(stream) = self.links.outgoing_stream(shard, residency) {
             stream.skip_requested_at = Some(now);
         }
-        self.step(
-            shard,
-            ReplicaEvent::StreamCommand(residency, StreamCommand::Skip),
-        );
+        self.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::Skip));
     }
 }
 
@@ -440,10 +395,7 @@ impl RegionLinks {
         shard: ShardId,
         residency: ResidencyId,
     ) -> Option<&mut OutgoingStream> {
-        self.shards
-            .get_mut(&shard)?
-            .outgoing_streams
-            .get_mut(&residency)
+        self.shards.get_mut(&shard)?.outgoing_streams.get_mut(&residency)
     }
 }
 
@@ -451,8 +403,7 @@ impl OutgoingStream {
     /// The position in the shard's log from which the next entries are read.
     pub(super) fn next_log_position(&self) -> Position {
         let last = self.outbox.last_log_position();
-        last.map_or(self.read_through, |last| last.max(self.read_through))
-            .next()
+        last.map_or(self.read_through, |last| last.max(self.read_through)).next()
     }
 
     /// Returns the newest closed timestamp that may be reported, see

@@ -89,11 +89,9 @@ impl ShardDriver {
             RegionCopyEvent::MissingAtSource { rows, copy } => {
                 self.delete_rows_missing_at_source(&command, &rows, &copy)
             }
-            RegionCopyEvent::Complete {
-                streams,
-                tombstone_watermarks,
-                copy,
-            } => self.finish_copy(&command, streams, tombstone_watermarks, &copy),
+            RegionCopyEvent::Complete { streams, tombstone_watermarks, copy } => {
+                self.finish_copy(&command, streams, tombstone_watermarks, &copy)
+            }
         };
         // If the copying task no longer exists, the link requests another copy.
         let _ = reply.send(result.map_err(RegionCopyError::TryAgain));
@@ -149,11 +147,7 @@ impl ShardDriver {
         residency: ResidencyId,
         copied: CopiedStreamPosition,
     ) {
-        let CopiedStreamPosition {
-            origin,
-            watermark,
-            start,
-        } = copied;
+        let CopiedStreamPosition { origin, watermark, start } = copied;
         let stream = StreamKey { origin, residency };
         let has_shared_log = self.links.has_shared_log();
         let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
@@ -165,19 +159,9 @@ impl ShardDriver {
         }
         // The copied position may refer to a node's own log. Then it is not valid in the shared
         // log.
-        let transport_position = if has_shared_log {
-            0
-        } else {
-            watermark.transport_position
-        };
-        let watermark = AppliedWatermark {
-            transport_position,
-            ..watermark
-        };
-        let refused_after = incoming_stream
-            .retry_at
-            .take()
-            .map(|_| incoming_stream.position);
+        let transport_position = if has_shared_log { 0 } else { watermark.transport_position };
+        let watermark = AppliedWatermark { transport_position, ..watermark };
+        let refused_after = incoming_stream.retry_at.take().map(|_| incoming_stream.position);
         incoming_stream.position = watermark.stream_position;
         incoming_stream.uncommitted_copy = Some(watermark);
         if let Some(logged) = refused_after {
@@ -204,10 +188,7 @@ impl ShardDriver {
         if origin == self.host.region || !self.has_region_stopped_writing(origin) || !is_ahead() {
             return;
         }
-        let watermark = AppliedWatermark {
-            transport_position: 0,
-            ..watermark
-        };
+        let watermark = AppliedWatermark { transport_position: 0, ..watermark };
         let remote = RemoteEntry::from_region_copy(origin, residency, &watermark, start);
         self.step(shard, ReplicaEvent::Remote(remote));
     }

@@ -40,8 +40,7 @@ impl RemoteLog {
     pub(super) fn send_positions(&mut self) {
         if !self.read_starts.is_empty() {
             self.read_generation += 1;
-            self.reader
-                .set_positions(mem::take(&mut self.read_starts), self.read_generation);
+            self.reader.set_positions(mem::take(&mut self.read_starts), self.read_generation);
         }
     }
 

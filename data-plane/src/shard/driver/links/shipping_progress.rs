@@ -44,18 +44,14 @@ impl ShardDriver {
             .store()
             .applied_watermark(shard, StreamKey::new(self.host.region, residency))
             .unwrap_or_default();
-        let head = self
-            .replicas
-            .get(&shard)
-            .and_then(|replica| replica.head(residency));
+        let head = self.replicas.get(&shard).and_then(|replica| replica.head(residency));
         let end = head.map_or_else(StreamPosition::default, |head| StreamPosition {
             incarnation: head.incarnation,
             sequence: head.sequence,
         });
         let shipped = Position(watermark.transport_position);
         let now = step_time(self.now).monotonic;
-        self.log_retention
-            .hold_for_stream(self.writer.store(), shard, residency, shipped.next());
+        self.log_retention.hold_for_stream(self.writer.store(), shard, residency, shipped.next());
         // If other regions read this log directly, they know the position from which to continue.
         let position = if self.links.has_shared_log() {
             self.last_shipped_entry(shard, residency, shipped, end)
@@ -90,10 +86,7 @@ impl ShardDriver {
             from: through.next(),
             through: committed.unwrap_or_default().position,
         };
-        let stream = LocalStreamId {
-            region: self.host.region,
-            residency,
-        };
+        let stream = LocalStreamId { region: self.host.region, residency };
         match read_stream(self.writer.store(), &mut range, stream) {
             // The log no longer has these entries. The outbox requests them again and then reports
             // the gap.
@@ -165,9 +158,7 @@ impl ShardDriver {
             return;
         }
         let streams = self.links.streams.remote_streams();
-        let region_count = streams
-            .filter(|stream| stream.residency == residency)
-            .count();
+        let region_count = streams.filter(|stream| stream.residency == residency).count();
         let own_streams = &self.links.own_streams;
         let Some(position) = own_streams.sent_to_all(shard, residency, region_count) else {
             return;
@@ -189,10 +180,7 @@ impl ShardDriver {
         now: MonotonicMicros,
     ) {
         let has_shared_log = self.links.has_shared_log();
-        let replica = self
-            .replicas
-            .get(&shard)
-            .filter(|replica| replica.can_append());
+        let replica = self.replicas.get(&shard).filter(|replica| replica.can_append());
         let Some(committed) = replica.map(|replica| replica.committed().position) else {
             return;
         };
@@ -218,14 +206,9 @@ impl ShardDriver {
         if !(has_progress || is_drained && is_position_old) {
             return;
         }
-        let through = if is_drained {
-            committed
-        } else {
-            stream.shipped_through
-        };
+        let through = if is_drained { committed } else { stream.shipped_through };
         (stream.logged_through, stream.logged_at) = (through, now);
-        self.log_retention
-            .hold_for_stream(self.writer.store(), shard, residency, through.next());
+        self.log_retention.hold_for_stream(self.writer.store(), shard, residency, through.next());
         let remote = RemoteEntry::shipped_position(own_region_id, residency, through);
         self.step(shard, ReplicaEvent::Remote(remote));
         failpoint::reach("link-shipped");
@@ -250,12 +233,10 @@ fn previous_entry(entry: &LogEntry) -> StreamPosition {
     let view =
         EntryView::parse(entry.bytes()).expect("entries are validated when they are received");
     let incarnations = decode_incarnations(view.extras()).unwrap_or_default();
-    incarnations
-        .last()
-        .map_or_else(StreamPosition::default, |incarnation| StreamPosition {
-            incarnation: incarnation.incarnation,
-            sequence: incarnation.last_sequence,
-        })
+    incarnations.last().map_or_else(StreamPosition::default, |incarnation| StreamPosition {
+        incarnation: incarnation.incarnation,
+        sequence: incarnation.last_sequence,
+    })
 }
 
 #[cfg(test)]
@@ -266,18 +247,9 @@ mod tests {
     /// The log is retained for request ids anyway. `chaos soak` checks that segments are deleted.
     #[test]
     fn idle_stream_retains_the_log_no_longer_than_request_ids_do() {
-        assert!(is_position_old(
-            1,
-            MonotonicMicros::from(REQUEST_ID_WINDOW / 2)
-        ));
-        assert!(!is_position_old(
-            0,
-            MonotonicMicros::from(REQUEST_ID_WINDOW)
-        ));
+        assert!(is_position_old(1, MonotonicMicros::from(REQUEST_ID_WINDOW / 2)));
+        assert!(!is_position_old(0, MonotonicMicros::from(REQUEST_ID_WINDOW)));
         assert!(!is_position_old(IDLE_ENTRIES, TRANSPORT_POSITION_INTERVAL));
-        assert!(is_position_old(
-            IDLE_ENTRIES + 1,
-            TRANSPORT_POSITION_INTERVAL
-        ));
+        assert!(is_position_old(IDLE_ENTRIES + 1, TRANSPORT_POSITION_INTERVAL));
     }
 }
