@@ -11,7 +11,7 @@
 pub mod background_tasks;
 pub mod backup;
 pub mod clock;
-pub mod dispatcher;
+
 mod failpoint;
 pub mod ingest;
 pub mod kafka_settings;

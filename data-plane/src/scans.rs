@@ -12,11 +12,7 @@ mod region_copy;
 mod snapshot_uploader;
 mod stored_snapshot;
 
-use crate::{
-    lookup::LocalShardReader,
-    metadata::region_view::RegionView,
-    peer::{encoding, methods::PeerCall},
-};
+use crate::{lookup::LocalShardReader, metadata::region_view::RegionView};
 use async_trait::async_trait;
 pub use backup_reader::{BackupPartReader, BackupReader};
 use bytes::Bytes;
@@ -189,11 +185,10 @@ impl RemoteScan {
     }
 
     async fn send_request(&self, request: ShardScanRequest) -> Result<ShardScanResponse, ApiError> {
-        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
-        let response =
-            self.mesh.call(self.node, TrafficClass::Request, call, payload, PAGE_TIMEOUT);
-        let response = response.await.map_err(|error| scan_error(&error.to_string()))?;
-        encoding::decode(&response).map_err(|error| scan_error(&error.to_string()))
+        self.mesh
+            .call_on(TrafficClass::Request, self.node, &request, PAGE_TIMEOUT)
+            .await
+            .map_err(|error| scan_error(&error.to_string()))
     }
 }
 

@@ -11,11 +11,7 @@ mod piece;
 mod receiver;
 mod sender;
 
-use crate::{
-    dispatcher::PeerDispatcher,
-    peer::methods::PeerCall,
-    shard::{ShardDriverEvent, SnapshotRequest},
-};
+use crate::shard::{ShardDriverEvent, SnapshotRequest};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::id::{NodeId, ShardId};
@@ -31,7 +27,7 @@ use std::{
     },
 };
 use tokio::sync::mpsc;
-use transport::peer::Mesh;
+use transport::peer::{Dispatcher, Mesh};
 
 /// Bytes of rows in one piece: large enough to be efficient, small enough to share a connection.
 const PIECE_BYTES: usize = 1 << 20;
@@ -40,14 +36,14 @@ const PIECE_BYTES: usize = 1 << 20;
 /// requested snapshots and records their progress.
 pub fn start(
     mesh: Arc<Mesh>,
-    peers: &PeerDispatcher,
+    peers: &Dispatcher,
     shard_events: mpsc::Sender<ShardDriverEvent>,
     requests: mpsc::UnboundedReceiver<SnapshotRequest>,
     progress: SnapshotProgressMap,
     executor: BlockingExecutor,
 ) -> BoxFuture<'static, ()> {
     let receiver = SnapshotReceiver::new(shard_events.clone(), executor);
-    peers.register(PeerCall::Snapshot, Arc::new(receiver));
+    peers.register(receiver);
     Box::pin(SnapshotSender::new(mesh, shard_events, executor, progress).run(requests))
 }
 

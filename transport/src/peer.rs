@@ -5,17 +5,25 @@
 //! Messages may be lost when the connection breaks: the protocols above repeat them. This module
 //! takes no decisions.
 
+mod call;
 mod context;
+pub mod encoding;
 pub mod frame;
 mod frame_io;
 mod mesh;
 mod peer_channel;
+mod read_clock;
 mod server;
 mod single_call;
 
-pub use context::{ClusterMembership, LocalNode, NonMember, PeerCallError, PeerHandler};
+pub use call::{Call, Dispatcher, Handler};
+pub use context::{
+    ClusterMembership, ConnectionEvent, FrameHandler, LocalNode, NonMember, PeerCallError,
+};
+pub use encoding::{Encoding, Json, PeerDecodeError, Postcard, UnversionedPostcard};
 pub use frame::{Hello, PeerHandlerError, TrafficClass};
 pub use mesh::Mesh;
+pub use read_clock::{ClockResponse, ReadClock};
 pub use server::{INITIALIZING, serve};
 pub use single_call::{ClusterProbeOutcome, SingleCallError, call_address, probe_cluster};
 

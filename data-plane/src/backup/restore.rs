@@ -3,16 +3,9 @@
 
 mod row_routing;
 
-use crate::{
-    metadata::{
-        region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
-    },
-    peer::{
-        encoding,
-        methods::{PeerCall, PeerCallHandler},
-    },
+use crate::metadata::{
+    region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use gateway::{
@@ -36,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use transport::{
     components::{Clock, Entropy},
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass},
 };
 
 /// How long rows may take to become durable.
@@ -46,7 +39,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Records for another region. Its response is the number of their rows.
 #[derive(Serialize, Deserialize)]
-struct ForwardedRecords {
+pub struct ForwardedRecords {
     backup: String,
     #[serde(with = "bytes_field")]
     records: Bytes,
@@ -100,22 +93,15 @@ impl RestoreWriter {
         backup: &str,
         records: Bytes,
     ) -> Result<u64, ApiError> {
-        let backup = backup.to_owned();
-        let payload = encoding::encode(&ForwardedRecords { backup, records });
+        let call = ForwardedRecords { backup: backup.to_owned(), records };
         let region_members = self.region_directory.members_of(region);
         let members =
             region_members.iter().flat_map(|region_members| region_members.members.values());
         let mut last_error = "this node knows none of its nodes yet".to_owned();
         for member in members.filter(|member| member.store.is_some()) {
             self.mesh.suggest_address(member.node, &member.addresses.peer);
-            let (call, payload) = (PeerCall::Restore as u8, payload.clone());
-            let response =
-                self.mesh.call(member.node, TrafficClass::Bulk, call, payload, FORWARD_TIMEOUT);
-            match response.await {
-                Ok(response) => {
-                    let rows = encoding::decode(&response);
-                    return rows.map_err(|error| ApiError::internal(error.to_string()));
-                }
+            match self.mesh.call(member.node, &call, FORWARD_TIMEOUT).await {
+                Ok(rows) => return Ok(rows),
                 Err(error) => last_error = error.to_string(),
             }
         }
@@ -194,17 +180,26 @@ fn find_restore<'a>(catalog: &'a Catalog, backup: &str) -> Result<&'a RestorePro
 /// Writes rows that other regions send because only this region holds them.
 pub struct RestoreHandler(pub RestoreWriter);
 
-#[async_trait]
-impl PeerCallHandler for RestoreHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+impl Call for ForwardedRecords {
+    const NUMBER: u8 = 35;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = u64;
+    type Encoding = Postcard;
+}
+
+impl Handler<ForwardedRecords> for RestoreHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        ForwardedRecords { backup, records }: ForwardedRecords,
+    ) -> Result<u64, PeerHandlerError> {
         let to_peer_error = |error: ApiError| PeerHandlerError(error.message);
-        let ForwardedRecords { backup, records } = encoding::decode(&payload)?;
+
         let routed_rows = self.0.route_records(&backup, &records).map_err(to_peer_error)?;
         if !routed_rows.other_regions.is_empty() {
             return Err(PeerHandlerError("this region does not hold the rows either".into()));
         }
         let written = self.0.write_rows(routed_rows.own_region).await;
-        let rows = written.map_err(to_peer_error)? + routed_rows.skipped;
-        Ok(encoding::encode(&rows))
+        Ok(written.map_err(to_peer_error)? + routed_rows.skipped)
     }
 }

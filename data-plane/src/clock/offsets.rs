@@ -10,14 +10,8 @@
 use super::monitored_clock::MonitoredClock;
 use crate::{
     metadata::group::MetadataGroup,
-    peer::{
-        encoding::{decode_unversioned, encode_unversioned},
-        methods::{PeerCall, PeerCallHandler},
-        reachability::{ReachabilityMap, ReachabilityOutcome},
-    },
+    peer::reachability::{ReachabilityMap, ReachabilityOutcome},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::NodeId;
@@ -26,7 +20,6 @@ use replication::{
     MonotonicMicros,
     clock_monitor::{ClockState, PeerClock, WallClockBase},
 };
-use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -35,7 +28,7 @@ use std::{
 use tokio::time::sleep;
 use transport::{
     components::ClockReading,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{ClockResponse, Handler, Mesh, PeerHandlerError, ReadClock, TrafficClass},
 };
 
 /// How often each node is sampled.
@@ -51,24 +44,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// shows within that time.
 const SAMPLES_PER_NODE: usize = 12;
 
-#[derive(Serialize, Deserialize)]
-struct ClockResponse {
-    /// The wall clock of the node's machine, in microseconds since 1970.
-    wall_micros: u64,
-    /// Whether the node trusts its clock.
-    is_trusted: bool,
-}
-
 /// Answers with the wall clock of this node's machine.
 pub struct ClockHandler(pub Arc<MonitoredClock>);
 
-#[async_trait]
-impl PeerCallHandler for ClockHandler {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        Ok(encode_unversioned(&ClockResponse {
+impl Handler<ReadClock> for ClockHandler {
+    async fn call(&self, _: NodeId, _: ReadClock) -> Result<ClockResponse, PeerHandlerError> {
+        Ok(ClockResponse {
             is_trusted: self.0.state() == ClockState::Trusted,
             wall_micros: self.0.machine_reading().wall_micros,
-        }))
+        })
     }
 }
 
@@ -217,12 +201,9 @@ impl ClockOffsets {
     async fn sample(&self, mesh: &Mesh, member: &RegisteredNode) -> Option<PeerClock> {
         let node = member.node;
         let sent_at = self.clock.machine_reading();
-        let call = PeerCall::Clock as u8;
-        let response = mesh.call(node, TrafficClass::Metadata, call, Bytes::new(), REQUEST_TIMEOUT);
-        let sample = response.await.ok().and_then(|response| {
-            let remote: ClockResponse = decode_unversioned(&response).ok()?;
+        let sample = mesh.call(node, &ReadClock, REQUEST_TIMEOUT).await.ok().map(|remote| {
             let received_at = self.clock.machine_reading();
-            Some(ClockSample::between(sent_at, remote.wall_micros, remote.is_trusted, received_at))
+            ClockSample::between(sent_at, remote.wall_micros, remote.is_trusted, received_at)
         });
         self.record_sample(node, sample);
         let outcome = match sample {

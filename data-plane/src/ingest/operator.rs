@@ -8,16 +8,11 @@ use super::{
     progress::{PartitionProblem, SourceProgressTable, SourceReport},
     sample::read_sample,
 };
-use crate::{
-    metadata::{
-        group::MetadataGroup,
-        region_view::RegionView,
-        registry_client::{RegistryClient, idempotency_key},
-    },
-    peer::methods::{PeerCall, PeerCallHandler},
+use crate::metadata::{
+    group::MetadataGroup,
+    region_view::RegionView,
+    registry_client::{RegistryClient, idempotency_key},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
@@ -38,10 +33,13 @@ use raft::{
     },
     registry::{Catalog, source::Source},
 };
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::timeout;
-use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
-use transport::source_topic::TopicRecord;
+use transport::{
+    peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass},
+    source_topic::TopicRecord,
+};
 use wire::v1;
 
 /// How long a node may take to report its progress.
@@ -298,11 +296,7 @@ impl SourceOperator {
             if node == self.mesh.local_node().node {
                 return Some((node, self.local_reports()));
             }
-            let (call, payload) = (PeerCall::Sources as u8, Bytes::new());
-            let response =
-                self.mesh.call(node, TrafficClass::Metadata, call, payload, REPORT_TIMEOUT);
-            let reports = serde_json::from_slice(&response.await.ok()?).ok()?;
-            Some((node, reports))
+            Some((node, self.mesh.call(node, &ReportSources, REPORT_TIMEOUT).await.ok()?))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -316,11 +310,24 @@ impl SourceOperator {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for SourceOperator {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let json = serde_json::to_vec(&self.local_reports()).expect("a report is plain data");
-        Ok(Bytes::from(json))
+/// Asks how far the callee has read the sources of its region.
+#[derive(Serialize, Deserialize)]
+pub struct ReportSources;
+
+impl Call for ReportSources {
+    const NUMBER: u8 = 25;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = BTreeMap<SourceId, SourceReport>;
+    type Encoding = Json;
+}
+
+impl Handler<ReportSources> for SourceOperator {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportSources,
+    ) -> Result<BTreeMap<SourceId, SourceReport>, PeerHandlerError> {
+        Ok(self.local_reports())
     }
 }
 

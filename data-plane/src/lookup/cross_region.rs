@@ -27,11 +27,10 @@ use super::{
 use crate::{
     peer::{
         message_header::{begin_message, finish_message, read_message},
-        methods::{PeerCall, PeerCallHandler},
+        row_encoding::{RowEncoding, encoded_rows},
     },
     region_link::other_regions::CrossRegionCallKind,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{admission::PendingResponses, deadline::Deadline, lookup::fetch::FetchRequest};
 use proto::{
@@ -44,7 +43,7 @@ use proto::{
 use replication::failover::LookupTarget;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
-use transport::peer::{PeerHandlerError, TrafficClass};
+use transport::peer::{Call, Handler, PeerHandlerError, TrafficClass};
 
 /// The maximum number of concurrent lookups for other regions. It keeps a region whose replicas
 /// failed from overloading this one.
@@ -141,9 +140,29 @@ impl CrossRegionFetchHandler {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for CrossRegionFetchHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+encoded_rows! {
+    /// Fetches rows that the caller's region cannot read.
+    FetchRegionRows
+}
+
+encoded_rows! {
+    /// The response to [`FetchRegionRows`].
+    RegionRows
+}
+
+impl Call for FetchRegionRows {
+    const NUMBER: u8 = 31;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = RegionRows;
+    type Encoding = RowEncoding;
+}
+
+impl Handler<FetchRegionRows> for CrossRegionFetchHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        FetchRegionRows(payload): FetchRegionRows,
+    ) -> Result<RegionRows, PeerHandlerError> {
         let Ok(_permit) = self.concurrency_limit.try_acquire() else {
             return Err(PeerHandlerError(
                 "this region already handles its maximum of lookups for other regions".into(),
@@ -184,10 +203,10 @@ impl PeerCallHandler for CrossRegionFetchHandler {
                 cluster,
             )
         });
-        Ok(Bytes::from_owner(CountedResponse {
+        Ok(RegionRows(Bytes::from_owner(CountedResponse {
             bytes: CrossRegionResponse(encoded.collect()).encode(),
             _memory: fetch.memory.clone(),
-        }))
+        })))
     }
 }
 
@@ -231,9 +250,8 @@ impl FetchClient {
         if payload.len() > MESSAGE_BYTES {
             return Err(too_large_error());
         }
-        let call = PeerCall::FetchFromOtherRegion as u8;
-        let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
-        decode_counted(&response.await?, &request.fetch.memory, |message| {
+        let RegionRows(response) = self.mesh.call(node, &FetchRegionRows(payload), timeout).await?;
+        decode_counted(&response, &request.fetch.memory, |message| {
             CrossRegionResponse::decode(message, request, regions, self.cluster)
         })
     }

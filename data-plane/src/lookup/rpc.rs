@@ -8,8 +8,7 @@ use super::{
     },
     local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse},
 };
-use crate::peer::methods::{PeerCall, PeerCallHandler};
-use async_trait::async_trait;
+use crate::peer::row_encoding::{RowEncoding, encoded_rows};
 use bytes::Bytes;
 use gateway::{
     admission::{LookupMemory, LookupMemoryError, PendingResponses},
@@ -27,7 +26,7 @@ use raft::registry::Catalog;
 use std::{sync::Arc, time::Duration};
 use transport::{
     components::Clock,
-    peer::{Mesh, PeerCallError, PeerHandlerError, TrafficClass},
+    peer::{Call, Handler, Mesh, PeerCallError, PeerHandlerError, TrafficClass},
 };
 
 /// Why a fetch returned no rows.
@@ -105,31 +104,8 @@ impl FetchClient {
         Self { cluster, mesh }
     }
 
-    /// Fetches rows from `node`. The response has the given version. A node of an earlier release
-    /// refuses a version that it does not know; the request is then repeated in the older version.
+    /// Fetches rows from `node`. The response has the given version.
     pub async fn fetch(
-        &self,
-        node: NodeId,
-        request: &NodeFetchRequest,
-        version: FetchVersion,
-        timeout: Duration,
-    ) -> Result<NodeFetchResponse, FetchError> {
-        let response = self.call(node, request, version, timeout).await;
-        match (version, response) {
-            (
-                FetchVersion::AllRegionsStaleness,
-                Err(FetchError::Call(PeerCallError::Failed(failure))),
-            ) => {
-                tracing::debug!(%node, %failure, "fetch failed; retrying in the older version");
-                self.call(node, request, FetchVersion::OwnRegionStaleness, timeout).await
-            }
-            (FetchVersion::OwnRegionStaleness | FetchVersion::AllRegionsStaleness, response) => {
-                response
-            }
-        }
-    }
-
-    async fn call(
         &self,
         node: NodeId,
         request: &NodeFetchRequest,
@@ -140,13 +116,12 @@ impl FetchClient {
         if payload.len() > MESSAGE_BYTES {
             return Err(too_large_error());
         }
-        let call = PeerCall::Fetch as u8;
-        let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
+        let FetchedRows(response) = self.mesh.call(node, &FetchRows(payload), timeout).await?;
         let decode = |message: &[u8]| match decode_response(message, request, self.cluster)? {
             DecodedResponse::Rows(response) => Ok([response]),
             DecodedResponse::TooLarge => Err(too_large_error()),
         };
-        let [response] = decode_counted(&response.await?, &request.fetch.memory, decode)?;
+        let [response] = decode_counted(&response, &request.fetch.memory, decode)?;
         Ok(response)
     }
 }
@@ -189,9 +164,30 @@ impl FetchHandler {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for FetchHandler {
-    async fn call(&self, caller: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+encoded_rows! {
+    /// Fetches rows from the callee's shards.
+    FetchRows
+}
+
+encoded_rows! {
+    /// The response to [`FetchRows`].
+    FetchedRows
+}
+
+impl Call for FetchRows {
+    const NUMBER: u8 = 2;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    const IS_SHORT: bool = true;
+    type Response = FetchedRows;
+    type Encoding = RowEncoding;
+}
+
+impl Handler<FetchRows> for FetchHandler {
+    async fn call(
+        &self,
+        caller: NodeId,
+        FetchRows(payload): FetchRows,
+    ) -> Result<FetchedRows, PeerHandlerError> {
         let started_at_micros = self.clock.now().monotonic_micros();
         let malformed = |error: DecodeError| PeerHandlerError(error.to_string());
         let layouts = self.layouts.for_catalog(self.reader.catalog());
@@ -211,7 +207,7 @@ impl PeerCallHandler for FetchHandler {
             trace,
             Duration::from_micros(elapsed_micros),
         );
-        Ok(Bytes::from_owner(CountedResponse { bytes, _memory: memory }))
+        Ok(FetchedRows(Bytes::from_owner(CountedResponse { bytes, _memory: memory })))
     }
 }
 
@@ -236,6 +232,3 @@ impl CurrentLayoutCache {
         Arc::clone(&cache)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -13,11 +13,7 @@ mod handler;
 pub use handler::RepairHandler;
 
 use crate::background_tasks::BackgroundTasks;
-use crate::peer::{
-    encoding::{decode, encode},
-    methods::PeerCall,
-};
-use handler::{RepairRequest, RepairResponse};
+use handler::RepairRequest;
 use proto::{
     id::{NodeId, ShardId},
     limits::ROW_BYTES,
@@ -31,10 +27,7 @@ use std::{
 };
 use store::{CorruptRow, RepairCandidate, RepairError, Store};
 use tokio::time::sleep;
-use transport::{
-    components::wait_for_next_period,
-    peer::{Mesh, TrafficClass},
-};
+use transport::{components::wait_for_next_period, peer::Mesh};
 
 /// How often the list is checked, and so how often rows are requested.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
@@ -152,16 +145,11 @@ impl CorruptionRepairer {
                 .map(|candidate| (candidate.row.hash, candidate.position))
                 .collect(),
         };
-        let call = PeerCall::RepairRows as u8;
-        let payload = encode(&request);
-        let response = self.mesh.call(peer, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
-        let copies: RepairResponse = match response.await {
-            Ok(response) => decode(&response).unwrap_or_default(),
-            Err(error) => {
+        let copies =
+            self.mesh.call(peer, &request, REQUEST_TIMEOUT).await.unwrap_or_else(|error| {
                 tracing::warn!(%shard, %peer, %error, "a node returned no copies of corrupt rows");
                 Vec::new()
-            }
-        };
+            });
         let copies = copies.into_iter().filter(|(_, copy)| copy.len() <= ROW_BYTES);
         copies
             .filter_map(|(index, copy)| Some((*candidates.get(usize::from(index))?, copy)))

@@ -12,15 +12,7 @@ pub use last_report::LastReportFile;
 pub use rebuild::RebuildPlan;
 
 use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse, StateCaller};
-use crate::{
-    background_tasks::BackgroundTasks,
-    peer::{
-        methods::{PeerCall, PeerCallHandler},
-        raft_groups::MeshRaftNetwork,
-    },
-};
-use async_trait::async_trait;
-use bytes::Bytes;
+use crate::{background_tasks::BackgroundTasks, peer::raft_groups::MeshRaftNetwork};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::{NodeId, Revision};
@@ -44,7 +36,7 @@ use tokio::{
 };
 use transport::{
     components::wait_for_next_period,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Handler, Mesh, PeerHandlerError},
 };
 
 /// How long a peer may wait for a newer state before it answers that there is none.
@@ -206,14 +198,8 @@ impl<S: StateMachine> MetadataGroup<S> {
             held_for: timeout,
             caller: None,
         };
-        let call = PeerCall::State as u8;
-        let calls = nodes.into_iter().map(|node| {
-            let response =
-                self.0.mesh.call(node, TrafficClass::Metadata, call, request.encode(), timeout);
-            // Any response or error ends the wait for this node.
-            async move { drop(response.await) }
-        });
-        join_all(calls).await;
+        // Any response or error ends the wait for a node.
+        join_all(nodes.into_iter().map(|node| self.0.mesh.call(node, &request, timeout))).await;
     }
 
     /// The voters, as far as this node knows.
@@ -471,10 +457,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             held_for: query.wait,
             caller: query.caller,
         };
-        let (call, payload) = (PeerCall::State as u8, request.encode());
-        let mesh = &self.0.mesh;
-        let response = mesh.call(node, TrafficClass::Metadata, call, payload, query.timeout);
-        match MetadataStateResponse::decode::<S>(&response.await.ok()?) {
+        match self.0.mesh.call(node, &request, query.timeout).await.ok()?.into_parts() {
             Ok(response) => Some(response),
             Err(error) => {
                 tracing::warn!(%node, %error, "the metadata from a peer cannot be decoded");
@@ -521,22 +504,19 @@ pub struct MetadataStateHandler {
     pub regional: MetadataGroup<Placement>,
 }
 
-#[async_trait]
-impl PeerCallHandler for MetadataStateHandler {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request: MetadataStateRequest = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
-        let response = if request.group == self.global.id() {
-            respond(&self.global, from, request).await
+impl Handler<MetadataStateRequest> for MetadataStateHandler {
+    async fn call(
+        &self,
+        from: NodeId,
+        request: MetadataStateRequest,
+    ) -> Result<MetadataStateResponse, PeerHandlerError> {
+        if request.group == self.global.id() {
+            Ok(respond(&self.global, from, request).await)
         } else if request.group == self.regional.id() {
-            respond(&self.regional, from, request).await
+            Ok(respond(&self.regional, from, request).await)
         } else {
-            let group = request.group;
-            return Err(PeerHandlerError(format!("this node is no member of group {group}")));
-        };
-        let json =
-            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(json.into())
+            Err(PeerHandlerError(format!("this node is no member of group {}", request.group)))
+        }
     }
 }
 

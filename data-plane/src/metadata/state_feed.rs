@@ -4,15 +4,15 @@
 //! A request names the revision that the caller has. If there is no newer one, the response waits
 //! for a while. So changes arrive at once, and an idle group causes little traffic.
 
-use bytes::Bytes;
 use proto::id::{NodeId, Revision};
 use raft::{
     group::{PeerAddress, RaftGroupId},
-    state_machine::{StateEntryMap, StateMachine},
+    state_machine::{InvalidStateEntryError, StateEntryMap, StateMachine},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, time::Duration};
+use transport::peer::{Call, Json, TrafficClass};
 
 /// The state of a group as a peer reports it.
 #[derive(Debug, Clone, Default)]
@@ -55,24 +55,11 @@ pub struct MetadataStateResponse {
     parts: Option<BTreeMap<String, Box<RawValue>>>,
 }
 
-/// Why a response cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-pub enum MetadataStateError {
-    /// The response is no valid JSON.
-    #[error("invalid JSON: {0}")]
-    Json(#[from] serde_json::Error),
-    /// The state in it is invalid.
-    #[error(transparent)]
-    State(#[from] raft::state_machine::InvalidStateEntryError),
-}
-
-impl MetadataStateRequest {
-    /// Encodes the request.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let json = serde_json::to_vec(self).expect("a request is plain data");
-        json.into()
-    }
+impl Call for MetadataStateRequest {
+    const NUMBER: u8 = 5;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = MetadataStateResponse;
+    type Encoding = Json;
 }
 
 impl MetadataStateResponse {
@@ -93,16 +80,9 @@ impl MetadataStateResponse {
         }
     }
 
-    /// Decodes a response: the report about the group, and the state if it is newer.
-    pub fn decode<S: StateMachine>(
-        bytes: &[u8],
-    ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
-        serde_json::from_slice::<Self>(bytes)?.into_parts()
-    }
-
     pub(super) fn into_parts<S: StateMachine>(
         self,
-    ) -> Result<(GroupInfo, Option<S>), MetadataStateError> {
+    ) -> Result<(GroupInfo, Option<S>), InvalidStateEntryError> {
         let group_info = GroupInfo { voters: self.voters, leader: self.leader, term: self.term };
         let Some(entries) = self.parts else {
             return Ok((group_info, None));
@@ -117,6 +97,10 @@ impl MetadataStateResponse {
 mod tests {
     use super::*;
     use raft::placement::{Placement, PlacementCommand, state::PlacementPolicy};
+
+    fn decode(bytes: &[u8]) -> anyhow::Result<(GroupInfo, Option<Placement>)> {
+        Ok(serde_json::from_slice::<MetadataStateResponse>(bytes)?.into_parts()?)
+    }
 
     #[test]
     fn response_with_state_and_voters_survives_a_round_trip() {
@@ -138,8 +122,7 @@ mod tests {
         let bytes =
             serde_json::to_vec(&MetadataStateResponse::new(group_info.clone(), Some(&state)))
                 .unwrap();
-        let (decoded_info, decoded_state) =
-            MetadataStateResponse::decode::<Placement>(&bytes).unwrap();
+        let (decoded_info, decoded_state) = decode(&bytes).unwrap();
         assert_eq!(
             (decoded_info.voters, decoded_info.leader),
             (group_info.voters.clone(), group_info.leader)
@@ -147,7 +130,7 @@ mod tests {
         assert_eq!(decoded_state, Some(state));
         let without_state =
             serde_json::to_vec(&MetadataStateResponse::new::<Placement>(group_info, None)).unwrap();
-        assert_eq!(MetadataStateResponse::decode::<Placement>(&without_state).unwrap().1, None);
-        assert!(MetadataStateResponse::decode::<Placement>(&bytes[..bytes.len() - 2]).is_err());
+        assert_eq!(decode(&without_state).unwrap().1, None);
+        assert!(decode(&bytes[..bytes.len() - 2]).is_err());
     }
 }

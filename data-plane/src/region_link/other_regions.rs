@@ -4,8 +4,7 @@
 //! Every two seconds the node calls one node of each region and measures the round trip. It uses
 //! the connections that lookups and writes use, so that these are open when they are needed.
 
-use crate::{metadata::region_directory::RegionDirectory, peer::methods::PeerCall};
-use bytes::Bytes;
+use crate::metadata::region_directory::RegionDirectory;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::{NodeId, RegionId};
@@ -17,7 +16,7 @@ use std::{
 };
 use transport::{
     components::{Clock, wait_for_next_period},
-    peer::{Mesh, TrafficClass},
+    peer::{Mesh, ReadClock, TrafficClass},
 };
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -147,10 +146,11 @@ impl OtherRegions {
     async fn measure(&self, region: RegionId, round: usize) {
         for node in self.nodes_to_measure(region, round) {
             let started_at = self.clock.now().monotonic_micros();
-            let call = PeerCall::Clock as u8;
-            let response =
-                self.mesh.call(node, TrafficClass::Request, call, Bytes::new(), CALL_TIMEOUT);
-            let has_answered = response.await.is_ok();
+            let has_answered = self
+                .mesh
+                .call_on(TrafficClass::Request, node, &ReadClock, CALL_TIMEOUT)
+                .await
+                .is_ok();
             let elapsed = self.clock.now().monotonic_micros().saturating_sub(started_at);
             let mut state = self.state.lock();
             if let Some(nodes) = state.nodes.get_mut(&region) {

@@ -8,11 +8,8 @@ use super::{
     PAGE_TIMEOUT, ScanHandler,
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse},
 };
-use crate::{
-    metadata::{
-        region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
-    },
-    peer::{encoding, methods::PeerCall},
+use crate::metadata::{
+    region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -22,7 +19,7 @@ use proto::{
     reason::ErrorReason,
 };
 use std::sync::Arc;
-use transport::peer::{Mesh, TrafficClass};
+use transport::peer::Mesh;
 
 /// Opens parts for backups.
 #[derive(Clone)]
@@ -154,10 +151,7 @@ impl BackupReader {
         if node == self.region.node_id() {
             return Ok(self.handler.handle(node, request).await);
         }
-        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(&request));
-        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
-        let response = response.await.map_err(|error| error.to_string())?;
-        encoding::decode(&response).map_err(|error| error.to_string())
+        self.mesh.call(node, &request, PAGE_TIMEOUT).await.map_err(|error| error.to_string())
     }
 }
 

@@ -4,12 +4,7 @@ use super::{
     PAGE_BYTES,
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
-use crate::{
-    lookup::LocalShardReader,
-    peer::{encoding, methods::PeerCallHandler},
-};
-use async_trait::async_trait;
-use bytes::Bytes;
+use crate::lookup::LocalShardReader;
 use parking_lot::Mutex;
 use proto::{
     id::{NodeId, ShardId, StreamKey, ViewId},
@@ -22,7 +17,10 @@ use std::{
     time::Duration,
 };
 use store::{SnapshotScanError, Store, StoredWatermark, ViewScan};
-use transport::{components::Clock, peer::PeerHandlerError};
+use transport::{
+    components::Clock,
+    peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass},
+};
 
 /// The limit on open sessions of all other nodes together. Each pins segments and has the locations
 /// of a shard's rows in memory.
@@ -240,10 +238,19 @@ fn unreadable(shard: ShardId) -> ShardScanResponse {
     ShardScanResponse::Failed(format!("the node cannot read shard {shard} now"))
 }
 
-#[async_trait]
-impl PeerCallHandler for ScanHandler {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request = encoding::decode(&payload)?;
-        Ok(encoding::encode(&self.handle(from, request).await))
+impl Call for ShardScanRequest {
+    const NUMBER: u8 = 10;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = ShardScanResponse;
+    type Encoding = Postcard;
+}
+
+impl Handler<ShardScanRequest> for ScanHandler {
+    async fn call(
+        &self,
+        from: NodeId,
+        request: ShardScanRequest,
+    ) -> Result<ShardScanResponse, PeerHandlerError> {
+        Ok(self.handle(from, request).await)
     }
 }

@@ -13,7 +13,6 @@ use super::{
 use crate::{
     background_tasks::BackgroundTasks,
     metadata::region_directory::RegionDirectory,
-    peer::{encoding, methods::PeerCall},
     region_link::kafka_region_logs::KafkaRegionLogs,
     shard::{
         CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
@@ -38,7 +37,7 @@ use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     time::sleep,
 };
-use transport::peer::{Mesh, TrafficClass};
+use transport::peer::Mesh;
 
 /// The limit on concurrent copies. Each has pages in memory and occupies the log thread.
 const MAX_CONCURRENT_COPIES: usize = 2;
@@ -433,10 +432,7 @@ impl RegionCopyFetcher {
         node: NodeId,
         request: &ShardScanRequest,
     ) -> Result<ShardScanResponse, String> {
-        let (call, payload) = (PeerCall::Scan as u8, encoding::encode(request));
-        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, PAGE_TIMEOUT);
-        let response = response.await.map_err(|error| error.to_string())?;
-        encoding::decode(&response).map_err(|error| error.to_string())
+        self.mesh.call(node, request, PAGE_TIMEOUT).await.map_err(|error| error.to_string())
     }
 
     /// Passes an event to the shard and waits until it is processed, so that only one page at a

@@ -1,7 +1,7 @@
 //! The frames of replica messages between peers. A frame collects the messages to one peer during a
 //! turn of the driver. Each has the shard (2 bytes), the length (4 bytes) and the message.
 
-use crate::peer::methods;
+use super::event::ShardDriverEvent;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{
     codec::{ByteReader, DecodeError},
@@ -12,12 +12,67 @@ use replication::{
     codec::{decode_message, encode_message},
 };
 use std::{collections::BTreeMap, sync::Arc};
-use transport::peer::{Mesh, TrafficClass};
+use tokio::sync::mpsc;
+use transport::peer::{
+    Call, ConnectionEvent, Dispatcher, Encoding, Handler, Mesh, PeerDecodeError, PeerHandlerError,
+    TrafficClass,
+};
 
-/// The peer method for frames of replica messages.
-const METHOD: u8 = methods::PeerMessage::Replication as u8;
 /// A frame is sent when it reaches this size, or at the end of the turn.
 const FRAME_BYTES: usize = 1 << 20;
+
+/// Messages for the replicas on one node. They are encoded one by one, as the replicas produce them.
+struct ReplicationFrame(Bytes);
+
+impl Call for ReplicationFrame {
+    const NUMBER: u8 = 50;
+    const CLASS: TrafficClass = TrafficClass::Replication;
+    type Response = ();
+    type Encoding = Self;
+}
+
+impl Encoding<Self> for ReplicationFrame {
+    fn encode(frame: &Self) -> Bytes {
+        frame.0.clone()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, PeerDecodeError> {
+        Ok(Self(bytes))
+    }
+}
+
+impl Encoding<()> for ReplicationFrame {
+    fn encode((): &()) -> Bytes {
+        Bytes::new()
+    }
+
+    fn decode(_: Bytes) -> Result<(), PeerDecodeError> {
+        Ok(())
+    }
+}
+
+struct FrameReceiver(mpsc::Sender<ShardDriverEvent>);
+
+impl Handler<ReplicationFrame> for FrameReceiver {
+    async fn call(&self, from: NodeId, frame: ReplicationFrame) -> Result<(), PeerHandlerError> {
+        let messages = decode(&frame.0).map_err(PeerDecodeError::from)?;
+        // The thread of the log stops only with the process.
+        let _ = self.0.send(ShardDriverEvent::Messages { from, messages }).await;
+        Ok(())
+    }
+}
+
+/// Passes the messages of other nodes, and what happens to the connections, to the shards.
+pub fn register(peers: &Dispatcher, shard_events: mpsc::Sender<ShardDriverEvent>) {
+    peers.register(FrameReceiver(shard_events.clone()));
+    peers.observe_connections(TrafficClass::Replication, move |node, event| {
+        // If the queue is full, the shards detect the change by their ticks.
+        let _ = shard_events.try_send(match event {
+            ConnectionEvent::Opened => ShardDriverEvent::PeerUp(node),
+            ConnectionEvent::Lost => ShardDriverEvent::PeerDown(node),
+        });
+    });
+}
 
 /// The buffer of messages to peers; see the module.
 pub struct PeerMessageBuffer {
@@ -38,7 +93,7 @@ impl PeerMessageBuffer {
         encode(shard, message, frame);
         if frame.len() >= FRAME_BYTES {
             let full = std::mem::take(frame).freeze();
-            self.mesh.send(to, TrafficClass::Replication, METHOD, full);
+            self.mesh.send(to, &ReplicationFrame(full));
         }
     }
 
@@ -46,7 +101,7 @@ impl PeerMessageBuffer {
     pub fn flush(&mut self) {
         for (to, frame) in std::mem::take(&mut self.frames) {
             if !frame.is_empty() {
-                self.mesh.send(to, TrafficClass::Replication, METHOD, frame.freeze());
+                self.mesh.send(to, &ReplicationFrame(frame.freeze()));
             }
         }
     }

@@ -31,9 +31,9 @@ pub enum SnapshotPieceContent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::encoding::{decode_unversioned, encode_unversioned};
     use proto::id::{Epoch, Incarnation, ShardId};
     use replication::FencingToken;
+    use transport::peer::encoding::{decode_unversioned, encode_unversioned};
 
     #[test]
     fn pieces_survive_a_round_trip_and_truncated_ones_are_refused() {

@@ -3,11 +3,7 @@
 //! snapshot.
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
-use crate::{
-    peer::{encoding::decode_unversioned, methods::PeerCallHandler},
-    shard::{ShardDriverEvent, SnapshotEvent, SnapshotId},
-};
-use async_trait::async_trait;
+use crate::shard::{ShardDriverEvent, SnapshotEvent, SnapshotId};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::id::{NodeId, ProcessRunId};
@@ -19,7 +15,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use transport::peer::PeerHandlerError;
+use transport::peer::{Call, Handler, PeerHandlerError, TrafficClass, UnversionedPostcard};
 
 /// The number of snapshots that are received concurrently. Each uses an open file and some memory.
 const CONCURRENT_SNAPSHOTS: usize = 8;
@@ -95,16 +91,20 @@ impl SnapshotReceiver {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for SnapshotReceiver {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let piece: SnapshotPiece = decode_unversioned(&payload)?;
+impl Call for SnapshotPiece {
+    const NUMBER: u8 = 4;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = ();
+    type Encoding = UnversionedPostcard;
+}
+
+impl Handler<SnapshotPiece> for SnapshotReceiver {
+    async fn call(&self, from: NodeId, piece: SnapshotPiece) -> Result<(), PeerHandlerError> {
         let pieces = self.piece_channel(from, &piece).map_err(PeerHandlerError)?;
         let (reply, result) = oneshot::channel();
         let aborted = || PeerHandlerError("the snapshot was aborted here; begin a new one".into());
         pieces.send((piece, reply)).await.map_err(|_| aborted())?;
-        result.await.map_err(|_| aborted())?.map_err(PeerHandlerError)?;
-        Ok(Bytes::new())
+        result.await.map_err(|_| aborted())?.map_err(PeerHandlerError)
     }
 }
 

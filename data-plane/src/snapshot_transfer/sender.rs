@@ -5,10 +5,7 @@ use super::{
     PIECE_BYTES, SnapshotProgress, SnapshotProgressMap,
     piece::{SnapshotPiece, SnapshotPieceContent},
 };
-use crate::{
-    peer::{encoding::encode_unversioned, methods::PeerCall},
-    shard::{OpenSnapshot, ShardDriverEvent, SnapshotEvent, SnapshotRequest},
-};
+use crate::shard::{OpenSnapshot, ShardDriverEvent, SnapshotEvent, SnapshotRequest};
 use bytes::Bytes;
 use raft::group::BlockingExecutor;
 use replication::codec::encode_checkpoint;
@@ -18,7 +15,7 @@ use tokio::{
     sync::{Semaphore, mpsc, oneshot},
     time::{MissedTickBehavior, interval, sleep},
 };
-use transport::peer::{Mesh, PeerCallError, TrafficClass};
+use transport::peer::{Mesh, PeerCallError};
 
 /// The number of snapshots that a node sends concurrently. More would only compete for its disk and
 /// network.
@@ -161,12 +158,11 @@ struct PieceSender<'a> {
 
 impl PieceSender<'_> {
     async fn send(&mut self, content: SnapshotPieceContent) -> Result<(), PeerCallError> {
+        if let SnapshotPieceContent::Base(bytes) | SnapshotPieceContent::Rows(bytes) = &content {
+            self.bytes += bytes.len() as u64;
+        }
         let piece = SnapshotPiece { snapshot: self.request.snapshot, number: self.number, content };
-        let payload = encode_unversioned(&piece);
         self.number += 1;
-        self.bytes += payload.len() as u64;
-        let (to, method) = (self.request.to.node, PeerCall::Snapshot as u8);
-        let mesh = &self.sender.mesh;
-        mesh.call(to, TrafficClass::Bulk, method, payload, PIECE_TIMEOUT).await.map(drop)
+        self.sender.mesh.call(self.request.to.node, &piece, PIECE_TIMEOUT).await
     }
 }

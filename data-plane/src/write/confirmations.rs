@@ -8,14 +8,8 @@
 
 use crate::{
     metadata::region_view::RegionView,
-    peer::{
-        encoding::{decode, encode},
-        methods::{PeerCall, PeerCallHandler},
-    },
     shard::{Confirmations, OwnStreamKey},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{deadline::Deadline, write::writer::AckLevel};
 use proto::{
@@ -23,6 +17,7 @@ use proto::{
     token::StreamPosition,
 };
 use raft::registry::Catalog;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -31,7 +26,7 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 use transport::{
     components::Clock,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass},
 };
 
 /// The entries whose confirmations are requested.
@@ -45,13 +40,24 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Answers gateways on other nodes.
 pub struct ConfirmationHandler(pub Confirmations);
 
-#[async_trait]
-impl PeerCallHandler for ConfirmationHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request: ConfirmationRequest = decode(&payload)?;
-        let regions_by_entry =
-            request.iter().map(|(stream, entry)| self.0.regions_holding(*stream, *entry));
-        Ok(encode(&regions_by_entry.collect::<Vec<_>>()))
+/// Asks a primary which regions hold each of these entries.
+#[derive(Serialize, Deserialize)]
+pub struct ConfirmEntries(ConfirmationRequest);
+
+impl Call for ConfirmEntries {
+    const NUMBER: u8 = 17;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = Vec<BTreeSet<RegionId>>;
+    type Encoding = Postcard;
+}
+
+impl Handler<ConfirmEntries> for ConfirmationHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        ConfirmEntries(entries): ConfirmEntries,
+    ) -> Result<Vec<BTreeSet<RegionId>>, PeerHandlerError> {
+        Ok(entries.iter().map(|(stream, entry)| self.0.regions_holding(*stream, *entry)).collect())
     }
 }
 
@@ -169,9 +175,9 @@ impl ConfirmationWaiter {
                 .map(|(stream, entry)| self.confirmations.regions_holding(*stream, *entry));
             return Some(regions_by_entry.collect());
         }
-        let (call, payload) = (PeerCall::Confirmations as u8, encode(&request));
-        let response = self.mesh.call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
-        let regions_by_entry: Vec<_> = decode(&response.await.ok()?).ok()?;
-        (regions_by_entry.len() == request.len()).then_some(regions_by_entry)
+        let entry_count = request.len();
+        let regions_by_entry =
+            self.mesh.call(node, &ConfirmEntries(request), REQUEST_TIMEOUT).await.ok()?;
+        (regions_by_entry.len() == entry_count).then_some(regions_by_entry)
     }
 }

@@ -2,20 +2,21 @@
 //! The sender is [`super::rpc::WriteForwarder`].
 
 use super::{
-    codec::{decode_part, encode_forwarded},
+    codec::decode_part,
     part_attempt::{overloaded_response, refused_response},
     region_response::RegionWriteResponse,
     router::WriteRouter,
-    rpc::{check_request, into_write_batch},
+    rpc::{ForwardPart, ForwardedPartResponse, check_request, into_write_batch},
 };
-use crate::peer::methods::PeerCallHandler;
-use async_trait::async_trait;
-use bytes::Bytes;
+use crate::peer::row_encoding::EncodedRows;
 use proto::id::NodeId;
 use raft::registry::Catalog;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
-use transport::{components::Clock, peer::PeerHandlerError};
+use transport::{
+    components::Clock,
+    peer::{Handler, PeerHandlerError},
+};
 
 /// The maximum size, in KiB, of other regions' parts that are in progress on this node. Further
 /// parts are refused.
@@ -42,10 +43,14 @@ impl ForwardedWriteHandler {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for ForwardedWriteHandler {
-    async fn call(&self, sender: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let message = decode_part(&payload).map_err(|error| {
+impl Handler<ForwardPart> for ForwardedWriteHandler {
+    async fn call(
+        &self,
+        sender: NodeId,
+        part: ForwardPart,
+    ) -> Result<ForwardedPartResponse, PeerHandlerError> {
+        let payload = part.bytes();
+        let message = decode_part(payload).map_err(|error| {
             tracing::warn!(from = %sender, %error, "refusing a forwarded part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())
         })?;
@@ -72,7 +77,10 @@ impl PeerCallHandler for ForwardedWriteHandler {
                 self.write_router.write_in_own_region(&batch, after_hlc).await
             }
         };
-        Ok(encode_forwarded(&response.response, &response.confirmed_regions))
+        Ok(ForwardedPartResponse {
+            response: response.response,
+            confirmed_regions: response.confirmed_regions,
+        })
     }
 }
 

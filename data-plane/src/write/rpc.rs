@@ -11,8 +11,8 @@ pub(crate) use check::shard_of;
 
 use super::{
     codec::{
-        PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_part,
-        encode_response,
+        PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_forwarded,
+        encode_part, encode_response,
     },
     part_attempt::{
         LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
@@ -20,11 +20,10 @@ use super::{
     region_response::RegionWriteResponse,
 };
 use crate::{
-    peer::methods::{PeerCall, PeerCallHandler},
+    peer::row_encoding::{RowEncoding, encoded_rows},
     region_link::other_regions::{CrossRegionCallKind, OtherRegions},
     shard::PartWriteResponse,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::{call_log::SlowLog, deadline::Deadline, write::writer::WriteBatch};
 use proto::{
@@ -36,7 +35,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 use transport::{
     components::{Clock, ClockReading},
-    peer::{Mesh, PeerCallError, PeerHandlerError, TrafficClass},
+    peer::{
+        Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError,
+        TrafficClass,
+    },
 };
 
 /// The maximum size, in KiB, of other nodes' parts that are in progress on this node. Further parts
@@ -59,15 +61,9 @@ impl WriteClient {
             Ok(payload) => payload,
             Err(request_error) => return refused_response(request_error),
         };
-        let call = PeerCall::Write as u8;
-        let response = self.0.call(node, TrafficClass::Request, call, payload, timeout);
-        match response.await {
-            Ok(response) => decode_response(&response).unwrap_or_else(|error| {
-                tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
-                PartWriteResponse::Unknown
-            }),
-            Err(error) => response_for_call_error(&error, node, batch.parts[index].shard),
-        }
+        let response = self.0.call(node, &WritePartCall(payload), timeout).await;
+        response
+            .unwrap_or_else(|error| response_for_call_error(&error, node, batch.parts[index].shard))
     }
 }
 
@@ -79,12 +75,46 @@ pub(crate) fn response_for_call_error(
 ) -> PartWriteResponse {
     match error {
         PeerCallError::ConnectionLost | PeerCallError::Deadline => PartWriteResponse::Unknown,
+        PeerCallError::MalformedResponse(error) => {
+            tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
+            PartWriteResponse::Unknown
+        }
         PeerCallError::Busy => overloaded_response(
             "the shard's primary has too many calls in progress; try again later",
         ),
         PeerCallError::AddressUnknown | PeerCallError::NotSent | PeerCallError::Failed(_) => {
             no_primary_response(shard, &format!("node {node}: {error}"))
         }
+    }
+}
+
+encoded_rows! {
+    /// Forwards a part of a write that the caller's region cannot accept.
+    ForwardPart
+}
+
+/// The response to [`ForwardPart`].
+pub struct ForwardedPartResponse {
+    pub response: PartWriteResponse,
+    /// The regions that have the part.
+    pub confirmed_regions: BTreeSet<RegionId>,
+}
+
+impl Call for ForwardPart {
+    const NUMBER: u8 = 30;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = ForwardedPartResponse;
+    type Encoding = RowEncoding;
+}
+
+impl Encoding<ForwardedPartResponse> for RowEncoding {
+    fn encode(message: &ForwardedPartResponse) -> Bytes {
+        encode_forwarded(&message.response, &message.confirmed_regions)
+    }
+
+    fn decode(bytes: Bytes) -> Result<ForwardedPartResponse, PeerDecodeError> {
+        let (response, confirmed_regions) = decode_forwarded(&bytes)?;
+        Ok(ForwardedPartResponse { response, confirmed_regions })
     }
 }
 
@@ -116,9 +146,9 @@ impl WriteForwarder {
         // shorter by the round trip and a margin.
         let round_trip = self.other_regions.round_trip(region).unwrap_or_default();
         let remote_timeout = (timeout - timeout / 10).saturating_sub(round_trip).max(timeout / 2);
-        let payload =
+        let call =
             match encode_part(part.batch, part.index, part.fence, part.after_hlc, remote_timeout) {
-                Ok(payload) => payload,
+                Ok(payload) => ForwardPart(payload),
                 Err(request_error) => {
                     return RegionWriteResponse::from_region(
                         region,
@@ -131,12 +161,10 @@ impl WriteForwarder {
             &format!("the gateway knows no node of region {region}"),
         );
         for node in self.other_regions.nodes_to_call(region) {
-            let (call, payload) = (PeerCall::ForwardWrite as u8, payload.clone());
-            let response = self.mesh.call(node, TrafficClass::Request, call, payload, timeout);
-            match response.await {
-                Ok(response) => {
+            match self.mesh.call(node, &call, timeout).await {
+                Ok(ForwardedPartResponse { response, confirmed_regions }) => {
                     self.other_regions.record_success(region, CrossRegionCallKind::Write);
-                    return decode_region_response(&response, region, node);
+                    return RegionWriteResponse { response, region, confirmed_regions };
                 }
                 // The part was not sent, or the other node could not accept it. Another node may
                 // accept it.
@@ -150,7 +178,8 @@ impl WriteForwarder {
                 Err(
                     error @ (PeerCallError::Busy
                     | PeerCallError::ConnectionLost
-                    | PeerCallError::Deadline),
+                    | PeerCallError::Deadline
+                    | PeerCallError::MalformedResponse(_)),
                 ) => {
                     return RegionWriteResponse::from_region(
                         region,
@@ -161,18 +190,6 @@ impl WriteForwarder {
         }
         self.other_regions.mark_unreachable(region);
         RegionWriteResponse::from_region(region, last_response)
-    }
-}
-
-fn decode_region_response(response: &[u8], region: RegionId, node: NodeId) -> RegionWriteResponse {
-    match decode_forwarded(response) {
-        Ok((response, confirmed_regions)) => {
-            RegionWriteResponse { response, region, confirmed_regions }
-        }
-        Err(error) => {
-            tracing::warn!(%node, %error, "the response to a forwarded part of a write cannot be decoded; its outcome is unknown");
-            RegionWriteResponse::from_region(region, PartWriteResponse::Unknown)
-        }
     }
 }
 
@@ -259,9 +276,34 @@ pub(crate) fn into_write_batch(message: PartWriteMessage, now: ClockReading) -> 
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for WriteHandler {
-    async fn call(&self, sender: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
+encoded_rows! {
+    /// Sends a part of a write to its shard's primary.
+    WritePartCall
+}
+
+impl Call for WritePartCall {
+    const NUMBER: u8 = 3;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = PartWriteResponse;
+    type Encoding = RowEncoding;
+}
+
+impl Encoding<PartWriteResponse> for RowEncoding {
+    fn encode(response: &PartWriteResponse) -> Bytes {
+        encode_response(response)
+    }
+
+    fn decode(bytes: Bytes) -> Result<PartWriteResponse, PeerDecodeError> {
+        Ok(decode_response(&bytes)?)
+    }
+}
+
+impl Handler<WritePartCall> for WriteHandler {
+    async fn call(
+        &self,
+        sender: NodeId,
+        WritePartCall(payload): WritePartCall,
+    ) -> Result<PartWriteResponse, PeerHandlerError> {
         let message = decode_part(&payload).map_err(|error| {
             tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())
@@ -271,7 +313,7 @@ impl PeerCallHandler for WriteHandler {
         let response = self.write(message, payload.len()).await;
         let elapsed = self.clock.now().monotonic.saturating_sub(started_at);
         self.slow_log.record_shard_write(sender, shard, trace, elapsed);
-        Ok(encode_response(&response))
+        Ok(response)
     }
 }
 

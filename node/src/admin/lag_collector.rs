@@ -3,24 +3,16 @@
 //! replication streams.
 
 use super::lag::{NodeLagReport, writing_regions};
-use async_trait::async_trait;
-use bytes::Bytes;
-use data_plane::{
-    peer::{
-        encoding::{decode, encode},
-        methods::{PeerCall, PeerCallHandler},
-    },
-    region_link::stream_status::StreamStatusCache,
-    shard::ShardStatusTable,
-};
+use data_plane::{region_link::stream_status::StreamStatusCache, shard::ShardStatusTable};
 use futures::future::join_all;
 use proto::id::{NodeId, RegionId};
 use raft::registry::Catalog;
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 use transport::{
     components::Clock,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass},
 };
 
 /// The timeout for one node. A person waits for the result, so a node that takes longer is shown as
@@ -73,10 +65,7 @@ impl LagCollector {
     }
 
     async fn request_report(&self, node: NodeId) -> Option<NodeLagReport> {
-        let (call, payload) = (PeerCall::Lag as u8, Bytes::new());
-        let response =
-            self.mesh.call(node, TrafficClass::Metadata, call, payload, RESPONSE_TIMEOUT);
-        decode(&response.await.ok()?).ok()
+        self.mesh.call(node, &ReportLag, RESPONSE_TIMEOUT).await.ok()
     }
 
     /// Builds this node's report.
@@ -110,9 +99,19 @@ impl LagCollector {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for LagCollector {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        Ok(encode(&self.local_report()))
+/// Asks for the staleness of the callee's shards and the state of their replication streams.
+#[derive(Serialize, Deserialize)]
+pub struct ReportLag;
+
+impl Call for ReportLag {
+    const NUMBER: u8 = 16;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = NodeLagReport;
+    type Encoding = Postcard;
+}
+
+impl Handler<ReportLag> for LagCollector {
+    async fn call(&self, _: NodeId, _: ReportLag) -> Result<NodeLagReport, PeerHandlerError> {
+        Ok(self.local_report())
     }
 }

@@ -1,13 +1,7 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use data_plane::{
-    peer::{
-        encoding::{decode, encode},
-        methods::{PeerCall, PeerCallHandler},
-    },
     shard::ShardDriverEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
@@ -19,7 +13,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use transport::peer::{Mesh, PeerHandlerError, TrafficClass};
+use transport::peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 
 /// The timeout for one node. A person waits for the result, so a node that takes longer is shown
 /// without positions.
@@ -51,7 +45,7 @@ pub(super) type ReplicaPositions = BTreeMap<ShardId, ReplicaPosition>;
 
 /// The report of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct PositionReport {
+pub struct PositionReport {
     pub(super) replicas: ReplicaPositions,
     /// The progress of the snapshots that the node sends, by shard and receiver.
     pub(super) snapshots_sent: BTreeMap<(ShardId, NodeId), SnapshotProgress>,
@@ -90,10 +84,7 @@ impl PositionCollector {
     }
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {
-        let call = PeerCall::Positions as u8;
-        let response =
-            self.mesh.call(node, TrafficClass::Metadata, call, Bytes::new(), RESPONSE_TIMEOUT);
-        decode(&response.await.ok()?).ok()
+        self.mesh.call(node, &ReportPositions, RESPONSE_TIMEOUT).await.ok()
     }
 
     async fn local_report(&self) -> Option<PositionReport> {
@@ -119,11 +110,24 @@ impl PositionCollector {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for PositionCollector {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let report = self.local_report().await;
-        report.map(|report| encode(&report)).ok_or_else(|| {
+/// Asks for the last log positions of the callee's shards.
+#[derive(Serialize, Deserialize)]
+pub struct ReportPositions;
+
+impl Call for ReportPositions {
+    const NUMBER: u8 = 8;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = PositionReport;
+    type Encoding = Postcard;
+}
+
+impl Handler<ReportPositions> for PositionCollector {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportPositions,
+    ) -> Result<PositionReport, PeerHandlerError> {
+        self.local_report().await.ok_or_else(|| {
             PeerHandlerError("this node's log thread does not answer; try again".into())
         })
     }

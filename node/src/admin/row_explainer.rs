@@ -4,15 +4,8 @@
 mod report;
 
 use super::AdminHandler;
-use async_trait::async_trait;
 use bytes::Bytes;
-use data_plane::{
-    maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
-    peer::{
-        encoding::{decode, encode},
-        methods::{PeerCall, PeerCallHandler},
-    },
-};
+use data_plane::maintenance::consistency_check::{ConsistencyChecker, ReplicaNode};
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
@@ -29,7 +22,7 @@ use report::{ExplainContext, ExplainReport};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowState, StagingBuffer, Store};
-use transport::peer::{PeerHandlerError, TrafficClass};
+use transport::peer::{Call, Encoding, Handler, PeerHandlerError, Postcard, TrafficClass};
 use wire::{packed, v1};
 
 /// How long a node may take to answer.
@@ -37,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The row that is requested.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ReplicaRowRequest {
+pub struct ReplicaRowRequest {
     shard: ShardId,
     view: ViewId,
     /// The hash of the row in the store's index.
@@ -48,7 +41,7 @@ struct ReplicaRowRequest {
 
 /// A replica's record of the row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum ReplicaRowResponse {
+pub enum ReplicaRowResponse {
     /// The row's record, as it is stored.
     Row(#[serde(with = "bytes_field")] Bytes),
     /// The replica does not have the row.
@@ -91,12 +84,11 @@ impl RowExplainer {
         if node == self.0.region.node_id() {
             return self.read_local_row(request.clone()).await;
         }
-        let (call, payload) = (PeerCall::Row as u8, encode(request));
-        let response =
-            self.0.mesh.call(node, TrafficClass::Request, call, payload, REQUEST_TIMEOUT);
-        let response = response.await.map_err(|error| error.to_string());
-        let response = response.and_then(|bytes| decode(&bytes).map_err(|error| error.to_string()));
-        response.unwrap_or_else(ReplicaRowResponse::Unreadable)
+        self.0
+            .mesh
+            .call(node, request, REQUEST_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| ReplicaRowResponse::Unreadable(error.to_string()))
     }
 
     async fn read_local_row(&self, request: ReplicaRowRequest) -> ReplicaRowResponse {
@@ -132,11 +124,20 @@ fn read_from_store(store: &Store, request: &ReplicaRowRequest) -> ReplicaRowResp
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for RowExplainer {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request = decode(&payload)?;
-        Ok(encode(&self.read_local_row(request).await))
+impl Call for ReplicaRowRequest {
+    const NUMBER: u8 = 19;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = ReplicaRowResponse;
+    type Encoding = Postcard;
+}
+
+impl Handler<ReplicaRowRequest> for RowExplainer {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: ReplicaRowRequest,
+    ) -> Result<ReplicaRowResponse, PeerHandlerError> {
+        Ok(self.read_local_row(request).await)
     }
 }
 

@@ -3,11 +3,9 @@
 //! the controller, which acts on the leader only.
 
 use crate::shard_list::format_shards;
-use bytes::Bytes;
 use data_plane::{
     background_tasks::BackgroundTasks,
     metadata::{self, group::MetadataGroup, region_view},
-    peer::methods,
     region_link::stream_status::StreamStatusCache,
     shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
 };
@@ -25,6 +23,7 @@ use raft::{
     state_machine::StateMachine,
 };
 use replication::{ConfigProposal, ReplicaSetConfig};
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -36,7 +35,9 @@ use tokio::{
 };
 use transport::{
     components::{Clock, wait_for_next_period},
-    peer::{Mesh, TrafficClass},
+    peer::{
+        Call, ConnectionEvent, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass,
+    },
 };
 
 /// How often a node reports its status, and how often the controller runs.
@@ -55,7 +56,35 @@ const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of shards that one command may change.
 const MAX_CHANGES: usize = 256;
 /// The number of events about other nodes that may wait for the controller.
-pub const NODE_EVENT_QUEUE_LENGTH: usize = 256;
+const NODE_EVENT_QUEUE_LENGTH: usize = 256;
+
+/// Reports a node's status to a voter of its regional group.
+#[derive(Serialize, Deserialize)]
+struct StatusMessage(NodeStatusReport);
+
+impl Call for StatusMessage {
+    const NUMBER: u8 = 51;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = ();
+    type Encoding = Json;
+}
+
+struct StatusReceiver(mpsc::Sender<ControllerEvent>);
+
+impl Handler<StatusMessage> for StatusReceiver {
+    async fn call(
+        &self,
+        from: NodeId,
+        StatusMessage(report): StatusMessage,
+    ) -> Result<(), PeerHandlerError> {
+        if report.node != from {
+            return Err(PeerHandlerError(format!("it has the status of node {}", report.node)));
+        }
+        // If the queue is full, the next report arrives soon.
+        let _ = self.0.try_send(ControllerEvent::Report(report));
+        Ok(())
+    }
+}
 
 /// Connects the placement group, the controller and the node's shards.
 #[derive(Clone)]
@@ -132,9 +161,17 @@ impl PlacementDriver {
     pub fn start(
         self,
         proposals: mpsc::UnboundedReceiver<ShardProposal>,
-        node_events: mpsc::Receiver<ControllerEvent>,
+        peers: &Dispatcher,
         background: &mut BackgroundTasks,
     ) -> watch::Receiver<Arc<Placement>> {
+        let (event_sender, node_events) = mpsc::channel(NODE_EVENT_QUEUE_LENGTH);
+        peers.register(StatusReceiver(event_sender.clone()));
+        peers.observe_connections(TrafficClass::Metadata, move |node, event| {
+            if event == ConnectionEvent::Lost {
+                // If the queue is full, the node's silence shows that it is lost.
+                let _ = event_sender.try_send(ControllerEvent::ConnectionLost(node));
+            }
+        });
         let (sender, placements) = watch::channel(self.group.latest());
         background.spawn(self.clone().follow_placement(sender));
         background.spawn(self.clone().propose_all(proposals));
@@ -280,14 +317,11 @@ impl PlacementDriver {
 
     /// Sends the report to all voters, so that a new leader knows the status of the nodes.
     fn send_report(&self, report: &NodeStatusReport) {
-        let json = serde_json::to_vec(report).expect("a report is plain data");
-        let payload = Bytes::from(json);
-        let voters = self.group.voters();
-        for (voter, peer) in voters.iter().filter(|(voter, _)| **voter != self.node) {
+        let message = StatusMessage(report.clone());
+        for (voter, peer) in self.group.voters().iter().filter(|(voter, _)| **voter != self.node) {
             self.mesh.suggest_address(*voter, &peer.address);
-            let method = methods::PeerMessage::Report as u8;
             // A lost report is harmless; the next one follows soon.
-            self.mesh.send(*voter, TrafficClass::Metadata, method, payload.clone());
+            self.mesh.send(*voter, &message);
         }
     }
 

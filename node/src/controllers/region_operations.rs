@@ -6,13 +6,9 @@
 //! [`raft::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use data_plane::{
     background_tasks::BackgroundTasks,
-    dispatcher::PeerDispatcher,
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
-    peer::methods::{PeerCall, PeerCallHandler},
     shard::{RegionLinkEvent, ShardDriverEvent},
 };
 use futures::future::join_all;
@@ -24,6 +20,7 @@ use raft::{
     },
     registry::{RegistryOutcome, RegistryRequest, region::Region},
 };
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -31,7 +28,7 @@ use tokio::{
 };
 use transport::{
     components::wait_for_next_period,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass},
 };
 
 /// How often pending operations are checked.
@@ -56,24 +53,48 @@ struct ReplicationStatusHandler(mpsc::Sender<ShardDriverEvent>);
 /// shards.
 struct RegionCopyHandler(mpsc::Sender<ShardDriverEvent>);
 
-#[async_trait]
-impl PeerCallHandler for ReplicationStatusHandler {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let report = collect_own_report(&self.0).await;
-        let report = report.ok_or_else(|| PeerHandlerError("the node is stopping".into()))?;
-        let json =
-            serde_json::to_vec(&report).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(json.into())
+/// Asks how far the callee's shards have applied the replication streams of other regions.
+#[derive(Serialize, Deserialize)]
+struct ReportStreams;
+
+impl Call for ReportStreams {
+    const NUMBER: u8 = 23;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = NodeStreamReport;
+    type Encoding = Json;
+}
+
+impl Handler<ReportStreams> for ReplicationStatusHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportStreams,
+    ) -> Result<NodeStreamReport, PeerHandlerError> {
+        collect_own_report(&self.0)
+            .await
+            .ok_or_else(|| PeerHandlerError("the node is stopping".into()))
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for RegionCopyHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let requests: Vec<StreamCopyRequest> = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
+/// Tells primaries which data to copy from other regions and merge.
+#[derive(Serialize, Deserialize)]
+struct CopyStreams(Vec<StreamCopyRequest>);
+
+impl Call for CopyStreams {
+    const NUMBER: u8 = 24;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = ();
+    type Encoding = Json;
+}
+
+impl Handler<CopyStreams> for RegionCopyHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        CopyStreams(requests): CopyStreams,
+    ) -> Result<(), PeerHandlerError> {
         request_copies(&self.0, requests).await;
-        Ok(Bytes::new())
+        Ok(())
     }
 }
 
@@ -102,15 +123,12 @@ impl RegionOperationDriver {
         global: &Arc<RegistryClient>,
         region_directory: &RegionDirectory,
         mesh: &Arc<Mesh>,
-        peers: &PeerDispatcher,
+        peers: &Dispatcher,
         shard_events: &mpsc::Sender<ShardDriverEvent>,
         background: &mut BackgroundTasks,
     ) -> Self {
-        peers.register(
-            PeerCall::ReplicationStatus,
-            Arc::new(ReplicationStatusHandler(shard_events.clone())),
-        );
-        peers.register(PeerCall::RegionCopies, Arc::new(RegionCopyHandler(shard_events.clone())));
+        peers.register(ReplicationStatusHandler(shard_events.clone()));
+        peers.register(RegionCopyHandler(shard_events.clone()));
         let driver = Self {
             global: Arc::clone(global),
             region_directory: region_directory.clone(),
@@ -194,10 +212,7 @@ impl RegionOperationDriver {
         if node == self.mesh.local_node().node {
             return timeout(REPORT_TIMEOUT, collect_own_report(&self.shard_events)).await.ok()?;
         }
-        let call = PeerCall::ReplicationStatus as u8;
-        let response =
-            self.mesh.call(node, TrafficClass::Request, call, Bytes::new(), REPORT_TIMEOUT);
-        serde_json::from_slice(&response.await.ok()?).ok()
+        self.mesh.call(node, &ReportStreams, REPORT_TIMEOUT).await.ok()
     }
 
     /// Sends each request to the node that copies the data.
@@ -210,12 +225,8 @@ impl RegionOperationDriver {
             request_copies(&self.shard_events, requests).await;
         }
         let calls = by_node.into_iter().map(|(node, requests)| async move {
-            let json = serde_json::to_vec(&requests).expect("a copy request is plain data");
-            let call = PeerCall::RegionCopies as u8;
-            let response =
-                self.mesh.call(node, TrafficClass::Request, call, json.into(), REPORT_TIMEOUT);
             // A lost request is repeated at the next check.
-            let _ = response.await;
+            let _ = self.mesh.call(node, &CopyStreams(requests), REPORT_TIMEOUT).await;
         });
         join_all(calls).await;
     }

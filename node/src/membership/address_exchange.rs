@@ -9,24 +9,21 @@
 //! present the certificate of that node, and only a member can tell its address.
 
 use crate::config::NodeConfig;
-use async_trait::async_trait;
-use bytes::Bytes;
-use data_plane::peer::{
-    methods::{PeerCall, PeerCallHandler},
-    raft_groups::LocalRaftGroups,
-};
+use data_plane::peer::raft_groups::LocalRaftGroups;
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use proto::id::NodeId;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     sync::Arc,
     time::Duration,
 };
 use transport::{
     components::wait_for_next_period,
     network::Network,
-    peer::{Mesh, PeerHandlerError, TrafficClass, call_address},
+    peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass, call_address},
 };
 
 /// How often a member without a leader calls the others.
@@ -72,34 +69,28 @@ impl AddressExchange {
     }
 
     async fn call_all(&self, voters: BTreeSet<NodeId>) {
-        let request = Bytes::from(self.own_address.clone());
-        let method = PeerCall::ExchangeAddresses as u8;
-        let seed_calls = self.seeds.iter().map(|seed| {
-            let (network, local_node) = (&*self.network, self.mesh.local_node());
-            let request = request.clone();
-            async move {
-                let call = call_address(network, local_node, seed, method, request, CALL_TIMEOUT);
-                let response = call.await.map(|(_, response)| response);
-                self.handle_response(seed, response.map_err(|error| error.to_string()));
-            }
+        let request = &ExchangeAddresses(self.own_address.clone());
+        let seed_calls = self.seeds.iter().map(|seed| async move {
+            let response =
+                call_address(&*self.network, self.mesh.local_node(), seed, request, CALL_TIMEOUT)
+                    .await;
+            self.handle_response(seed, response.map(|(_, addresses)| addresses));
         });
-        let voter_calls = voters.into_iter().map(|node| {
-            let class = TrafficClass::Metadata;
-            let call = self.mesh.call(node, class, method, request.clone(), CALL_TIMEOUT);
-            async move {
-                let response = call.await.map_err(|error| error.to_string());
-                self.handle_response(&node.to_string(), response);
-            }
+        let voter_calls = voters.into_iter().map(|node| async move {
+            self.handle_response(
+                &node.to_string(),
+                self.mesh.call(node, request, CALL_TIMEOUT).await,
+            );
         });
         join(join_all(seed_calls), join_all(voter_calls)).await;
     }
 
-    fn handle_response(&self, callee: &str, response: Result<Bytes, String>) {
-        let addresses = response.and_then(|response| {
-            let addresses = serde_json::from_slice::<BTreeMap<NodeId, String>>(&response);
-            addresses.map_err(|error| error.to_string())
-        });
-        match addresses {
+    fn handle_response(
+        &self,
+        callee: &str,
+        response: Result<BTreeMap<NodeId, String>, impl Display>,
+    ) {
+        match response {
             Ok(addresses) => {
                 let own_node = self.mesh.local_node().node;
                 let others = addresses.iter().filter(|(node, _)| **node != own_node);
@@ -112,12 +103,26 @@ impl AddressExchange {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for AddressExchange {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let address = String::from_utf8(payload.into()).ok();
-        let address = address.filter(|address| address.len() <= MAX_ADDRESS_BYTES);
-        let address = address.ok_or_else(|| PeerHandlerError("this is no address".into()))?;
+/// Tells the caller's address, and fetches the addresses that other voters told the callee.
+#[derive(Serialize, Deserialize)]
+pub struct ExchangeAddresses(String);
+
+impl Call for ExchangeAddresses {
+    const NUMBER: u8 = 12;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = BTreeMap<NodeId, String>;
+    type Encoding = Json;
+}
+
+impl Handler<ExchangeAddresses> for AddressExchange {
+    async fn call(
+        &self,
+        from: NodeId,
+        ExchangeAddresses(address): ExchangeAddresses,
+    ) -> Result<BTreeMap<NodeId, String>, PeerHandlerError> {
+        if address.len() > MAX_ADDRESS_BYTES {
+            return Err(PeerHandlerError("this is no address".into()));
+        }
         self.mesh.suggest_address(from, &address);
         let mut told_addresses = self.told_addresses.lock();
         if told_addresses.len() < MAX_NODES || told_addresses.contains_key(&from) {
@@ -125,7 +130,6 @@ impl PeerCallHandler for AddressExchange {
         }
         let mut response = told_addresses.clone();
         response.insert(self.mesh.local_node().node, self.own_address.clone());
-        let json = serde_json::to_vec(&response).expect("addresses are plain data");
-        Ok(json.into())
+        Ok(response)
     }
 }

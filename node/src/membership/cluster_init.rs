@@ -6,11 +6,7 @@ use crate::config::{
     RegionSection, TlsSection,
 };
 use async_trait::async_trait;
-use bytes::Bytes;
-use data_plane::{
-    metadata::group::MetadataGroup,
-    peer::methods::{PeerCall, PeerCallHandler},
-};
+use data_plane::metadata::group::MetadataGroup;
 use futures::future::join_all;
 use proto::{
     id::{ClusterId, NodeId, ProcessRunId},
@@ -32,8 +28,9 @@ use transport::{
     components::Entropy,
     network::Network,
     peer::{
-        ClusterMembership, ClusterProbeOutcome, INITIALIZING, LocalNode, PeerCallError,
-        PeerHandlerError, SingleCallError, call_address, probe_cluster,
+        Call, ClusterMembership, ClusterProbeOutcome, Handler, INITIALIZING, Json, LocalNode,
+        PeerCallError, PeerHandlerError, SingleCallError, TrafficClass, call_address,
+        probe_cluster,
     },
 };
 
@@ -141,14 +138,11 @@ async fn try_init(
         process_run: ProcessRunId(entropy.id()),
         security: transport::security::PeerSecurity::default(),
     };
-    let payload = serde_json::to_vec(options).expect("settings are plain data");
-    let result =
-        call_address(network, &me, address, PeerCall::Init as u8, payload.into(), timeout).await;
+
+    let result = call_address(network, &me, address, options, timeout).await;
     let address = address.to_owned();
     match result {
-        Ok((_, response)) => serde_json::from_slice(&response).map_err(|error| {
-            InitError::Refused { address, reason: format!("its response cannot be read: {error}") }
-        }),
+        Ok((_, cluster)) => Ok(cluster),
         Err(SingleCallError::Unreachable(error))
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
@@ -222,21 +216,26 @@ pub struct InitHandler {
     pub me: LocalNode,
 }
 
-#[async_trait]
-impl PeerCallHandler for InitHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let options: InitOptions = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
+impl Call for InitOptions {
+    const NUMBER: u8 = 7;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = InitializedCluster;
+    type Encoding = Json;
+}
+
+impl Handler<InitOptions> for InitHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        options: InitOptions,
+    ) -> Result<InitializedCluster, PeerHandlerError> {
         let (reply, response) = oneshot::channel();
         match self.requests.try_send(InitRequest { options, reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Err(PeerHandlerError(INITIALIZING.into())),
             Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
         }
-        let cluster = response.await.map_err(|_| self.closed_error())?.map_err(PeerHandlerError)?;
-        let json =
-            serde_json::to_vec(&cluster).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(json.into())
+        response.await.map_err(|_| self.closed_error())?.map_err(PeerHandlerError)
     }
 }
 
@@ -260,20 +259,19 @@ pub struct RepeatedInitHandler {
     pub gateway: String,
 }
 
-#[async_trait]
-impl PeerCallHandler for RepeatedInitHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let options: InitOptions = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
-        let cluster = InitializedCluster {
+impl Handler<InitOptions> for RepeatedInitHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        options: InitOptions,
+    ) -> Result<InitializedCluster, PeerHandlerError> {
+        Ok(InitializedCluster {
             cluster: check_repetition(&self.global.latest(), &options).map_err(PeerHandlerError)?,
             node: self.node,
             gateway: self.gateway.clone(),
             first_token: None,
             has_existed: true,
-        };
-        let json = serde_json::to_vec(&cluster).expect("a cluster's description is plain data");
-        Ok(json.into())
+        })
     }
 }
 
@@ -538,8 +536,8 @@ mod tests {
         };
         let handler = InitHandler { requests, me: me.clone() };
         let options = InitOptions { config: ClusterConfig::single(), restore: None };
-        let payload = || Bytes::from(serde_json::to_vec(&options).unwrap());
-        let call = async || handler.call(NodeId(2), payload()).await.unwrap_err().0;
+
+        let call = async || handler.call(NodeId(2), options.clone()).await.unwrap_err().0;
         let initializer = async {
             let first = received.recv().await.unwrap();
             me.cluster.join(ClusterId(7));

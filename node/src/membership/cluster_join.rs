@@ -3,11 +3,8 @@
 
 use super::cluster_init::removed_region_message;
 use crate::config::NodeConfig;
-use async_trait::async_trait;
-use bytes::Bytes;
-use data_plane::{
-    metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo},
-    peer::methods::{PeerCall, PeerCallHandler},
+use data_plane::metadata::{
+    group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo,
 };
 use proto::id::{ClusterId, NodeId};
 use raft::{group::PeerAddress, placement::Placement, registry::Registry};
@@ -15,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 use transport::{
     components::Components,
-    peer::{LocalNode, PeerHandlerError, call_address},
+    peer::{
+        Call, Handler, Json, LocalNode, PeerHandlerError, SingleCallError, TrafficClass,
+        call_address,
+    },
 };
 
 /// How long a seed may take to answer before the next one is tried.
@@ -23,7 +23,7 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The request to a seed.
 #[derive(Debug, Serialize, Deserialize)]
-struct JoinRequest {
+pub struct JoinRequest {
     /// The cluster's name in the node's settings; empty if they have none.
     cluster_name: String,
     /// The region of the calling node.
@@ -95,18 +95,12 @@ pub async fn call_seed(
     settings: &NodeConfig,
     components: &Components,
     me: &LocalNode,
-) -> Result<(NodeId, JoinResponse), String> {
+) -> Result<(NodeId, JoinResponse), SingleCallError> {
     let request = JoinRequest {
         cluster_name: settings.cluster.name.clone(),
         region: settings.node.region.to_string(),
     };
-    let payload: Bytes = serde_json::to_vec(&request).expect("a join request is plain data").into();
-    let network = &*components.network;
-    let call = call_address(network, me, seed, PeerCall::Join as u8, payload, SEED_TIMEOUT);
-    let (node, response) = call.await.map_err(|error| error.to_string())?;
-    let response = serde_json::from_slice(&response)
-        .map_err(|error| format!("its response cannot be read: {error}"))?;
-    Ok((node, response))
+    call_address(&*components.network, me, seed, &request, SEED_TIMEOUT).await
 }
 
 /// Tells a joining node through which peers it reaches the cluster's groups.
@@ -119,15 +113,20 @@ pub struct JoinHandler {
     pub region_directory: RegionDirectory,
 }
 
-#[async_trait]
-impl PeerCallHandler for JoinHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request: JoinRequest = serde_json::from_slice(&payload)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
-        let response = self.find_groups(&request).map_err(PeerHandlerError)?;
-        let json =
-            serde_json::to_vec(&response).map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(json.into())
+impl Call for JoinRequest {
+    const NUMBER: u8 = 6;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = JoinResponse;
+    type Encoding = Json;
+}
+
+impl Handler<JoinRequest> for JoinHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: JoinRequest,
+    ) -> Result<JoinResponse, PeerHandlerError> {
+        self.find_groups(&request).map_err(PeerHandlerError)
     }
 }
 

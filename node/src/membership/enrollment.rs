@@ -11,12 +11,7 @@ mod renewal;
 pub use client::{certificate_request, load_credentials, request_credentials};
 
 use crate::start_error::NodeRemovedError;
-use async_trait::async_trait;
-use bytes::Bytes;
-use data_plane::{
-    metadata::{group::MetadataGroup, region_directory::RegionDirectory},
-    peer::methods::{PeerCall, PeerCallHandler},
-};
+use data_plane::metadata::{group::MetadataGroup, region_directory::RegionDirectory};
 use futures::future::join_all;
 use parking_lot::RwLock;
 use proto::id::{ClusterId, NodeId};
@@ -32,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use transport::{
     components::Clock,
-    peer::{LocalNode, Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass},
     security::{
         CertificateAuthority, CertificateRequest, NodeCredentials, PreviousCertificate,
         load_authority, public_key_bytes,
@@ -50,7 +45,7 @@ const NO_KEY: &str = "this node does not have the authority's key";
 
 /// The request of a node that joins.
 #[derive(Debug, Serialize, Deserialize)]
-struct EnrollmentRequest {
+pub struct EnrollmentRequest {
     token: String,
     /// The certificate that the node requests.
     asks: CertificateRequest,
@@ -94,68 +89,102 @@ pub struct CertificateIssuer {
     pub signing: SigningAuthority,
 }
 
-/// Issues certificates to nodes that join.
-pub struct EnrollmentHandler(pub CertificateIssuer);
-/// Renews the certificates of members.
-pub struct RenewalHandler(pub CertificateIssuer);
-/// Sends the authority's key to voters.
-pub struct AuthorityKeyHandler(pub CertificateIssuer);
-/// Tells members whether this node has the authority's key.
-pub struct AuthorityProbeHandler(pub SigningAuthority);
+impl Call for EnrollmentRequest {
+    const NUMBER: u8 = 20;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = NodeCredentials;
+    type Encoding = Json;
+}
 
-#[async_trait]
-impl PeerCallHandler for EnrollmentHandler {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let Some(authority) = self.0.signing.authority() else {
-            return self.0.forward_to_voters(from, PeerCall::Enroll, payload).await;
+impl Handler<EnrollmentRequest> for CertificateIssuer {
+    async fn call(
+        &self,
+        from: NodeId,
+        enrollment: EnrollmentRequest,
+    ) -> Result<NodeCredentials, PeerHandlerError> {
+        let Some(authority) = self.signing.authority() else {
+            return self.forward_to_voters(from, &enrollment).await;
         };
-        let enrollment: EnrollmentRequest = parse(&payload)?;
-        self.0.use_join_token(&enrollment).await.map_err(PeerHandlerError)?;
-        self.0.sign(&authority, &enrollment.asks)
+
+        self.use_join_token(&enrollment).await.map_err(PeerHandlerError)?;
+        self.sign(&authority, &enrollment.asks)
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for RenewalHandler {
-    async fn call(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let Some(authority) = self.0.signing.authority() else {
+/// Renews the caller's credentials.
+#[derive(Serialize, Deserialize)]
+struct RenewCertificate(CertificateRequest);
+
+impl Call for RenewCertificate {
+    const NUMBER: u8 = 21;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = NodeCredentials;
+    type Encoding = Json;
+}
+
+impl Handler<RenewCertificate> for CertificateIssuer {
+    async fn call(
+        &self,
+        from: NodeId,
+        RenewCertificate(request): RenewCertificate,
+    ) -> Result<NodeCredentials, PeerHandlerError> {
+        let Some(authority) = self.signing.authority() else {
             return Err(PeerHandlerError(
                 "this node cannot sign certificates; try another voter".into(),
             ));
         };
-        let request: CertificateRequest = parse(&payload)?;
+
         if request.node != from {
             return Err(PeerHandlerError(format!(
                 "node {from} requested a certificate for node {}",
                 request.node
             )));
         }
-        if self.0.is_removed(from) {
+        if self.is_removed(from) {
             return Err(PeerHandlerError(format!("node {from} is no longer a member")));
         }
-        self.0.sign(&authority, &request)
+        self.sign(&authority, &request)
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for AuthorityKeyHandler {
-    async fn call(&self, from: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        if !self.0.me.security.has_certificate() || !self.0.global.voters().contains_key(&from) {
+/// Fetches the certificate authority's key, as PEM. Only voters of the global group receive it.
+#[derive(Serialize, Deserialize)]
+struct FetchAuthorityKey;
+
+impl Call for FetchAuthorityKey {
+    const NUMBER: u8 = 22;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = String;
+    type Encoding = Json;
+}
+
+impl Handler<FetchAuthorityKey> for CertificateIssuer {
+    async fn call(&self, from: NodeId, _: FetchAuthorityKey) -> Result<String, PeerHandlerError> {
+        if !self.me.security.has_certificate() || !self.global.voters().contains_key(&from) {
             return Err(PeerHandlerError(
                 "only voters of the global group receive the authority's key".into(),
             ));
         }
-        let authority = self.0.signing.authority();
+        let authority = self.signing.authority();
         let authority = authority.ok_or_else(|| PeerHandlerError(NO_KEY.into()))?;
-        Ok(authority.key_pem().into_bytes().into())
+        Ok(authority.key_pem())
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for AuthorityProbeHandler {
-    async fn call(&self, _: NodeId, _: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let response = self.0.authority().map(|_| Bytes::new());
-        response.ok_or_else(|| PeerHandlerError(NO_KEY.into()))
+/// Asks whether the callee has the certificate authority's key.
+#[derive(Serialize, Deserialize)]
+struct ProbeAuthorityKey;
+
+impl Call for ProbeAuthorityKey {
+    const NUMBER: u8 = 40;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = bool;
+    type Encoding = Json;
+}
+
+impl Handler<ProbeAuthorityKey> for CertificateIssuer {
+    async fn call(&self, _: NodeId, _: ProbeAuthorityKey) -> Result<bool, PeerHandlerError> {
+        Ok(self.signing.authority().is_some())
     }
 }
 
@@ -163,27 +192,29 @@ impl PeerCallHandler for AuthorityProbeHandler {
 pub async fn has_authority_key(mesh: &Mesh, nodes: &BTreeMap<NodeId, PeerAddress>) -> bool {
     let calls = nodes.iter().map(|(node, peer)| {
         mesh.suggest_address(*node, &peer.address);
-        let (class, call) = (TrafficClass::Metadata, PeerCall::ProbeAuthority as u8);
-        mesh.call(*node, class, call, Bytes::new(), PROBE_TIMEOUT)
+        mesh.call(*node, &ProbeAuthorityKey, PROBE_TIMEOUT)
     });
-    join_all(calls).await.iter().any(Result::is_ok)
-}
-
-fn parse<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Result<T, PeerHandlerError> {
-    serde_json::from_slice(payload).map_err(|error| PeerHandlerError(error.to_string()))
+    join_all(calls).await.contains(&Ok(true))
 }
 
 impl CertificateIssuer {
+    /// Answers the calls of nodes that need a certificate or the authority's key.
+    pub fn register(&self, peers: &Dispatcher) {
+        peers.register::<EnrollmentRequest>(self.clone());
+        peers.register::<RenewCertificate>(self.clone());
+        peers.register::<FetchAuthorityKey>(self.clone());
+        peers.register::<ProbeAuthorityKey>(self.clone());
+    }
+
     fn sign(
         &self,
         authority: &CertificateAuthority,
         request: &CertificateRequest,
-    ) -> Result<Bytes, PeerHandlerError> {
+    ) -> Result<NodeCredentials, PeerHandlerError> {
         let credentials = self.issue_credentials(authority, request).map_err(PeerHandlerError)?;
-        let json = serde_json::to_vec(&credentials)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
+
         tracing::info!(node = %request.node, "signed a node's certificate");
-        Ok(json.into())
+        Ok(credentials)
     }
 
     fn issue_credentials(
@@ -203,39 +234,30 @@ impl CertificateIssuer {
 
     /// Forwards a request to the nodes that can sign. They see this node as the caller, which is a
     /// member, so they do not forward the request again.
-    async fn forward_to_voters(
+    async fn forward_to_voters<C: Call>(
         &self,
         from: NodeId,
-        call: PeerCall,
-        payload: Bytes,
-    ) -> Result<Bytes, PeerHandlerError> {
+        call: &C,
+    ) -> Result<C::Response, PeerHandlerError> {
         let voters = self.global.voters();
         if voters.contains_key(&from) {
             return Err(PeerHandlerError("this node cannot sign certificates".into()));
         }
-        self.call_in_turn(&voters, call, payload).await
+        self.call_in_turn(&voters, call).await
     }
 
     /// Calls the other nodes among `nodes` until one succeeds.
-    async fn call_in_turn(
+    async fn call_in_turn<C: Call>(
         &self,
         nodes: &BTreeMap<NodeId, PeerAddress>,
-        call: PeerCall,
-        payload: Bytes,
-    ) -> Result<Bytes, PeerHandlerError> {
+        call: &C,
+    ) -> Result<C::Response, PeerHandlerError> {
         let others = nodes.iter().filter(|(node, _)| **node != self.me.node);
         let mut last_error =
             PeerHandlerError("this node knows no other node that can sign certificates yet".into());
         for (node, peer) in others {
             self.mesh.suggest_address(*node, &peer.address);
-            let response = self.mesh.call(
-                *node,
-                TrafficClass::Metadata,
-                call as u8,
-                payload.clone(),
-                FORWARD_TIMEOUT,
-            );
-            match response.await {
+            match self.mesh.call(*node, call, FORWARD_TIMEOUT).await {
                 Ok(response) => return Ok(response),
                 Err(error) => last_error = PeerHandlerError(error.to_string()),
             }

@@ -30,7 +30,6 @@ use data_plane::{
     metadata::{
         MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
     },
-    peer::methods::PeerCall,
     scans::{BackupReader, ScanHandler, ShardScanner},
     write::{
         confirmations::ConfirmationWaiter,
@@ -144,10 +143,10 @@ fn register_row_handlers(
         runtime.shard_events.clone(),
         components,
     );
-    runtime.peers.register(PeerCall::Digest, Arc::new(checker.clone()));
+    runtime.peers.register(checker.clone());
     checker.clone().start_scrubber(Arc::clone(global), background);
     let explainer = RowExplainer(checker.clone());
-    runtime.peers.register(PeerCall::Row, Arc::new(explainer.clone()));
+    runtime.peers.register(explainer.clone());
     (checker, explainer)
 }
 
@@ -175,7 +174,7 @@ fn register_source_handler(
         mesh: Arc::clone(&runtime.mesh),
     });
     let handler = Arc::clone(&operator);
-    runtime.peers.register(PeerCall::Sources, handler);
+    runtime.peers.register(handler);
     operator
 }
 
@@ -194,7 +193,7 @@ fn register_lag_handler(
         Arc::clone(&runtime.mesh),
         Arc::clone(&components.clock),
     );
-    runtime.peers.register(PeerCall::Lag, Arc::new(lags.clone()));
+    runtime.peers.register(lags.clone());
     lags
 }
 
@@ -231,13 +230,10 @@ impl GatewayStartup<'_> {
             hedges,
         );
         let replicas = Arc::new(replicas.with_remote_row_cache(self.remote_row_cache(runtime)));
-        runtime.peers.register(
-            PeerCall::FetchFromOtherRegion,
-            Arc::new(CrossRegionFetchHandler::new(
-                Arc::clone(&replicas),
-                Arc::clone(&self.call_memory.responses),
-            )),
-        );
+        runtime.peers.register(CrossRegionFetchHandler::new(
+            Arc::clone(&replicas),
+            Arc::clone(&self.call_memory.responses),
+        ));
         gateway::GatewayDependencies {
             region: runtime.region.name(),
             catalogs: catalog_feed.subscribe(),
@@ -304,7 +300,7 @@ impl GatewayStartup<'_> {
             entropy: Arc::clone(&self.components.entropy),
         };
         let handler = RestoreHandler(restore_writer.clone());
-        runtime.peers.register(PeerCall::Restore, Arc::new(handler));
+        runtime.peers.register(handler);
         let scans = ScanHandler::new(
             Arc::clone(&runtime.store),
             runtime.reader.clone(),
@@ -368,7 +364,7 @@ impl GatewayStartup<'_> {
         let clock = Arc::clone(&self.components.clock);
         let forwarded_write_handler =
             ForwardedWriteHandler::new(Arc::clone(&write_router), global.catalogs(), clock);
-        runtime.peers.register(PeerCall::ForwardWrite, Arc::new(forwarded_write_handler));
+        runtime.peers.register(forwarded_write_handler);
         write_router
     }
 

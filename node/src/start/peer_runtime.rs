@@ -6,11 +6,12 @@ use crate::{
     admin::replica_positions::PositionCollector,
     membership::{
         address_exchange::AddressExchange,
-        cluster_init::{self, InitHandler, InitRequest, RepeatedInitHandler},
-        cluster_join::JoinHandler,
+        cluster_init::{
+            InitHandler, InitOptions, InitRequest, RepeatedInitHandler, {self},
+        },
+        cluster_join::{JoinHandler, JoinRequest},
         enrollment::{
-            self, AuthorityKeyHandler, AuthorityProbeHandler, CertificateIssuer, EnrollmentHandler,
-            RenewalHandler, SigningAuthority,
+            CertificateIssuer, EnrollmentRequest, SigningAuthority, {self},
         },
         node_registration,
         node_removal::RemovalEnforcer,
@@ -20,13 +21,12 @@ use crate::{
 use data_plane::{
     background_tasks::BackgroundTasks,
     clock::offsets::{ClockHandler, ClockOffsets},
-    dispatcher::PeerDispatcher,
     metadata::{
         MetadataGroups,
         group::MetadataStateHandler,
         region_directory::{DirectoryHandler, RegionDirectory},
     },
-    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
+    peer::raft_groups::LocalRaftGroups,
     shard::{self, ShardDriverEvent},
     snapshot_transfer::SnapshotProgressMap,
 };
@@ -35,7 +35,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 use transport::{
     network::Listener,
-    peer::{self, ClusterMembership, LocalNode, Mesh},
+    peer::{self, ClusterMembership, Dispatcher, LocalNode, Mesh, NonMember},
     security::PeerSecurity,
     storage::NodeStorage,
 };
@@ -44,7 +44,7 @@ use transport::{
 pub(super) struct PeerRuntime {
     pub(super) me: LocalNode,
     pub(super) mesh: Arc<Mesh>,
-    pub(super) peers: Arc<PeerDispatcher>,
+    pub(super) peers: Arc<Dispatcher>,
     pub(super) groups: Arc<LocalRaftGroups>,
     pub(super) shard_events: mpsc::Sender<ShardDriverEvent>,
     pub(super) shard_event_queue: mpsc::Receiver<ShardDriverEvent>,
@@ -68,7 +68,7 @@ impl PeerRuntime {
     pub(super) fn accept_init_requests(&self) -> mpsc::Receiver<InitRequest> {
         let (sender, requests) = mpsc::channel(1);
         let me = self.me.clone();
-        self.peers.register(PeerCall::Init, Arc::new(InitHandler { requests: sender, me }));
+        self.peers.register(InitHandler { requests: sender, me });
         requests
     }
 
@@ -77,7 +77,7 @@ impl PeerRuntime {
     pub(super) fn register_position_handler(&self) -> PositionCollector {
         let (shard_events, mesh) = (self.shard_events.clone(), Arc::clone(&self.mesh));
         let collector = PositionCollector::new(shard_events, mesh, self.progress.clone());
-        self.peers.register(PeerCall::Positions, Arc::new(collector.clone()));
+        self.peers.register(collector.clone());
         collector
     }
 }
@@ -99,19 +99,22 @@ pub(super) fn connect(
     };
     enrollment::load_credentials(&me.security, storage, &components.clock)?;
     let (shard_events, shard_event_queue) = mpsc::channel(shard::runner::EVENT_QUEUE_CAPACITY);
-    let groups = Arc::new(LocalRaftGroups::default());
-    let dispatcher = PeerDispatcher::new(Arc::clone(&groups), shard_events.clone());
-    let handler = Arc::new(dispatcher);
+    let handler = Arc::new(Dispatcher::default());
+    handler.open_to::<EnrollmentRequest>(NonMember::Unauthenticated);
+    handler.open_to::<JoinRequest>(NonMember::Authenticated);
+    handler.open_to::<InitOptions>(NonMember::Authenticated);
+    let groups = LocalRaftGroups::register(&handler);
+    shard::peer_messages::register(&handler, shard_events.clone());
     let mesh = Arc::new(Mesh::new(me.clone(), Arc::clone(&components.network), handler.clone()));
     let exchange = Arc::new(AddressExchange::new(
         settings,
         Arc::clone(&components.network),
         Arc::clone(&mesh),
     ));
-    handler.register(PeerCall::ExchangeAddresses, exchange.clone());
+    handler.register(exchange.clone());
     background.spawn(exchange.run(Arc::clone(&groups)));
     let (peers, own_node) = (Arc::clone(&handler), me.clone());
-    let shutdown_on_drop = peers.shutdown_on_drop();
+    let shutdown_on_drop = peers.clear_on_drop();
     background.spawn(async move {
         let _shutdown_on_drop = shutdown_on_drop;
         peer::serve(listener, own_node, handler, max_handshakes).await;
@@ -142,7 +145,7 @@ pub(super) fn register_membership_handlers(
     let (global, regional) = (groups.global.clone(), groups.regional.clone());
     let region_directory = RegionDirectory::new(groups.region, global.clone(), regional.clone());
     let states = MetadataStateHandler { global: global.clone(), regional: regional.clone() };
-    peers.register(PeerCall::State, Arc::new(states));
+    peers.register(states);
     start_clock_comparison(peering, groups, background);
     let handler = JoinHandler {
         me: me.clone(),
@@ -151,17 +154,14 @@ pub(super) fn register_membership_handlers(
         region: settings.node.region.to_string(),
         region_directory: region_directory.clone(),
     };
-    peers.register(PeerCall::Join, Arc::new(handler));
+    peers.register(handler);
     let handler = RepeatedInitHandler {
         global: global.clone(),
         node: me.node,
         gateway: cluster_init::gateway_address(settings),
     };
-    peers.register(PeerCall::Init, Arc::new(handler));
-    peers.register(
-        PeerCall::ExchangeDirectory,
-        Arc::new(DirectoryHandler(region_directory.clone())),
-    );
+    peers.register(handler);
+    peers.register(DirectoryHandler(region_directory.clone()));
     background.spawn(region_directory.clone().run_exchange(Arc::clone(&peering.mesh)));
     let removals = RemovalEnforcer {
         global: global.clone(),
@@ -195,7 +195,7 @@ fn start_clock_comparison(
         clocks.clock().set_max_offset(max_offset);
     }
     let handler = ClockHandler(Arc::clone(clocks.clock()));
-    peering.peers.register(PeerCall::Clock, Arc::new(handler));
+    peering.peers.register(handler);
     let mesh = Arc::clone(&peering.mesh);
     background.spawn(clocks.run(groups.regional.clone(), mesh));
 }
@@ -221,12 +221,7 @@ fn start_enrollment(
         clock: Arc::clone(&environment.components.clock),
         signing: SigningAuthority::load(&**storage).map_err(StartError::Setting)?,
     };
-    let peers = &peering.peers;
-    peers.register(PeerCall::Enroll, Arc::new(EnrollmentHandler(issuer.clone())));
-    peers.register(PeerCall::Renew, Arc::new(RenewalHandler(issuer.clone())));
-    peers.register(PeerCall::Authority, Arc::new(AuthorityKeyHandler(issuer.clone())));
-    let handler = AuthorityProbeHandler(issuer.signing.clone());
-    peers.register(PeerCall::ProbeAuthority, Arc::new(handler));
+    issuer.register(&peering.peers);
     background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));
     Ok(())
 }

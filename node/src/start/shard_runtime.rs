@@ -4,21 +4,19 @@ use super::{JoinedCluster, NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime
 use crate::{
     admin::replica_positions::PositionCollector,
     config::NodeConfig,
-    controllers::placement_driver::{NODE_EVENT_QUEUE_LENGTH, PlacementDriver},
+    controllers::placement_driver::PlacementDriver,
     endpoints::readiness::{self, ReadinessSources},
     start_error::{StartError, io},
 };
 use data_plane::{
     background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
-    dispatcher::PeerDispatcher,
     lookup::{FetchHandler, LocalShardReader},
     maintenance::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
         store_maintenance,
     },
     metadata::{region_view::RegionView, registry_client::RegistryClient},
-    peer::methods::PeerCall,
     region_link::{
         direct_transport::{DirectLogServer, DirectRegionLogs},
         kafka_region_logs::KafkaRegionLogs,
@@ -46,7 +44,7 @@ use tokio::{
 };
 use transport::{
     components::{Components, LinkEndpoint},
-    peer::{LocalNode, Mesh},
+    peer::{Dispatcher, LocalNode, Mesh},
     region_log::RegionLogs,
 };
 
@@ -58,7 +56,7 @@ pub(super) struct ShardRuntime {
     pub(super) shard_events: mpsc::Sender<ShardDriverEvent>,
     pub(super) shard_writer: LocalShardWriter,
     pub(super) mesh: Arc<Mesh>,
-    pub(super) peers: Arc<PeerDispatcher>,
+    pub(super) peers: Arc<Dispatcher>,
     pub(super) store: Arc<Store>,
     pub(super) table: ShardStatusTable,
     pub(super) reader: LocalShardReader,
@@ -201,7 +199,7 @@ fn register_write_handler(
         environment.settings.log.slow_write(),
         clock,
     );
-    peering.peers.register(PeerCall::Write, Arc::new(handler));
+    peering.peers.register(handler);
     shard_writer
 }
 
@@ -210,7 +208,7 @@ fn register_write_handler(
 fn start_snapshot_transfer(
     executor: BlockingExecutor,
     mesh: &Arc<Mesh>,
-    peers: &PeerDispatcher,
+    peers: &Dispatcher,
     shard_events: &mpsc::Sender<ShardDriverEvent>,
     progress: &SnapshotProgressMap,
     background: &mut BackgroundTasks,
@@ -279,7 +277,7 @@ fn run_driver(
 fn register_read_handlers(
     environment: NodeEnvironment<'_>,
     me: &LocalNode,
-    peers: &PeerDispatcher,
+    peers: &Dispatcher,
     store: &Arc<Store>,
     table: &ShardStatusTable,
     global: &RegistryClient,
@@ -298,14 +296,14 @@ fn register_read_handlers(
     let responses = Arc::clone(&environment.call_memory.responses);
     let handler =
         FetchHandler::new(cluster, local_shard_reader.clone(), responses, slow_threshold, clock);
-    peers.register(PeerCall::Fetch, Arc::new(handler));
+    peers.register(handler);
     let scans = ScanHandler::new(
         Arc::clone(store),
         local_shard_reader.clone(),
         Arc::clone(clock),
         executor,
     );
-    peers.register(PeerCall::Scan, Arc::new(scans));
+    peers.register(scans);
     local_shard_reader
 }
 
@@ -314,14 +312,14 @@ fn register_read_handlers(
 fn start_corruption_repair(
     components: &Components,
     mesh: &Arc<Mesh>,
-    peers: &PeerDispatcher,
+    peers: &Dispatcher,
     store: &Arc<Store>,
     region: &RegionView,
     background: &mut BackgroundTasks,
 ) {
     let executor = components.blocking;
     let handler = RepairHandler::new(Arc::clone(store), executor);
-    peers.register(PeerCall::RepairRows, Arc::new(handler));
+    peers.register(handler);
     let region = region.clone();
     let in_sync_peers = Arc::new(move |shard| region.others_in_sync(shard));
     let repairer =
@@ -334,14 +332,12 @@ fn start_corruption_repair(
 /// which both follow changes.
 fn start_placement_driver(
     driver: PlacementDriver,
-    peers: &PeerDispatcher,
+    peers: &Dispatcher,
     proposals: mpsc::UnboundedReceiver<ShardProposal>,
     background: &mut BackgroundTasks,
 ) -> (StreamStatusCache, watch::Receiver<Arc<Placement>>) {
-    let (node_event_sender, node_events) = mpsc::channel(NODE_EVENT_QUEUE_LENGTH);
-    peers.send_node_events_to(node_event_sender);
     let streams = driver.streams.clone();
-    (streams, driver.start(proposals, node_events, background))
+    (streams, driver.start(proposals, peers, background))
 }
 
 /// The transport for replication streams between regions: direct links or Kafka, as the cluster's
@@ -363,13 +359,13 @@ impl RegionTransport {
         environment: NodeEnvironment<'_>,
         me: &LocalNode,
         cluster: &JoinedCluster,
-        peers: &PeerDispatcher,
+        peers: &Dispatcher,
         shard_events: &mpsc::Sender<ShardDriverEvent>,
     ) -> Result<(Self, RegionLinkDependencies), StartError> {
         // Gateways on other nodes query the confirmations of other regions.
         let confirmations = Confirmations::default();
         let handler = ConfirmationHandler(confirmations.clone());
-        peers.register(PeerCall::Confirmations, Arc::new(handler));
+        peers.register(handler);
         let link_transport =
             cluster.global.catalog().cluster_settings().map(|settings| settings.transport);
         let endpoint = match link_transport {

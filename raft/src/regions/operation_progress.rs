@@ -186,7 +186,7 @@ impl<'a> ProgressEvaluator<'a> {
         match without_primary.count() {
             0 => {}
             missing_primaries => {
-                drop(progress.blockers.insert(OperationBlocker::NoPrimary(name, missing_primaries)))
+                progress.blockers.insert(OperationBlocker::NoPrimary(name, missing_primaries));
             }
         }
     }

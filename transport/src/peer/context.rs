@@ -1,7 +1,10 @@
 //! What all connections of this node share: its identity, the handler of incoming calls, the
 //! addresses of other nodes, and the errors of calls.
 
-use super::frame::{Hello, PeerHandlerError, TrafficClass};
+use super::{
+    encoding::PeerDecodeError,
+    frame::{Hello, PeerHandlerError, TrafficClass},
+};
 use crate::{network::Network, security::PeerSecurity};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -29,9 +32,17 @@ pub enum NonMember {
     Unauthenticated,
 }
 
-/// Handles the messages and calls of other nodes.
+/// What happened to a connection to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionEvent {
+    Opened,
+    Lost,
+}
+
+/// Handles the frames of other nodes. Features implement [`Handler`](super::Handler) instead, and register with
+/// the [`Dispatcher`](super::Dispatcher).
 #[async_trait]
-pub trait PeerHandler: Send + Sync {
+pub trait FrameHandler: Send + Sync {
     /// Handles a message. While this method waits, only messages of the same sender wait.
     async fn message(&self, from: NodeId, method: u8, payload: Bytes);
 
@@ -53,11 +64,7 @@ pub trait PeerHandler: Send + Sync {
         payload: Bytes,
     ) -> Result<Bytes, PeerHandlerError>;
 
-    /// This node has connected to another node.
-    fn connected(&self, node: NodeId, class: TrafficClass);
-
-    /// The connection to another node broke.
-    fn disconnected(&self, node: NodeId, class: TrafficClass);
+    fn connection_changed(&self, node: NodeId, class: TrafficClass, event: ConnectionEvent);
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,6 +86,9 @@ pub enum PeerCallError {
     /// The node executed the call, and it failed there.
     #[error(transparent)]
     Failed(PeerHandlerError),
+    /// The node executed the call, but its response cannot be read.
+    #[error(transparent)]
+    MalformedResponse(#[from] PeerDecodeError),
 }
 
 /// The identity of this node.
@@ -146,7 +156,7 @@ impl LocalNode {
 pub(super) struct MeshContext {
     pub(super) local_node: LocalNode,
     pub(super) network: Arc<dyn Network>,
-    pub(super) handler: Arc<dyn PeerHandler>,
+    pub(super) handler: Arc<dyn FrameHandler>,
     /// Connections are also opened by threads outside the runtime.
     pub(super) runtime: Handle,
     pub(super) addresses: Mutex<NodeAddressMap>,

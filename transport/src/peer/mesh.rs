@@ -1,7 +1,8 @@
 //! This node's connections to all other nodes.
 
 use super::{
-    context::{LocalNode, MeshContext, PeerCallError, PeerHandler},
+    call::{self, Call},
+    context::{FrameHandler, LocalNode, MeshContext, PeerCallError},
     frame::TrafficClass,
     peer_channel::PeerChannel,
 };
@@ -31,7 +32,7 @@ impl Mesh {
     pub fn new(
         local_node: LocalNode,
         network: Arc<dyn Network>,
-        handler: Arc<dyn PeerHandler>,
+        handler: Arc<dyn FrameHandler>,
     ) -> Self {
         let shared = Arc::new(MeshContext {
             local_node,
@@ -69,13 +70,46 @@ impl Mesh {
         self.shared.addresses.lock().suggest(node, address);
     }
 
-    /// Sends a message. Returns false if it was dropped immediately.
-    pub fn send(&self, node: NodeId, class: TrafficClass, method: u8, payload: Bytes) -> bool {
-        self.with_channel(node, class, |channel| channel.send(method, payload)).unwrap_or(false)
+    /// Sends a call without waiting for a response. It may be lost, and the node handles the messages of a connection
+    /// in their order. Returns false if it was dropped immediately.
+    pub fn send<C: Call<Response = ()>>(&self, node: NodeId, message: &C) -> bool {
+        self.send_frame(node, C::CLASS, C::NUMBER, call::encode(message))
     }
 
     /// Calls a node and waits for its response.
-    pub async fn call(
+    pub async fn call<C: Call>(
+        &self,
+        node: NodeId,
+        call: &C,
+        timeout: Duration,
+    ) -> Result<C::Response, PeerCallError> {
+        self.call_on(C::CLASS, node, call, timeout).await
+    }
+
+    /// Like [`Self::call`], over another connection than the call's usual one.
+    pub async fn call_on<C: Call>(
+        &self,
+        class: TrafficClass,
+        node: NodeId,
+        call: &C,
+        timeout: Duration,
+    ) -> Result<C::Response, PeerCallError> {
+        call::decode_response::<C>(
+            self.call_frame(node, class, C::NUMBER, call::encode(call), timeout).await?,
+        )
+    }
+
+    pub(super) fn send_frame(
+        &self,
+        node: NodeId,
+        class: TrafficClass,
+        method: u8,
+        payload: Bytes,
+    ) -> bool {
+        self.with_channel(node, class, |channel| channel.send(method, payload)).unwrap_or(false)
+    }
+
+    pub(super) async fn call_frame(
         &self,
         node: NodeId,
         class: TrafficClass,

@@ -1,7 +1,7 @@
 //! A channel to one other node for one class of traffic. It reconnects when its connection breaks.
 
 use super::{
-    context::{MeshContext, PeerCallError},
+    context::{ConnectionEvent, MeshContext, PeerCallError},
     frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame,
@@ -153,7 +153,7 @@ async fn maintain(
                 tracing::debug!(%address, ?class, %error, "the connection to a node broke");
                 if was_open {
                     pause = MIN_RETRY_PAUSE;
-                    shared.handler.disconnected(node, class);
+                    shared.handler.connection_changed(node, class, ConnectionEvent::Lost);
                 } else if let Some(next) = shared.addresses.lock().next_address(node, &address) {
                     next.clone_into(&mut shared_address.lock());
                 }
@@ -209,7 +209,7 @@ async fn run_connection(
     let frame =
         exchange_hellos(&mut reader, &mut writer, hello, security).await.map_err(connect_error)?;
     let peer = check_hello_response(&frame, hello, &proof, security).map_err(connect_error)?;
-    shared.handler.connected(peer, hello.class);
+    shared.handler.connection_changed(peer, hello.class, ConnectionEvent::Opened);
     let connection_error = |error| ConnectionLost { error, was_open: true };
     tokio::select! {
         written = write_queued_frames(writer, frames) => written.map_err(connection_error),

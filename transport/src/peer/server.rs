@@ -1,7 +1,7 @@
 //! Serves the connections that other nodes opened to this one.
 
 use super::{
-    context::{LocalNode, NonMember, PeerHandler},
+    context::{FrameHandler, LocalNode, NonMember},
     frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
@@ -53,7 +53,7 @@ pub const INITIALIZING: &str = "another `atoll init` is in progress there";
 pub fn serve(
     mut listener: Box<dyn Listener>,
     local_node: LocalNode,
-    handler: Arc<dyn PeerHandler>,
+    handler: Arc<dyn FrameHandler>,
     max_handshakes: usize,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -142,7 +142,7 @@ async fn complete_handshake(
 }
 
 impl PeerSession {
-    async fn serve(mut self, handler: Arc<dyn PeerHandler>) -> io::Result<()> {
+    async fn serve(mut self, handler: Arc<dyn FrameHandler>) -> io::Result<()> {
         let (responses, mut queue) = mpsc::channel(QUEUED_RESPONSES);
         tokio::select! {
             written = write_queued_frames(self.writer, &mut queue) => written,
@@ -232,7 +232,7 @@ async fn handle_frames(
     peer: ConnectingPeer,
     run: Option<&ConnectedRun>,
     responses: &mpsc::Sender<Frame>,
-    handler: &Arc<dyn PeerHandler>,
+    handler: &Arc<dyn FrameHandler>,
 ) -> io::Result<()> {
     let (max_bytes, max_calls) = peer.limits();
     let call_permits = Arc::new(Semaphore::new(max_calls));
@@ -296,7 +296,7 @@ async fn handle_frames(
     }
 }
 
-async fn handle_call(handler: &dyn PeerHandler, from: NodeId, frame: Frame) -> Frame {
+async fn handle_call(handler: &dyn FrameHandler, from: NodeId, frame: Frame) -> Frame {
     let (kind, payload) = match handler.call(from, frame.method, frame.payload).await {
         Ok(payload) => (FrameKind::Response, payload),
         Err(failure) => (FrameKind::Failure, failure.0.into()),

@@ -2,6 +2,7 @@
 //! the node at that address.
 
 use super::{
+    call::{Call, decode_response, encode},
     context::{LocalNode, PeerCallError},
     frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
     frame_io::{
@@ -28,7 +29,20 @@ pub enum SingleCallError {
 }
 
 /// Calls the node at `address`. Returns its id and the response.
-pub async fn call_address(
+pub async fn call_address<C: Call>(
+    network: &dyn Network,
+    local_node: &LocalNode,
+    address: &str,
+    call: &C,
+    timeout: Duration,
+) -> Result<(NodeId, C::Response), SingleCallError> {
+    let (node, response) =
+        call_address_with_frame(network, local_node, address, C::NUMBER, encode(call), timeout)
+            .await?;
+    Ok((node, decode_response::<C>(response)?))
+}
+
+pub(super) async fn call_address_with_frame(
     network: &dyn Network,
     local_node: &LocalNode,
     address: &str,

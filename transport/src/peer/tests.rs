@@ -1,12 +1,13 @@
 //! Tests with two nodes on loopback.
 
 use super::{
-    Mesh, NonMember, PeerHandler, PeerHandlerError, TrafficClass, call_address,
+    ConnectionEvent, FrameHandler, Mesh, NonMember, PeerHandlerError, TrafficClass,
     context::{ClusterMembership, LocalNode, PeerCallError},
     serve,
 };
 use crate::{
     network::{Network, TcpNetwork},
+    peer::single_call::call_address_with_frame,
     security::PeerSecurity,
 };
 use async_trait::async_trait;
@@ -28,7 +29,7 @@ const SLOW: u8 = 4;
 struct Recorder(mpsc::UnboundedSender<String>);
 
 #[async_trait]
-impl PeerHandler for Recorder {
+impl FrameHandler for Recorder {
     async fn message(&self, from: NodeId, method: u8, payload: Bytes) {
         let _ = self.0.send(format!("{from} sent {method} {payload:?}"));
     }
@@ -50,12 +51,9 @@ impl PeerHandler for Recorder {
         method == JOIN || method == AUTHENTICATED_JOIN && non_member == NonMember::Authenticated
     }
 
-    fn connected(&self, node: NodeId, class: TrafficClass) {
-        let _ = self.0.send(format!("{node} up {class:?}"));
-    }
-
-    fn disconnected(&self, node: NodeId, class: TrafficClass) {
-        let _ = self.0.send(format!("{node} down {class:?}"));
+    fn connection_changed(&self, node: NodeId, class: TrafficClass, event: ConnectionEvent) {
+        let state = if event == ConnectionEvent::Opened { "up" } else { "down" };
+        let _ = self.0.send(format!("{node} {state} {class:?}"));
     }
 }
 
@@ -97,7 +95,7 @@ async fn calls_return_responses_and_messages_are_delivered() {
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     let mesh = mesh(local_node(1, 1), &address, client_sender);
     let call = |method, text: &'static str| {
-        mesh.call(NodeId(2), TrafficClass::Request, method, Bytes::from(text), TIMEOUT)
+        mesh.call_frame(NodeId(2), TrafficClass::Request, method, Bytes::from(text), TIMEOUT)
     };
     assert_eq!(call(1, "abc").await, Ok(Bytes::from("cba")));
     assert_eq!(
@@ -105,10 +103,10 @@ async fn calls_return_responses_and_messages_are_delivered() {
         Err(PeerCallError::Failed(PeerHandlerError("no such method".into())))
     );
     assert_eq!(client_events.recv().await.unwrap(), "0000000000000002 up Request");
-    mesh.send(NodeId(2), TrafficClass::Request, 7, Bytes::from("hi"));
+    mesh.send_frame(NodeId(2), TrafficClass::Request, 7, Bytes::from("hi"));
     assert_eq!(server_events.recv().await.unwrap(), "0000000000000001 sent 7 b\"hi\"");
     let unanswered = mesh
-        .call(NodeId(2), TrafficClass::Request, 2, Bytes::new(), Duration::from_millis(20))
+        .call_frame(NodeId(2), TrafficClass::Request, 2, Bytes::new(), Duration::from_millis(20))
         .await;
     assert_eq!(unanswered, Err(PeerCallError::Deadline));
 }
@@ -120,17 +118,17 @@ async fn node_of_another_cluster_and_wrong_address_are_rejected() {
     let (client_sender, mut events) = mpsc::unbounded_channel();
     let foreign_node = mesh(local_node(5, 1), &address, client_sender.clone());
     let refused = foreign_node
-        .call(NodeId(2), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
+        .call_frame(NodeId(2), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
         .await;
     assert_ne!(refused, Ok(Bytes::new()));
     let misdirected = mesh(local_node(1, 1), &address, client_sender);
     misdirected.set_addresses(BTreeMap::from([(NodeId(3), address)]));
     let refused = misdirected
-        .call(NodeId(3), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
+        .call_frame(NodeId(3), TrafficClass::Request, 1, Bytes::new(), Duration::from_millis(300))
         .await;
     assert_ne!(refused, Ok(Bytes::new()));
     assert_eq!(
-        misdirected.call(NodeId(4), TrafficClass::Request, 1, Bytes::new(), TIMEOUT).await,
+        misdirected.call_frame(NodeId(4), TrafficClass::Request, 1, Bytes::new(), TIMEOUT).await,
         Err(PeerCallError::AddressUnknown)
     );
     assert!(events.try_recv().is_err(), "no connection was established");
@@ -143,7 +141,8 @@ async fn channel_sends_cluster_id_after_its_node_joined() {
     let (client_sender, _client_events) = mpsc::unbounded_channel();
     let client = local_node(0, 1);
     let mesh = mesh(client.clone(), &address, client_sender);
-    let call = || mesh.call(NodeId(2), TrafficClass::Metadata, 1, Bytes::from("abc"), TIMEOUT);
+    let call =
+        || mesh.call_frame(NodeId(2), TrafficClass::Metadata, 1, Bytes::from("abc"), TIMEOUT);
     assert_ne!(call().await, Ok(Bytes::from("cba")), "a node without a cluster is rejected");
     client.cluster.join(ClusterId(1));
     let answered = async {
@@ -160,7 +159,7 @@ async fn channel_reconnects_after_its_connection_broke() {
     let (address, server_task) = start_server(local_node(1, 2), server_sender.clone()).await;
     let (client_sender, mut events) = mpsc::unbounded_channel();
     let mesh = mesh(local_node(1, 1), &address, client_sender);
-    mesh.send(NodeId(2), TrafficClass::Replication, 0, Bytes::new());
+    mesh.send_frame(NodeId(2), TrafficClass::Replication, 0, Bytes::new());
     assert_eq!(events.recv().await.unwrap(), "0000000000000002 up Replication");
     server_task.abort();
     let _ = server_task.await;
@@ -169,7 +168,7 @@ async fn channel_reconnects_after_its_connection_broke() {
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     mesh.set_addresses(BTreeMap::from([(NodeId(2), address)]));
     assert_eq!(
-        mesh.call(NodeId(2), TrafficClass::Replication, 1, Bytes::from("x"), TIMEOUT).await,
+        mesh.call_frame(NodeId(2), TrafficClass::Replication, 1, Bytes::from("x"), TIMEOUT).await,
         Ok(Bytes::from("x"))
     );
 }
@@ -181,7 +180,7 @@ async fn node_is_found_at_a_reported_address_while_its_registered_one_belongs_to
     let (reported, _server) = start_server(local_node(1, 2), sender.clone()).await;
     let mesh = mesh(local_node(1, 1), &registered, sender);
     let class = TrafficClass::Metadata;
-    let call = || mesh.call(NodeId(2), class, 1, Bytes::from("abc"), TIMEOUT);
+    let call = || mesh.call_frame(NodeId(2), class, 1, Bytes::from("abc"), TIMEOUT);
     assert_ne!(call().await, Ok(Bytes::from("cba")));
     // The first report is out of date too.
     mesh.suggest_address(NodeId(2), &reported);
@@ -201,8 +200,9 @@ async fn node_without_a_cluster_may_only_join() {
     let (server_sender, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
     let local_node = local_node(0, 1);
-    let call =
-        |method| call_address(&TcpNetwork, &local_node, &address, method, Bytes::new(), TIMEOUT);
+    let call = |method| {
+        call_address_with_frame(&TcpNetwork, &local_node, &address, method, Bytes::new(), TIMEOUT)
+    };
     let (node, response) = call(JOIN).await.unwrap();
     assert_eq!((node, response), (NodeId(2), Bytes::from("welcome")));
     assert!(call(1).await.is_err());
@@ -214,7 +214,14 @@ async fn node_without_a_cluster_may_only_join() {
 async fn call_may_take_longer_than_the_silence_limit() {
     let (server_sender, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(1, 2), server_sender).await;
-    let response =
-        call_address(&TcpNetwork, &local_node(1, 1), &address, SLOW, Bytes::new(), TIMEOUT).await;
+    let response = call_address_with_frame(
+        &TcpNetwork,
+        &local_node(1, 1),
+        &address,
+        SLOW,
+        Bytes::new(),
+        TIMEOUT,
+    )
+    .await;
     assert_eq!(response.unwrap().1, Bytes::from("done"));
 }

@@ -5,21 +5,14 @@ use super::{
     local_digests::{DigestCache, LocalRows},
     messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
-use crate::{
-    peer::{
-        encoding::{decode, encode},
-        methods::{PeerCall, PeerCallHandler},
-    },
-    shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent},
-};
-use async_trait::async_trait;
-use bytes::Bytes;
+use crate::shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent};
 use futures::future::join_all;
 use proto::id::{NodeId, ResidencyId, ShardId};
+use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use store::HashRangeSet;
 use tokio::sync::oneshot;
-use transport::peer::{PeerHandlerError, TrafficClass};
+use transport::peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 
 /// How long a node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,16 +41,14 @@ impl ConsistencyChecker {
         if node == self.region.node_id() {
             return self.handle(shard, consistency_request.clone()).await;
         }
-        let (call, payload) = (PeerCall::Digest as u8, encode(&(shard, consistency_request)));
-        let response = self.mesh.call(node, TrafficClass::Bulk, call, payload, RESPONSE_TIMEOUT);
-        let response = response.await.map_err(|error| error.to_string());
-        let response =
-            response.and_then(|response| decode(&response).map_err(|error| error.to_string()));
-        match response {
+        let call = CompareShard { shard, request: consistency_request.clone() };
+        match self.mesh.call(node, &call, RESPONSE_TIMEOUT).await {
             Ok(ConsistencyResponse::Digests(digest)) if !digest.is_complete() => {
                 ConsistencyResponse::Failed("the digests of some hash ranges are missing".into())
             }
-            response => response.unwrap_or_else(ConsistencyResponse::Failed),
+            response => {
+                response.unwrap_or_else(|error| ConsistencyResponse::Failed(error.to_string()))
+            }
         }
     }
 
@@ -161,10 +152,26 @@ impl ConsistencyChecker {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for ConsistencyChecker {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let (shard, request) = decode(&payload)?;
-        Ok(encode(&self.handle(shard, request).await))
+/// Fetches digests of a shard's rows, or sends rows that differ to be merged.
+#[derive(Serialize, Deserialize)]
+pub struct CompareShard {
+    shard: ShardId,
+    request: ConsistencyRequest,
+}
+
+impl Call for CompareShard {
+    const NUMBER: u8 = 18;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = ConsistencyResponse;
+    type Encoding = Postcard;
+}
+
+impl Handler<CompareShard> for ConsistencyChecker {
+    async fn call(
+        &self,
+        _: NodeId,
+        call: CompareShard,
+    ) -> Result<ConsistencyResponse, PeerHandlerError> {
+        Ok(self.handle(call.shard, call.request).await)
     }
 }

@@ -1,19 +1,13 @@
 //! Sends other nodes copies of the rows that are corrupt there.
 
 use super::ROWS_PER_REQUEST;
-use crate::peer::{
-    encoding::{decode, encode},
-    methods::PeerCallHandler,
-};
-use async_trait::async_trait;
-use bytes::Bytes;
 use proto::id::{NodeId, Position, ShardId};
 use raft::group::BlockingExecutor;
 use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
 use store::Store;
 use tokio::sync::Semaphore;
-use transport::peer::PeerHandlerError;
+use transport::peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 
 /// The limit on the bytes of records in one response. The first record may exceed it. The caller
 /// requests omitted rows again.
@@ -21,7 +15,7 @@ const RESPONSE_BYTES: usize = 4 << 20;
 
 /// Rows of a shard, by hash and position.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RepairRequest {
+pub struct RepairRequest {
     pub(super) shard: ShardId,
     pub(super) rows: Vec<(u64, Position)>,
 }
@@ -47,10 +41,19 @@ impl RepairHandler {
     }
 }
 
-#[async_trait]
-impl PeerCallHandler for RepairHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let request: RepairRequest = decode(&payload)?;
+impl Call for RepairRequest {
+    const NUMBER: u8 = 9;
+    const CLASS: TrafficClass = TrafficClass::Request;
+    type Response = RepairResponse;
+    type Encoding = Postcard;
+}
+
+impl Handler<RepairRequest> for RepairHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: RepairRequest,
+    ) -> Result<RepairResponse, PeerHandlerError> {
         if request.rows.len() > ROWS_PER_REQUEST {
             return Err(PeerHandlerError(format!(
                 "a repair requests at most {ROWS_PER_REQUEST} rows"
@@ -60,8 +63,7 @@ impl PeerCallHandler for RepairHandler {
             self.concurrency_limit.acquire().await.expect("the semaphore is never closed");
         let store = Arc::clone(&self.store);
         let copies = self.blocking.run(move || read_copies(&store, &request)).await;
-        let copies = copies.map_err(|error| PeerHandlerError(error.to_string()))?;
-        Ok(encode(&copies))
+        copies.map_err(|error| PeerHandlerError(error.to_string()))
     }
 }
 

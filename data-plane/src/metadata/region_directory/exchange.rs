@@ -4,15 +4,12 @@
 //! older list of the caller's region, the caller then sends its own.
 
 use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
-use crate::peer::methods::{PeerCall, PeerCallHandler};
-use async_trait::async_trait;
-use bytes::Bytes;
 use proto::id::{NodeId, RegionId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use transport::{
     components::wait_for_next_period,
-    peer::{Mesh, PeerHandlerError, TrafficClass},
+    peer::{Call, Handler, Json, Mesh, PeerCallError, PeerHandlerError, TrafficClass},
 };
 
 /// How often a node calls another one.
@@ -25,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The versions that the caller knows. `own` has the members of the caller's region, if the callee
 /// has an older version of them.
 #[derive(Debug, Serialize, Deserialize)]
-struct DirectoryRequest {
+pub struct DirectoryRequest {
     known: BTreeMap<RegionId, RegionMembersVersion>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     own: Option<RegionMembers>,
@@ -33,7 +30,7 @@ struct DirectoryRequest {
 
 /// The newer lists, and the versions that the callee knows.
 #[derive(Debug, Serialize, Deserialize)]
-struct DirectoryResponse {
+pub struct DirectoryResponse {
     newer: Vec<RegionMembers>,
     known: BTreeMap<RegionId, RegionMembersVersion>,
 }
@@ -41,13 +38,20 @@ struct DirectoryResponse {
 /// Answers exchange requests.
 pub struct DirectoryHandler(pub RegionDirectory);
 
-#[async_trait]
-impl PeerCallHandler for DirectoryHandler {
-    async fn call(&self, _: NodeId, payload: Bytes) -> Result<Bytes, PeerHandlerError> {
-        let to_error = |error: serde_json::Error| PeerHandlerError(error.to_string());
-        let request: DirectoryRequest = serde_json::from_slice(&payload).map_err(to_error)?;
-        let response = self.0.respond(request);
-        Ok(serde_json::to_vec(&response).map_err(to_error)?.into())
+impl Call for DirectoryRequest {
+    const NUMBER: u8 = 15;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = DirectoryResponse;
+    type Encoding = Json;
+}
+
+impl Handler<DirectoryRequest> for DirectoryHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: DirectoryRequest,
+    ) -> Result<DirectoryResponse, PeerHandlerError> {
+        Ok(self.0.respond(request))
     }
 }
 
@@ -112,7 +116,7 @@ impl RegionDirectory {
     }
 
     /// Calls a node, and sends it the members of this region if it has an older version.
-    async fn exchange_with(&self, mesh: &Mesh, node: NodeId) -> Result<(), String> {
+    async fn exchange_with(&self, mesh: &Mesh, node: NodeId) -> Result<(), PeerCallError> {
         let known_versions = self.request_members(mesh, node, None).await?;
         let Some(members) = self.own_region() else {
             return Ok(());
@@ -130,14 +134,9 @@ impl RegionDirectory {
         mesh: &Mesh,
         node: NodeId,
         members: Option<RegionMembers>,
-    ) -> Result<BTreeMap<RegionId, RegionMembersVersion>, String> {
+    ) -> Result<BTreeMap<RegionId, RegionMembersVersion>, PeerCallError> {
         let request = DirectoryRequest { known: self.versions(), own: members };
-        let payload = serde_json::to_vec(&request).expect("a request is plain data");
-        let call = PeerCall::ExchangeDirectory as u8;
-        let response = mesh.call(node, TrafficClass::Metadata, call, payload.into(), CALL_TIMEOUT);
-        let response = response.await.map_err(|error| error.to_string())?;
-        let response: DirectoryResponse =
-            serde_json::from_slice(&response).map_err(|error| error.to_string())?;
+        let response = mesh.call(node, &request, CALL_TIMEOUT).await?;
         for region_members in response.newer {
             self.update(region_members);
         }

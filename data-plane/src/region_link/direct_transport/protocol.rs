@@ -7,7 +7,6 @@
 //! RECORD 1 | shard 2 | position 8 | a link record
 //! ```
 
-use crate::peer::encoding::{PeerDecodeError, decode_unversioned, encode_unversioned};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proto::{
     codec::{ByteReader, bytes_field},
@@ -18,6 +17,7 @@ use replication::link::ReadStart;
 use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use transport::peer::encoding::{PeerDecodeError, decode_unversioned, encode_unversioned};
 
 /// The protocol version. Both ends must use the same one. Raise it when a frame changes.
 pub(super) const VERSION: u16 = 3;

@@ -8,9 +8,7 @@ use super::{
 };
 use crate::{
     clock::hlc_bound::HlcBound,
-    dispatcher::PeerDispatcher,
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
-    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     shard::{
         Confirmations, CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer,
         RegionCopyCommand, RegionLinkDependencies, ReplicaHost, ShardDriver,
@@ -46,7 +44,7 @@ use tokio::{
 use transport::{
     components::{Clock, ClockReading},
     network::Network,
-    peer::{self, ClusterMembership, LocalNode, Mesh},
+    peer::{self, ClusterMembership, Dispatcher, LocalNode, Mesh},
     region_log::RegionLogs,
 };
 
@@ -171,10 +169,8 @@ impl TestNode {
         let hlc = HlcClock::starting_at(initial_hlc);
         let local_node = self.local_node();
         let (event_sender, events) = mpsc::channel(runner::EVENT_QUEUE_CAPACITY);
-        let peers = Arc::new(PeerDispatcher::new(
-            Arc::new(LocalRaftGroups::default()),
-            event_sender.clone(),
-        ));
+        let peers = Arc::new(Dispatcher::default());
+        crate::shard::peer_messages::register(&peers, event_sender.clone());
         let network: Arc<dyn Network> = Arc::new(self.network.clone());
         let mesh = Arc::new(Mesh::new(local_node.clone(), Arc::clone(&network), peers.clone()));
         mesh.set_addresses(
@@ -276,12 +272,12 @@ impl TestNode {
         region: &TestRegionalGroup,
         store: &Arc<Store>,
         mesh: &Arc<Mesh>,
-        peers: &Arc<PeerDispatcher>,
+        peers: &Arc<Dispatcher>,
     ) -> CorruptionRepairer {
         let executor = BlockingExecutor::Inline;
         if self.serves_repairs {
             let handler = RepairHandler::new(Arc::clone(store), executor);
-            peers.register(PeerCall::RepairRows, Arc::new(handler));
+            peers.register(handler);
         }
         let members = region.in_sync_peers_of(self.id);
         CorruptionRepairer::new(Arc::clone(store), Arc::clone(mesh), members, executor)

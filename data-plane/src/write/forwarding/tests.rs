@@ -3,9 +3,7 @@
 
 use super::*;
 use crate::{
-    dispatcher::PeerDispatcher,
     metadata::region_view::RegionView,
-    peer::{methods::PeerCall, raft_groups::LocalRaftGroups},
     region_link::other_regions::OtherRegions,
     shard::{Confirmations, PartWriteRequest, ShardDriverEvent},
     write::{
@@ -30,7 +28,7 @@ use tokio::sync::mpsc;
 use transport::{
     clock::SystemClock,
     network::{Network, TcpNetwork},
-    peer::{Mesh, serve},
+    peer::{Dispatcher, Mesh, serve},
 };
 
 const EU: RegionId = RegionId(1);
@@ -43,15 +41,14 @@ struct ForwardingTestRegion {
     write_router: WriteRouter,
     shards: mpsc::Receiver<ShardDriverEvent>,
     mesh: Arc<Mesh>,
-    peers: Arc<PeerDispatcher>,
+    peers: Arc<Dispatcher>,
     view: RegionView,
 }
 
 impl ForwardingTestRegion {
     fn new(id: RegionId, name: &str, node: u64, primary: u64) -> Self {
         let (inputs, shards) = mpsc::channel(16);
-        let peers =
-            Arc::new(PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone()));
+        let peers = Arc::new(Dispatcher::default());
         let network = Arc::new(TcpNetwork);
         let mesh = Arc::new(Mesh::new(local_node(node), network, Arc::clone(&peers) as Arc<_>));
         let placement_receiver = watch::channel(placement(primary, 5)).1;
@@ -88,7 +85,7 @@ impl ForwardingTest {
             catalogs.clone(),
             Arc::new(SystemClock),
         );
-        us.peers.register(PeerCall::ForwardWrite, Arc::new(handler));
+        us.peers.register(handler);
         let listener = TcpNetwork.listen("127.0.0.1:0".parse().unwrap()).await;
         let listener = listener.unwrap();
         let address = listener.address().unwrap().to_string();

@@ -3,9 +3,7 @@
 
 use super::*;
 use crate::{
-    dispatcher::PeerDispatcher,
     metadata::region_view::RegionView,
-    peer::raft_groups::LocalRaftGroups,
     shard::{PartWriteRequest, ShardDriverEvent, WritePreparer},
     write::router::WriteRouter,
 };
@@ -37,7 +35,7 @@ use tokio::sync::mpsc;
 use transport::{
     clock::SystemClock,
     network::{Network, TcpNetwork},
-    peer::{ClusterMembership, LocalNode, serve},
+    peer::{ClusterMembership, Dispatcher, LocalNode, serve},
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(1);
@@ -141,10 +139,10 @@ impl FakeNode {
         let address = listener.address().unwrap().to_string();
         let (inputs, shards) = mpsc::channel(16);
         let (catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
-        let peers = PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone());
+        let peers = Dispatcher::default();
         let handler =
             WriteHandler::new(shard_writer(inputs), catalog_receiver, None, &system_clock());
-        peers.register(PeerCall::Write, Arc::new(handler));
+        peers.register(handler);
         tokio::spawn(serve(listener, local_node(node), Arc::new(peers), 16));
         Self { address, shards, catalogs }
     }
@@ -167,8 +165,7 @@ struct TestGatewayNode {
 impl TestGatewayNode {
     fn new(addresses: &[(u64, &str)], primary: u64) -> Self {
         let (inputs, _) = mpsc::channel(16);
-        let peers =
-            Arc::new(PeerDispatcher::new(Arc::new(LocalRaftGroups::default()), inputs.clone()));
+        let peers = Arc::new(Dispatcher::default());
         let mesh = Arc::new(Mesh::new(local_node(1), Arc::new(TcpNetwork), peers));
         let known_addresses =
             addresses.iter().map(|(node, address)| (NodeId(*node), (*address).to_owned()));
@@ -451,8 +448,8 @@ async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let handler = WriteHandler::new(shard_writer(inputs), catalog_receiver, None, &system_clock());
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
-    let response = handler.call(NodeId(1), payload.unwrap()).await.unwrap();
-    let PartWriteResponse::Refused { error, .. } = decode_response(&response).unwrap() else {
+    let response = handler.call(NodeId(1), WritePartCall(payload.unwrap())).await.unwrap();
+    let PartWriteResponse::Refused { error, .. } = response else {
         panic!("the part must be refused")
     };
     assert_eq!(error.reason, ErrorReason::TokenUnknown);

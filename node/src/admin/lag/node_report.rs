@@ -18,10 +18,10 @@ use std::{
 /// Reasons contain errors of libraries, whose length has no limit.
 const MAX_REASON_BYTES: usize = 2_000;
 
-/// The lag of one node's shards. Other nodes request it by `PeerCall::Lag`, and the node's metrics
+/// The lag of one node's shards. Other nodes request it by `ReportLag`, and the node's metrics
 /// show it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct NodeLagReport {
+pub struct NodeLagReport {
     /// The shards that the node can read.
     pub(crate) readable: BTreeSet<ShardId>,
     /// The largest staleness of the readable shards relative to each region; `None` means unknown.

@@ -2,7 +2,7 @@
 //! respond.
 
 use super::VoterManager;
-use data_plane::{metadata::state_feed::MetadataStateRequest, peer::methods::PeerCall};
+use data_plane::metadata::state_feed::MetadataStateRequest;
 use proto::id::{NodeId, Revision};
 use raft::{group::PeerAddress, placement::RegisteredNode, registry::region::Region};
 use std::{
@@ -10,7 +10,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use transport::peer::TrafficClass;
 
 /// The limit on nodes of another region that are called in one check.
 const CALLS_PER_REGION: usize = 5;
@@ -94,9 +93,6 @@ impl VoterManager {
             held_for: Duration::ZERO,
         };
         self.mesh.suggest_address(node, &peer.address);
-        let call = PeerCall::State as u8;
-        let request = request.encode();
-        let response = self.mesh.call(node, TrafficClass::Metadata, call, request, PROBE_TIMEOUT);
-        response.await.is_ok()
+        self.mesh.call(node, &request, PROBE_TIMEOUT).await.is_ok()
     }
 }

@@ -3,8 +3,6 @@
 
 use super::EnrollmentRequest;
 use crate::{config::NodeConfig, start_error::StartError};
-use bytes::Bytes;
-use data_plane::peer::methods::PeerCall;
 use proto::id::NodeId;
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -140,17 +138,11 @@ async fn request_from_seeds(
     token: &JoinToken,
     enrollment: &EnrollmentRequest,
 ) -> Result<NodeCredentials, String> {
-    let json = serde_json::to_vec(enrollment).expect("an enrollment request is plain data");
-    let payload = Bytes::from(json);
     let mut errors = Vec::new();
     for seed in &settings.cluster.seeds {
-        let (network, call) = (&*components.network, PeerCall::Enroll as u8);
-        match call_address(network, me, seed, call, payload.clone(), ENROLLMENT_TIMEOUT).await {
-            Ok((_, response)) => match serde_json::from_slice::<NodeCredentials>(&response) {
-                Ok(credentials) if token.trusts_issuer_of(&credentials) => return Ok(credentials),
-                Ok(_) => errors.push(format!("{seed}: its credentials belong to another cluster")),
-                Err(error) => errors.push(format!("{seed}: its response cannot be read: {error}")),
-            },
+        match call_address(&*components.network, me, seed, enrollment, ENROLLMENT_TIMEOUT).await {
+            Ok((_, credentials)) if token.trusts_issuer_of(&credentials) => return Ok(credentials),
+            Ok(_) => errors.push(format!("{seed}: its credentials belong to another cluster")),
             Err(error) => errors.push(format!("{seed}: {error}")),
         }
     }

@@ -1,10 +1,8 @@
 //! Renews a member's credentials before they expire or when its addresses change, and fetches the
 //! authority's key once the node is a voter.
 
-use super::{CertificateIssuer, certificate_request};
+use super::{CertificateIssuer, FetchAuthorityKey, RenewCertificate, certificate_request};
 use crate::config::NodeConfig;
-use bytes::Bytes;
-use data_plane::peer::methods::PeerCall;
 use proto::id::NodeId;
 use raft::group::PeerAddress;
 use std::{
@@ -68,11 +66,11 @@ impl CertificateIssuer {
         if let Some(authority) = self.signing.authority() {
             return self.issue_credentials(&authority, request);
         }
-        let payload = serde_json::to_vec(request).expect("a certificate request is plain data");
+
         // Node 0 stands for no caller, so the request is forwarded even if this node is a voter.
-        let response = self.forward_to_voters(NodeId(0), PeerCall::Renew, payload.into()).await;
-        let response = response.map_err(|error| error.0)?;
-        serde_json::from_slice(&response).map_err(|error| error.to_string())
+        self.forward_to_voters(NodeId(0), &RenewCertificate(request.clone()))
+            .await
+            .map_err(|error| error.0)
     }
 
     /// Fetches the authority's key from another voter. Refuses the key if it did not sign this
@@ -90,9 +88,8 @@ impl CertificateIssuer {
                 (member.node, PeerAddress { address, location: member.zone.clone() })
             }));
         }
-        let response = self.call_in_turn(&signers, PeerCall::Authority, Bytes::new()).await;
+        let response = self.call_in_turn(&signers, &FetchAuthorityKey).await;
         let fetched = response.map_err(|error| error.0).and_then(|pem| {
-            let pem = String::from_utf8_lossy(&pem);
             let authority =
                 CertificateAuthority::from_key_pem(&pem).map_err(|error| error.to_string())?;
             if !authority.has_signed(&identity.credentials) {

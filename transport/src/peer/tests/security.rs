@@ -5,7 +5,10 @@ use crate::{
     clock::SystemClock,
     components::Clock,
     network::TcpNetwork,
-    peer::{LocalNode, PeerCallError, SingleCallError, TrafficClass, call_address},
+    peer::{
+        LocalNode, PeerCallError, SingleCallError, TrafficClass,
+        single_call::call_address_with_frame,
+    },
     security::{
         CertificateAuthority, CertificateRequest, NodeIdentity, PeerSecurity, generate_key_pair,
     },
@@ -50,14 +53,17 @@ async fn call(caller: LocalNode, callee: LocalNode) -> Result<Bytes, PeerCallErr
     let (client_sender, _client_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee, server_sender).await;
     let mesh = mesh(caller, &address, client_sender);
-    mesh.call(NodeId(2), TrafficClass::Request, 1, Bytes::from("abc"), Duration::from_secs(5)).await
+    mesh.call_frame(NodeId(2), TrafficClass::Request, 1, Bytes::from("abc"), Duration::from_secs(5))
+        .await
 }
 
 /// The reason with which the callee refuses a caller.
 async fn refusal(caller: LocalNode, callee: LocalNode, method: u8) -> String {
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee, server_sender).await;
-    let result = call_address(&TcpNetwork, &caller, &address, method, Bytes::new(), TIMEOUT).await;
+    let result =
+        call_address_with_frame(&TcpNetwork, &caller, &address, method, Bytes::new(), TIMEOUT)
+            .await;
     match result {
         Err(SingleCallError::Unreachable(error)) => error.to_string(),
         other => panic!("{other:?}"),
@@ -113,7 +119,9 @@ async fn stranger_at_the_address_of_a_node_does_not_take_its_place() {
     mesh.suggest_address(NodeId(2), &servers[1].0);
     let class = TrafficClass::Request;
     let message = Bytes::from("secret");
-    while mesh.call(NodeId(2), class, 1, message.clone(), TIMEOUT).await != Ok("terces".into()) {
+    while mesh.call_frame(NodeId(2), class, 1, message.clone(), TIMEOUT).await
+        != Ok("terces".into())
+    {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(events.recv().await.unwrap(), "0000000000000002 up Request");
@@ -163,20 +171,28 @@ async fn node_without_a_certificate_may_only_join() {
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(valid_node(), server_sender).await;
     let welcome =
-        call_address(&TcpNetwork, &trusting(0), &address, JOIN, Bytes::new(), TIMEOUT).await;
+        call_address_with_frame(&TcpNetwork, &trusting(0), &address, JOIN, Bytes::new(), TIMEOUT)
+            .await;
     assert_eq!(welcome.unwrap().1, Bytes::from("welcome"));
     for method in [1, AUTHENTICATED_JOIN] {
         let node = trusting(0);
         let result =
-            call_address(&TcpNetwork, &node, &address, method, Bytes::new(), TIMEOUT).await;
+            call_address_with_frame(&TcpNetwork, &node, &address, method, Bytes::new(), TIMEOUT)
+                .await;
         let is_broken = matches!(result, Err(SingleCallError::Call(PeerCallError::ConnectionLost)));
         assert!(is_broken, "{method}: {result:?}");
     }
     // A node with a certificate may call this method before it belongs to the cluster.
     let new_node = node_with_identity(0, 1, &issue_identity(&authority, CLUSTER, 1, now()));
-    let response =
-        call_address(&TcpNetwork, &new_node, &address, AUTHENTICATED_JOIN, Bytes::new(), TIMEOUT)
-            .await;
+    let response = call_address_with_frame(
+        &TcpNetwork,
+        &new_node,
+        &address,
+        AUTHENTICATED_JOIN,
+        Bytes::new(),
+        TIMEOUT,
+    )
+    .await;
     assert_eq!(response.unwrap().1, Bytes::from("welcome"));
     let reason = refusal(trusting(CLUSTER), valid_node(), JOIN).await;
     assert!(reason.contains("cluster.join_token_file"), "{reason}");
@@ -195,7 +211,8 @@ async fn node_without_a_certificate_accepts_no_connection() {
     ] {
         let (server_sender, _server_events) = mpsc::unbounded_channel();
         let (address, _server) = start_server(callee.clone(), server_sender).await;
-        let result = call_address(&TcpNetwork, &caller, &address, 1, Bytes::new(), TIMEOUT).await;
+        let result =
+            call_address_with_frame(&TcpNetwork, &caller, &address, 1, Bytes::new(), TIMEOUT).await;
         assert!(matches!(result, Err(SingleCallError::Unreachable(_))), "{result:?}");
     }
 }
@@ -209,7 +226,8 @@ async fn nodes_with_and_without_tls_refuse_each_other_with_the_reason() {
     assert!(reason.contains("a secure cluster") && reason.contains("join_token_file"), "{reason}");
     let (server_sender, _server_events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(local_node(CLUSTER, 2), server_sender).await;
-    let result = call_address(&TcpNetwork, &secured(1), &address, 1, Bytes::new(), TIMEOUT).await;
+    let result =
+        call_address_with_frame(&TcpNetwork, &secured(1), &address, 1, Bytes::new(), TIMEOUT).await;
     assert!(matches!(result, Err(SingleCallError::Unreachable(_))), "{result:?}");
 }
 
@@ -247,7 +265,7 @@ async fn removal_closes_an_open_connection_also_without_tls() {
     let (events, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee.clone(), events.clone()).await;
     let mesh = mesh(caller.clone(), &address, events);
-    let call = || mesh.call(NodeId(2), TrafficClass::Request, 1, Bytes::new(), TIMEOUT);
+    let call = || mesh.call_frame(NodeId(2), TrafficClass::Request, 1, Bytes::new(), TIMEOUT);
     call().await.unwrap();
     callee.security.removed_nodes().insert(NodeId(1));
     let removal = caller.security.removed_nodes().wait_for(NodeId(1));
