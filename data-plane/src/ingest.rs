@@ -29,7 +29,7 @@ pub use operator::SourceOperator;
 pub use progress::SourceProgressTable;
 pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
 
-use crate::{background_tasks::BackgroundTasks, metadata::group::MetadataGroup};
+use crate::{metadata::group::MetadataGroup, workers::Workers};
 use assignment::{SourceReadPlan, plan_sources};
 use async_trait::async_trait;
 use proto::id::{RegionId, SourceId};
@@ -81,9 +81,9 @@ pub struct IngestService {
 
 impl IngestService {
     /// Starts the tasks that read sources. They run until the node stops.
-    pub fn start(self: &Arc<Self>, background: &mut BackgroundTasks) {
-        background.spawn(Arc::clone(self).follow_definitions());
-        background.spawn(Arc::clone(self).save_checkpoints_regularly());
+    pub fn start(self: &Arc<Self>, workers: &Workers) {
+        workers.spawn_consumer("sources", Arc::clone(self).follow_definitions());
+        workers.spawn("source-checkpoints", Arc::clone(self), Self::save_checkpoints_regularly);
     }
 
     /// Starts, changes and stops sources as the definitions say. Each source keeps its supervisor, so

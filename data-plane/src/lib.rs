@@ -8,9 +8,9 @@
 //! generic function in the crate that calls it, and an `async fn` in the crate that polls it. So a task that
 //! moves rows is spawned here, or returned as a boxed future.
 
-pub mod background_tasks;
 pub mod backup;
 pub mod clock;
+pub mod workers;
 
 mod failpoint;
 pub mod ingest;

@@ -9,29 +9,34 @@
 mod codec;
 mod cross_region;
 mod fetch_driver;
-mod local_shards;
+pub mod local_shards;
+pub mod node_fetch;
 mod regions;
 mod remote_row_cache;
 mod replica_selector;
+pub mod replica_status;
 mod responses;
 mod routing_history;
 mod rpc;
 
 pub use cross_region::CrossRegionFetchHandler;
-pub use local_shards::LocalShardReader;
+
 pub use remote_row_cache::{RemoteRowCache, RemoteRowCacheCapacity};
 pub use routing_history::HedgeMetrics;
 pub use rpc::{FetchClient, FetchHandler};
 
 use crate::{
-    metadata::region_view::RegionView, region_link::other_regions::OtherRegions,
-    shard::ReplicaStatus,
+    lookup::{
+        node_fetch::{LocalReplicas, NodeFetchRequest},
+        replica_status::ReplicaStatus,
+    },
+    metadata::region_view::RegionView,
+    region_link::other_regions::OtherRegions,
 };
 use async_trait::async_trait;
 use fetch_driver::FetchDriver;
 use futures::future::try_join_all;
 use gateway::lookup::fetch::{FetchRequest, FetchResponse, NodeRows, ReplicaReader};
-use local_shards::NodeFetchRequest;
 use parking_lot::Mutex;
 use proto::{
     id::{ClusterId, ShardId},
@@ -54,7 +59,7 @@ const MAX_READ_REPLICA_STALENESS_MICROS: u128 = 2_000_000;
 pub struct ReplicaFetcher {
     cluster: ClusterId,
     region: RegionView,
-    reader: LocalShardReader,
+    reader: Arc<dyn LocalReplicas>,
     client: FetchClient,
     other_regions: OtherRegions,
     clock: Arc<dyn Clock>,
@@ -106,7 +111,7 @@ impl ReplicaFetcher {
     pub fn new(
         cluster: ClusterId,
         region: RegionView,
-        reader: LocalShardReader,
+        reader: Arc<dyn LocalReplicas>,
         client: FetchClient,
         other_regions: OtherRegions,
         clock: Arc<dyn Clock>,

@@ -10,56 +10,12 @@ pub mod state_feed;
 use group::MetadataGroup;
 use proto::{id::RegionId, limits::REFERENCE_SHARDS};
 use raft::{
-    group::{ProposeError, RaftGroupError},
     placement::{Placement, state::PlacementPolicy},
     registry::{Registry, region},
 };
-use transport::{data_dir::DataDirError, security::CredentialsError};
-
-/// Why metadata could not be started.
-#[derive(Debug, thiserror::Error)]
-pub enum MetadataError {
-    /// A Raft group failed.
-    #[error("a metadata group failed: {0}")]
-    Group(#[from] RaftGroupError),
-    /// The outcome of a command is unknown.
-    #[error("could not {operation}: {source}")]
-    Propose {
-        /// The step that failed, as a verb phrase.
-        operation: &'static str,
-        source: ProposeError,
-    },
-    /// A command or request was refused.
-    #[error("could not {operation}: {reason}")]
-    Refused {
-        /// The step that failed, as a verb phrase.
-        operation: &'static str,
-        /// Why it was refused.
-        reason: String,
-    },
-    /// The cluster has no such region.
-    #[error("the cluster has no region {0}; set node.region to one of its regions")]
-    NoRegion(String),
-    /// The node knows no peers to connect to.
-    #[error(
-        "the data directory belongs to a cluster, but this node is no voter and knows no other node; set cluster.seeds to the addresses of other nodes"
-    )]
-    NoSeeds,
-    /// A file operation failed.
-    #[error("{0}")]
-    Disk(String),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// A key or certificate cannot be used.
-    #[error(transparent)]
-    Security(#[from] CredentialsError),
-    /// The node is stopping.
-    #[error("the node stopped before it joined a cluster")]
-    Stopped,
-}
 
 /// The metadata groups of a node.
+#[derive(Clone)]
 pub struct MetadataGroups {
     /// The global group with the registry.
     pub global: MetadataGroup<Registry>,

@@ -12,7 +12,7 @@ mod region_copy;
 mod snapshot_uploader;
 mod stored_snapshot;
 
-use crate::{lookup::LocalShardReader, metadata::region_view::RegionView};
+use crate::{lookup::local_shards::LocalShardReader, metadata::region_view::RegionView};
 use async_trait::async_trait;
 pub use backup_reader::{BackupPartReader, BackupReader};
 use bytes::Bytes;

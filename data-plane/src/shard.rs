@@ -6,6 +6,7 @@ mod disk_space;
 mod driver;
 mod event;
 mod event_time_limits;
+mod local_writes;
 mod log_reads;
 mod log_retention;
 pub mod peer_messages;
@@ -29,17 +30,17 @@ pub use event::{
     LinkReport, NodeReport, OutboxReport, PartWriteRequest, ShardDriverEvent, ShardReport,
 };
 pub(crate) use event_time_limits::{check_event_time, is_too_old};
+pub use local_writes::LocalShardWriter;
 pub use peer_messages::PeerMessageBuffer;
-pub use pieces::PartWriteResponse;
 pub use recovery::{RecoveredShards, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
-pub use status_table::{ReplicaStatus, ReplicaStatusMap, ShardStatusTable};
+pub use status_table::ShardStatusTable;
 pub use streams::{
-    BacklogPermit, CompletePosition, Confirmations, CopiedStreamPosition, NodeHeartbeat,
-    OwnStreamKey, OwnStreamTable, ReceiveBacklog, RecordOutcome, RegionCopyCommand,
-    RegionCopyError, RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent,
-    ReplicationCounts, RowRepairCommand, StreamMap, StreamProblem,
+    BacklogPermit, CompletePosition, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable,
+    ReceiveBacklog, RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
+    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowRepairCommand,
+    StreamMap, StreamProblem,
 };
 pub use write_preparer::WritePreparer;
 

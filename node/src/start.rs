@@ -21,13 +21,13 @@ use crate::{
 };
 use bound_listeners::{ClientListeners, PreJoinServers};
 use data_plane::{
-    background_tasks::BackgroundTasks,
     clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
     maintenance::expiry,
     metadata::{
         MetadataGroups, group::MetadataGroup, region_directory::RegionDirectory,
         registry_client::RegistryClient,
     },
+    workers::Workers,
 };
 use futures::future::BoxFuture;
 use gateway::{
@@ -124,7 +124,7 @@ async fn run(
 
     // 1. Check the settings, and open the data directory.
     check_settings(settings)?;
-    let mut background = BackgroundTasks::default();
+    let workers = Workers::default();
     let (storage, files) = open_data_directory(environment)?;
     if storage.is_removed()? {
         return stay_removed(settings, components, &*storage).await;
@@ -132,7 +132,7 @@ async fn run(
 
     // 2. Bind the addresses, and wait until the node belongs to a cluster.
     let (peering, groups, client_listeners, gossip_socket) =
-        join_cluster(environment, cluster_config, &storage, &files, &mut background).await?;
+        join_cluster(environment, cluster_config, &storage, &files, &workers).await?;
 
     // 3. Let other nodes join, register this node in its region, and follow the registry.
     let region_directory = peer_runtime::register_membership_handlers(
@@ -140,17 +140,17 @@ async fn run(
         &peering,
         &groups,
         &storage,
-        &mut background,
+        &workers,
     )?;
     let me = node_registration::own_member(settings, &peering.me, files.store_id);
-    let registration_failure = keep_registered(&me, &peering.me, &groups.regional, &mut background);
+    let registration_failure = keep_registered(&me, &peering.me, &groups.regional, &workers);
     let node = peering.me.node;
     let cluster = JoinedCluster {
         id: peering.cluster(),
         global: Arc::new(RegistryClient::new(
             groups.global.clone(),
             Arc::clone(&components.clock),
-            &mut background,
+            &workers,
         )),
         groups,
         region_directory,
@@ -158,35 +158,22 @@ async fn run(
 
     // 4. Recover the shards from the store, and start them.
     let runtime =
-        shard_runtime::start_shards(environment, files, peering, &cluster, &mut background).await?;
+        shard_runtime::start_shards(environment, files, peering, &cluster, &workers).await?;
 
     // 5. Publish this node's state, and observe the other nodes.
-    let liveness = start_gossip(
-        environment,
-        me,
-        &cluster,
-        &runtime,
-        gossip_socket,
-        &*storage,
-        &mut background,
-    )
-    .await?;
+    let liveness =
+        start_gossip(environment, me, &cluster, &runtime, gossip_socket, &*storage, &workers)
+            .await?;
 
     // 6. Start the tasks that act while this node leads a metadata group.
-    start_leader_tasks(environment, &cluster, &runtime.mesh, &liveness, &mut background);
+    start_leader_tasks(environment, &cluster, &runtime.mesh, &liveness, &workers);
 
     // 7. Serve clients and administrators.
-    let readiness = runtime.watch_readiness(settings, &cluster, &mut background);
-    let (gateway, admin) = gateway_startup::prepare(
-        environment,
-        &cluster,
-        &runtime,
-        liveness,
-        &*storage,
-        &mut background,
-    )?;
+    let readiness = runtime.watch_readiness(settings, &cluster, &workers);
+    let (gateway, admin) =
+        gateway_startup::prepare(environment, &cluster, &runtime, liveness, &*storage, &workers)?;
     let (grpc, http) =
-        gateway.serve(client_listeners, &runtime, readiness.clone(), admin, &mut background);
+        gateway.serve(client_listeners, &runtime, readiness.clone(), admin, &workers);
 
     Ok(RunningNode {
         grpc,
@@ -198,7 +185,7 @@ async fn run(
         is_stopping: runtime.is_stopping,
         node,
         removed_nodes: runtime.mesh.local_node().security.removed_nodes().clone(),
-        background,
+        workers,
         groups: cluster.groups,
         storage,
     })
@@ -209,17 +196,20 @@ fn keep_registered(
     me: &RegisteredNode,
     local_node: &LocalNode,
     regional: &MetadataGroup<Placement>,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> watch::Receiver<Option<String>> {
     let (failure, receiver) = watch::channel(None);
-    background.spawn(node_registration::maintain_registration(
-        regional.clone(),
-        me.clone(),
-        local_node.security.process_runs().clone(),
-        failure.clone(),
-    ));
+    workers.spawn_job(
+        "registration",
+        node_registration::maintain_registration(
+            regional.clone(),
+            me.clone(),
+            local_node.security.process_runs().clone(),
+            failure.clone(),
+        ),
+    );
     let local_node = local_node.clone();
-    background.spawn(async move {
+    workers.spawn_job("second-process-check", async move {
         let process_runs = local_node.security.process_runs();
         failure.send_replace(Some(process_runs.wait_until_refused(local_node.node).await));
     });
@@ -349,7 +339,7 @@ async fn join_cluster(
     cluster_config: Option<&ClusterConfig>,
     storage: &Arc<dyn NodeStorage>,
     files: &NodeFiles,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<(PeerRuntime, MetadataGroups, ClientListeners, Box<dyn Socket>), StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let listeners = bound_listeners::bind(settings, components, &**storage).await?;
@@ -357,7 +347,7 @@ async fn join_cluster(
     let max_handshakes = listeners.limits.handshakes;
     let (mut client_listeners, peer_listener, gossip_socket) = listeners.split();
     let peering =
-        peer_runtime::connect(environment, &**storage, peer_listener, max_handshakes, background)?;
+        peer_runtime::connect(environment, &**storage, peer_listener, max_handshakes, workers)?;
     let mut init_requests = peering.accept_init_requests();
     let startup = MetadataStartup {
         settings,
@@ -380,7 +370,7 @@ async fn join_cluster(
         reason = peering.me.security.process_runs().wait_until_refused(node) => {
             return Err(StartError::SecondProcess(reason));
         }
-        groups = startup.start_groups(&peering.groups, &mut init_requests, background) => groups?,
+        groups = startup.start_groups(&peering.groups, &mut init_requests, workers) => groups?,
     };
     drop(init_requests);
     let registry = groups.global.latest();
@@ -390,7 +380,7 @@ async fn join_cluster(
     cluster_init::check_security(settings, &registry, &peering.me).map_err(StartError::Setting)?;
     check_segments(&files.store.0, &groups.regional.latest())?;
     pre_join_servers.stop().await;
-    client_listeners.start_tls(storage, background)?;
+    client_listeners.start_tls(storage, workers)?;
     Ok((peering, groups, client_listeners, gossip_socket))
 }
 
@@ -424,7 +414,7 @@ async fn start_gossip(
     runtime: &ShardRuntime,
     socket: Box<dyn Socket>,
     storage: &dyn NodeStorage,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<Liveness, StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let authentication = load_gossip_authentication(storage)?;
@@ -458,14 +448,19 @@ async fn start_gossip(
             )))?
         }
     };
-    let liveness = gossip::start(dependencies, socket, background);
-    background
-        .spawn(usage::report_nearly_full_nodes(liveness.clone(), runtime.shard_events.clone()));
-    background.spawn(usage::report_storage_quotas(
-        liveness.clone(),
-        cluster.global.catalogs(),
-        runtime.shard_events.clone(),
-    ));
+    let liveness = gossip::start(dependencies, socket, workers);
+    workers.spawn_consumer(
+        "full-nodes",
+        usage::report_nearly_full_nodes(liveness.clone(), runtime.shard_events.clone()),
+    );
+    workers.spawn_consumer(
+        "storage-quotas",
+        usage::report_storage_quotas(
+            liveness.clone(),
+            cluster.global.catalogs(),
+            runtime.shard_events.clone(),
+        ),
+    );
     Ok(liveness)
 }
 
@@ -489,7 +484,7 @@ fn start_leader_tasks(
     cluster: &JoinedCluster,
     mesh: &Arc<Mesh>,
     liveness: &Liveness,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) {
     let groups = &cluster.groups;
     let voter_manager = VoterManager {
@@ -500,13 +495,12 @@ fn start_leader_tasks(
         liveness: liveness.clone(),
         region_directory: cluster.region_directory.clone(),
     };
-    background.spawn(voter_manager.run());
+    workers.spawn("global-voters", voter_manager, VoterManager::run);
     let clock = &environment.components.clock;
-    background.spawn(expiry::run(groups.global.clone(), Arc::clone(clock)));
-    background.spawn(region_activation::run(
-        groups.region,
-        groups.global.clone(),
-        groups.regional.clone(),
-        Arc::clone(clock),
-    ));
+    workers.spawn("expiry", (groups.global.clone(), Arc::clone(clock)), |(global, clock)| {
+        expiry::run(global, clock)
+    });
+    workers.spawn("region-activation", (groups.clone(), Arc::clone(clock)), |(groups, clock)| {
+        region_activation::run(groups.region, groups.global, groups.regional, clock)
+    });
 }

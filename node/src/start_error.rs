@@ -1,7 +1,7 @@
 //! The error of a node's start, which the modules that `start` connects also return.
 
-use data_plane::metadata::MetadataError;
 use proto::id::NodeId;
+use raft::group::{ProposeError, RaftGroupError};
 use transport::{data_dir::DataDirError, security::CredentialsError};
 
 /// Why a node did not start.
@@ -60,4 +60,47 @@ pub struct NodeRemovedError(pub NodeId);
 pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError {
     let operation = operation.into();
     move |source| StartError::Io { operation, source }
+}
+
+/// Why metadata could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataError {
+    /// A Raft group failed.
+    #[error("a metadata group failed: {0}")]
+    Group(#[from] RaftGroupError),
+    /// The outcome of a command is unknown.
+    #[error("could not {operation}: {source}")]
+    Propose {
+        /// The step that failed, as a verb phrase.
+        operation: &'static str,
+        source: ProposeError,
+    },
+    /// A command or request was refused.
+    #[error("could not {operation}: {reason}")]
+    Refused {
+        /// The step that failed, as a verb phrase.
+        operation: &'static str,
+        /// Why it was refused.
+        reason: String,
+    },
+    /// The cluster has no such region.
+    #[error("the cluster has no region {0}; set node.region to one of its regions")]
+    NoRegion(String),
+    /// The node knows no peers to connect to.
+    #[error(
+        "the data directory belongs to a cluster, but this node is no voter and knows no other node; set cluster.seeds to the addresses of other nodes"
+    )]
+    NoSeeds,
+    /// A file operation failed.
+    #[error("{0}")]
+    Disk(String),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// A key or certificate cannot be used.
+    #[error(transparent)]
+    Security(#[from] CredentialsError),
+    /// The node is stopping.
+    #[error("the node stopped before it joined a cluster")]
+    Stopped,
 }

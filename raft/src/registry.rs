@@ -36,6 +36,8 @@ mod region_lifecycle;
 mod state_entries;
 
 pub mod catalog;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 pub use catalog::Catalog;
 pub use command::{

@@ -1,6 +1,9 @@
 //! The persistent storage of a node: its identity, its files, and its copy of the metadata.
 
-use crate::data_dir::{DataDir, DataDirError};
+use crate::{
+    data_dir::{DataDir, DataDirError},
+    security::SecretStore,
+};
 use proto::id::{ClusterId, NodeId, StoreId};
 use raft::group::applied::{AppliedState, SledState};
 use std::{
@@ -22,7 +25,7 @@ pub trait StorageProvider: Send + Sync {
 
 /// A node's storage, locked until it is dropped. Everything that it acknowledges survives a power
 /// failure.
-pub trait NodeStorage: Send + Sync {
+pub trait NodeStorage: SecretStore + Send + Sync {
     /// The id of the node.
     fn node(&self) -> NodeId;
 
@@ -41,12 +44,6 @@ pub trait NodeStorage: Send + Sync {
 
     /// The files of the store and of the metadata's logs.
     fn disk(&self) -> io::Result<Arc<dyn Disk>>;
-
-    /// Reads a secret. Returns `None` if it does not exist.
-    fn secret(&self, name: &str) -> Result<Option<String>, DataDirError>;
-
-    /// Writes or replaces a secret. Other users of the machine cannot read it.
-    fn write_secret(&self, name: &str, text: &str) -> Result<(), DataDirError>;
 
     /// Records permanently that the node was removed from its cluster, and deletes all secrets.
     fn record_removal(&self) -> Result<(), DataDirError>;
@@ -67,6 +64,16 @@ pub struct FileSystemStorage;
 impl StorageProvider for FileSystemStorage {
     fn open(&self, path: &Path, new_node_id: NodeId) -> Result<Box<dyn NodeStorage>, DataDirError> {
         Ok(Box::new(DataDir::open(path, new_node_id)?))
+    }
+}
+
+impl SecretStore for DataDir {
+    fn secret(&self, name: &str) -> io::Result<Option<String>> {
+        Self::secret(self, name).map_err(io::Error::other)
+    }
+
+    fn write_secret(&self, name: &str, text: &str) -> io::Result<()> {
+        Self::write_secret(self, name, text).map_err(io::Error::other)
     }
 }
 
@@ -94,14 +101,6 @@ impl NodeStorage for DataDir {
 
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {
         Ok(Arc::new(RealDisk::open(self.path())?))
-    }
-
-    fn secret(&self, name: &str) -> Result<Option<String>, DataDirError> {
-        Self::secret(self, name)
-    }
-
-    fn write_secret(&self, name: &str, text: &str) -> Result<(), DataDirError> {
-        Self::write_secret(self, name, text)
     }
 
     fn record_removal(&self) -> Result<(), DataDirError> {

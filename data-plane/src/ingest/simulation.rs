@@ -6,23 +6,20 @@
 mod region;
 
 use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
-use crate::{
-    background_tasks::BackgroundTasks,
-    kafka_settings::KafkaSettings,
-    shard::tests::{catalog_with, node::TestClock},
-};
+use crate::{kafka_settings::KafkaSettings, workers::Workers};
 use gateway::{
     admission::{AdmissionController, RejectionMetrics},
     write::writer::RowChange,
 };
 use proto::{
+    environment::ClockReading,
     id::{FeatureId, NodeId, ProcessRunId, RegionId, SourcePartition, ViewId},
     key::EntityKey,
     row::CellValue,
 };
 use raft::{
     group::BlockingExecutor,
-    registry::{Catalog, region::KafkaConfig},
+    registry::{Catalog, region::KafkaConfig, testing::catalog_with},
 };
 use region::{InjectedError, NODES, SimulatedProposer, SimulatedRegion, SimulatedWriter};
 use replication::PrimaryId;
@@ -31,8 +28,11 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
 };
-use transport::source_topic::{MemoryTopics, SourceTopicError, TopicRecord};
-use transport::{components::Clock, region_log::kafka::BrokerConfig};
+use transport::{
+    components::Clock,
+    region_log::kafka::BrokerConfig,
+    source_topic::{MemoryTopics, SourceTopicError, TopicRecord},
+};
 
 const PARTITIONS: u32 = 2;
 const KEYS: u64 = 4;
@@ -84,15 +84,28 @@ impl KafkaSettings for NoKafka {
     }
 }
 
+/// Follows the paused time of the runtime.
+struct PausedClock(tokio::time::Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> ClockReading {
+        let elapsed = self.0.elapsed();
+        ClockReading::new(
+            Duration::from_secs(100) + elapsed,
+            1_795_000_000_000_000 + elapsed.as_micros() as u64,
+        )
+    }
+}
+
 /// Starts the readers of one node, and returns their progress.
 fn start_node(
     region: &Arc<SimulatedRegion>,
     node: usize,
     catalogs: &watch::Receiver<Arc<Catalog>>,
     topics: &MemoryTopics,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> SourceProgressTable {
-    let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
+    let clock: Arc<dyn Clock> = Arc::new(PausedClock(tokio::time::Instant::now()));
     let environment = ReaderEnvironment {
         injected_bug: Default::default(),
         writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
@@ -119,7 +132,7 @@ fn start_node(
         table: SourceProgressTable::default(),
     };
     let service = Arc::new(service);
-    service.start(background);
+    service.start(workers);
     service.table.clone()
 }
 
@@ -181,9 +194,9 @@ fn simulate(seed: u64, error: Option<InjectedError>) -> Result<(), String> {
         let catalog = Arc::clone(&catalogs.borrow());
         let source = *catalog.registry().sources.keys().next().unwrap();
         let region = SimulatedRegion::start(seed, error);
-        let mut background = BackgroundTasks::default();
+        let workers = Workers::default();
         for node in 0..NODES {
-            start_node(&region, node, &catalogs, &topics, &mut background);
+            start_node(&region, node, &catalogs, &topics, &workers);
         }
         let (last_records, ()) =
             tokio::join!(publish_records(&region, &topics), region.cause_faults(FAULTS));
@@ -224,7 +237,7 @@ struct QuietRegion {
     topics: MemoryTopics,
     catalogs: watch::Sender<Arc<Catalog>>,
     table: SourceProgressTable,
-    _background: BackgroundTasks,
+    _workers: Workers,
 }
 
 impl QuietRegion {
@@ -233,13 +246,13 @@ impl QuietRegion {
         topics.create("activity", 1);
         let (catalogs, receiver) = watch::channel(Arc::new(catalog_with(&["eu"], DEFINITIONS)));
         let region = SimulatedRegion::start(0, None);
-        let mut background = BackgroundTasks::default();
+        let workers = Workers::default();
         Self {
-            table: start_node(&region, 0, &receiver, &topics, &mut background),
+            table: start_node(&region, 0, &receiver, &topics, &workers),
             region,
             topics,
             catalogs,
-            _background: background,
+            _workers: workers,
         }
     }
 

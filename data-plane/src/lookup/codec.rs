@@ -22,9 +22,11 @@
 //! shards were read, in the order of the request. Key hashes are not sent, because the callee
 //! computes them from the keys.
 
-use super::local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus};
-use crate::peer::message_header::{
-    begin_message, decode_trace, encode_trace, finish_message, read_message_of_versions,
+use crate::{
+    lookup::node_fetch::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
+    peer::message_header::{
+        begin_message, decode_trace, encode_trace, finish_message, read_message_of_versions,
+    },
 };
 use bytes::Bytes;
 use gateway::{

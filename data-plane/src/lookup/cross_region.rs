@@ -17,7 +17,6 @@ use super::{
         encode_response,
     },
     fetch_driver::FetchDriver,
-    local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
     regions::{EligibleRegions, OriginRegions, own_region_has_all_rows},
     rpc::{
         CountedResponse, CurrentLayoutCache, FetchClient, FetchError, decode_counted,
@@ -25,6 +24,7 @@ use super::{
     },
 };
 use crate::{
+    lookup::node_fetch::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
     peer::{
         message_header::{begin_message, finish_message, read_message},
         row_encoding::{RowEncoding, encoded_rows},

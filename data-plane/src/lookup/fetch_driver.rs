@@ -3,7 +3,6 @@
 
 use super::{
     ReplicaFetcher, is_preferred,
-    local_shards::{NodeFetchRequest, NodeFetchResponse},
     regions::{EligibleRegions, OriginRegions},
     replica_selector::{
         FetchCommand, ReplicaCandidate, ReplicaSelector, ResponseQuality, RoutingContext,
@@ -12,6 +11,7 @@ use super::{
     routing_history::{DEFAULT_HEDGE_DELAY_MICROS, HedgeOutcome, Locality, RoutingHistory},
     rpc::FetchError,
 };
+use crate::lookup::node_fetch::{NodeFetchRequest, NodeFetchResponse};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use gateway::lookup::fetch::{FetchAttemptProfile, FetchRequest};
 use parking_lot::Mutex;

@@ -3,11 +3,20 @@
 
 mod sink;
 
-use crate::shard::{self, ReplicaStatusMap, ShardStatusTable};
-use gateway::lookup::fetch::{EntityRead, FetchRequest, NodeRows};
+use crate::{
+    lookup::{
+        node_fetch::{
+            KeySelection, LocalReplicas, NodeFetchRequest, NodeFetchResponse, ShardReadStatus,
+        },
+        replica_status::ReplicaStatusMap,
+    },
+    shard::{self, ShardStatusTable},
+};
+use async_trait::async_trait;
+use gateway::lookup::fetch::{FetchRequest, NodeRows};
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ShardId, StreamId, StreamKey, ViewId},
+    id::{ShardId, StreamId, StreamKey, ViewId},
     token::{ConsistencyToken, StreamPosition},
 };
 use raft::{group::BlockingExecutor, registry::Catalog};
@@ -26,98 +35,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum number of attempts to read, if shards are reset meanwhile. After that, the response
 /// has no rows.
 const MAX_READS: usize = 4;
-
-/// The part of a fetch that one node answers: some of the shards, with all of their keys.
-pub struct NodeFetchRequest {
-    /// The complete fetch of the lookup.
-    pub fetch: Arc<FetchRequest>,
-    /// The shards, as indexes into the fetch, in ascending order.
-    pub shard_indexes: Vec<u16>,
-    /// The keys of these shards.
-    pub selection: KeySelection,
-    /// The consistency token that the rows must cover.
-    pub token: ConsistencyToken,
-    /// How long the node may wait until it covers the token.
-    pub token_wait: Duration,
-}
-
-/// A node's response to a fetch.
-#[derive(Debug, Clone, PartialEq)]
-pub struct NodeFetchResponse {
-    pub rows: NodeRows,
-    /// The status of each requested shard.
-    pub shards: Vec<ShardReadStatus>,
-    /// The applied positions of these shards, as a token.
-    pub token: ConsistencyToken,
-}
-
-/// The status of one shard on the answering node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShardReadStatus {
-    /// Whether the response has the shard's rows. If not, the node does not hold the shard or
-    /// cannot read it now.
-    pub is_read: bool,
-    /// Whether the rows cover the token.
-    pub coverage: TokenCoverage,
-    /// The staleness relative to the answering region: the rows have every write that this region
-    /// acknowledged longer ago. `None` means unknown.
-    pub staleness: Option<Duration>,
-    /// The staleness relative to each other region. It is unknown for a region that is not listed.
-    pub staleness_by_origin: Vec<(RegionId, Option<Duration>)>,
-}
-
-impl NodeFetchRequest {
-    /// Requests some shards of a fetch.
-    #[must_use]
-    pub fn new(
-        fetch: &Arc<FetchRequest>,
-        shard_indexes: Vec<u16>,
-        token: &ConsistencyToken,
-        token_wait: Duration,
-    ) -> Self {
-        let mut is_selected = vec![false; fetch.shards.len()];
-        for index in &shard_indexes {
-            is_selected[usize::from(*index)] = true;
-        }
-        Self {
-            selection: KeySelection::from_shards(fetch, |index| is_selected[usize::from(index)]),
-            token: filter_token(token, fetch, &shard_indexes),
-            fetch: Arc::clone(fetch),
-            shard_indexes,
-            token_wait,
-        }
-    }
-
-    /// Requests all shards of a fetch.
-    #[must_use]
-    pub fn all(fetch: &Arc<FetchRequest>, token: &ConsistencyToken, token_wait: Duration) -> Self {
-        let shard_indexes = (0..).zip(&fetch.shards).map(|(index, _)| index).collect();
-        Self::new(fetch, shard_indexes, token, token_wait)
-    }
-
-    pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let indexes = self.shard_indexes.iter();
-        indexes.map(|index| self.fetch.shards[usize::from(*index)])
-    }
-}
-
-/// Reduces a token to the streams of some shards, because the node does not need the others.
-fn filter_token(
-    token: &ConsistencyToken,
-    fetch: &FetchRequest,
-    shard_indexes: &[u16],
-) -> ConsistencyToken {
-    let mut filtered = ConsistencyToken::default();
-    if token.is_empty() {
-        return filtered;
-    }
-    let shards = shard_indexes.iter().map(|index| fetch.shards[usize::from(*index)]);
-    let shards: std::collections::BTreeSet<ShardId> = shards.collect();
-    for (stream, position) in token.streams().filter(|(stream, _)| shards.contains(&stream.shard)) {
-        filtered.advance(stream, position, token.hlc());
-    }
-    filtered
-}
 
 /// Shows that a shard was readable before a read. After the read, [`Self::is_unchanged`] tells
 /// whether the rows are complete.
@@ -145,45 +62,17 @@ pub struct LocalShardReader {
     blocking: BlockingExecutor,
 }
 
-impl LocalShardReader {
-    /// Reads the shards that are readable according to `table`.
-    #[must_use]
-    pub fn new(
-        store: Arc<Store>,
-        table: ShardStatusTable,
-        catalogs: watch::Receiver<Arc<Catalog>>,
-        clock: Arc<dyn Clock>,
-        blocking: BlockingExecutor,
-    ) -> Self {
-        Self { store, table, catalogs, clock, blocking }
-    }
-
-    /// The current status of the node's replicas.
-    #[must_use]
-    pub fn replica_statuses(&self) -> Arc<ReplicaStatusMap> {
+#[async_trait]
+impl LocalReplicas for LocalShardReader {
+    fn replica_statuses(&self) -> Arc<ReplicaStatusMap> {
         self.table.read()
     }
 
-    /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
-    #[must_use]
-    pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
-        let readable =
-            ReadableShard { reset_count: self.table.reset_count(), table: self.table.clone() };
-        let statuses = self.replica_statuses();
-        let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
-        is_readable.then_some(readable)
+    fn catalog(&self) -> Arc<Catalog> {
+        Self::catalog(self)
     }
 
-    /// The newest definitions that this node knows.
-    #[must_use]
-    pub fn catalog(&self) -> Arc<Catalog> {
-        Arc::clone(&self.catalogs.borrow())
-    }
-
-    /// Answers from memory. Returns `None` if a row must be read from the disk, or if a shard was
-    /// reset meanwhile.
-    #[must_use]
-    pub fn fetch_cached(&self, request: &NodeFetchRequest) -> Option<NodeFetchResponse> {
+    fn fetch_cached(&self, request: &NodeFetchRequest) -> Option<NodeFetchResponse> {
         let reset_count = self.table.reset_count();
         // The status is taken before the read, so the rows are at least as new as it says.
         let status_before_read = self.read_statuses(request);
@@ -193,8 +82,7 @@ impl LocalShardReader {
         is_complete.then(|| self.build_response(request, &status_before_read, read))
     }
 
-    /// Answers when the shards cover the token, or when the request's waiting time has passed.
-    pub async fn fetch(&self, request: &NodeFetchRequest) -> NodeFetchResponse {
+    async fn fetch(&self, request: &NodeFetchRequest) -> NodeFetchResponse {
         self.wait_for_token(request).await;
         if let Some(response) = self.fetch_cached(request) {
             return response;
@@ -216,6 +104,35 @@ impl LocalShardReader {
             }
             remaining_reads -= 1;
         }
+    }
+}
+
+impl LocalShardReader {
+    /// Reads the shards that are readable according to `table`.
+    #[must_use]
+    pub fn new(
+        store: Arc<Store>,
+        table: ShardStatusTable,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        clock: Arc<dyn Clock>,
+        blocking: BlockingExecutor,
+    ) -> Self {
+        Self { store, table, catalogs, clock, blocking }
+    }
+
+    /// The newest definitions that this node knows.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalogs.borrow())
+    }
+
+    /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
+    #[must_use]
+    pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
+        let readable =
+            ReadableShard { reset_count: self.table.reset_count(), table: self.table.clone() };
+        let statuses = self.replica_statuses();
+        let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
+        is_readable.then_some(readable)
     }
 
     async fn wait_for_token(&self, request: &NodeFetchRequest) {
@@ -323,9 +240,6 @@ impl ShardStatusBeforeRead {
     }
 }
 
-/// The keys of a fetch that are to be read: their indexes in each group, in ascending order.
-pub struct KeySelection(Vec<Vec<u32>>);
-
 /// The result of reading a store.
 struct StoreRows {
     /// The rows of the shards that the store has.
@@ -342,24 +256,6 @@ struct ReadWatermark {
     shard: ShardId,
     stream: StreamKey,
     watermark: StoredWatermark,
-}
-
-impl KeySelection {
-    /// Selects the keys in some shards. `is_selected` receives a shard's index in the fetch.
-    fn from_shards(fetch: &FetchRequest, is_selected: impl Fn(u16) -> bool) -> Self {
-        let select_keys = |group: &EntityRead| {
-            let keys = group.shard_indexes.iter().zip(0..);
-            let mut selected = Vec::with_capacity(group.shard_indexes.len());
-            selected.extend(keys.filter(|(index, _)| is_selected(**index)).map(|(_, key)| key));
-            selected
-        };
-        Self(fetch.groups.iter().map(select_keys).collect())
-    }
-
-    /// The indexes of the keys, by group.
-    pub fn key_indexes(&self) -> &[Vec<u32>] {
-        &self.0
-    }
 }
 
 /// Reads the rows from memory. Returns `None` if a row has to be read from disk; [`read_rows`]
@@ -398,7 +294,7 @@ fn new_requests<'a>(
     fetch: &'a FetchRequest,
     selection: &KeySelection,
 ) -> (Vec<ReadRequest<'a>>, Vec<ViewId>) {
-    let groups = || fetch.groups.iter().zip(&selection.0);
+    let groups = || fetch.groups.iter().zip(selection.key_indexes());
     let request_count = groups().map(|(group, keys)| group.views.len() * keys.len());
     let mut requests = Vec::with_capacity(request_count.sum());
     let mut views = Vec::new();

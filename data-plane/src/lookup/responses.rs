@@ -1,10 +1,7 @@
 //! The responses to a fetch: evaluates their quality for each shard, and merges them into one. Pure.
 
-use super::{
-    local_shards::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus},
-    regions::OriginRegions,
-    replica_selector::ResponseQuality,
-};
+use super::{regions::OriginRegions, replica_selector::ResponseQuality};
+use crate::lookup::node_fetch::{NodeFetchRequest, NodeFetchResponse, ShardReadStatus};
 use gateway::{
     deadline::MonotonicInstant,
     lookup::fetch::{FetchRequest, FetchResponse, NodeRows},

@@ -1,14 +1,14 @@
 //! Both ends of a fetch between nodes: the client of a gateway, and the handler of the node that has
 //! the rows.
 
-use super::{
-    codec::{
-        DecodedResponse, FetchVersion, LayoutCache, decode_request, decode_response,
-        encode_request, encode_response,
-    },
-    local_shards::{LocalShardReader, NodeFetchRequest, NodeFetchResponse},
+use super::codec::{
+    DecodedResponse, FetchVersion, LayoutCache, decode_request, decode_response, encode_request,
+    encode_response,
 };
-use crate::peer::row_encoding::{RowEncoding, encoded_rows};
+use crate::{
+    lookup::node_fetch::{LocalReplicas, NodeFetchRequest, NodeFetchResponse},
+    peer::row_encoding::{RowEncoding, encoded_rows},
+};
 use bytes::Bytes;
 use gateway::{
     admission::{LookupMemory, LookupMemoryError, PendingResponses},
@@ -136,7 +136,7 @@ pub(super) fn too_large_error() -> FetchError {
 /// Reads this node's shards for other nodes.
 pub struct FetchHandler {
     cluster: ClusterId,
-    reader: LocalShardReader,
+    reader: Arc<dyn LocalReplicas>,
     responses: Arc<PendingResponses>,
     layouts: CurrentLayoutCache,
     slow_log: SlowLog,
@@ -148,7 +148,7 @@ impl FetchHandler {
     #[must_use]
     pub fn new(
         cluster: ClusterId,
-        reader: LocalShardReader,
+        reader: Arc<dyn LocalReplicas>,
         responses: Arc<PendingResponses>,
         slow_threshold: Option<Duration>,
         clock: &Arc<dyn Clock>,

@@ -18,18 +18,20 @@ mod messages;
 mod repair;
 
 use crate::{
-    background_tasks::BackgroundTasks,
-    lookup::LocalShardReader,
+    lookup::local_shards::LocalShardReader,
     metadata::{
         region_directory::RegionDirectory, region_view::RegionView, registry_client::RegistryClient,
     },
     shard::ShardDriverEvent,
+    workers::Workers,
 };
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
 };
-use futures::future::BoxFuture;
-use futures::stream::{self, StreamExt};
+use futures::{
+    future::BoxFuture,
+    stream::{self, StreamExt},
+};
 use local_digests::DigestCache;
 use messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest};
 use parking_lot::Mutex;
@@ -48,10 +50,7 @@ use std::{
 };
 use store::{HashRangeSet, Store};
 use tokio::{sync::mpsc, time::sleep};
-use transport::{
-    components::{Clock, Components},
-    peer::Mesh,
-};
+use transport::{components::Clock, peer::Mesh};
 use wire::v1::{self, VerifyResult};
 
 /// How long the checker waits before it compares the replicas of a shard again, because writes are
@@ -114,7 +113,8 @@ impl ConsistencyChecker {
         region_directory: RegionDirectory,
         mesh: Arc<Mesh>,
         shard_events: mpsc::Sender<ShardDriverEvent>,
-        components: &Components,
+        clock: Arc<dyn Clock>,
+        blocking: BlockingExecutor,
     ) -> Self {
         Self {
             store,
@@ -122,8 +122,8 @@ impl ConsistencyChecker {
             region,
             region_directory,
             mesh,
-            blocking: components.blocking,
-            clock: Arc::clone(&components.clock),
+            blocking,
+            clock,
             shard_events,
             caches: Arc::default(),
             divergent_rows_total: Arc::default(),
@@ -365,8 +365,8 @@ const SCRUBBER_PAUSE_FACTOR: u32 = 20;
 
 impl ConsistencyChecker {
     /// Runs the scrubber until the node stops.
-    pub fn start_scrubber(self, global: Arc<RegistryClient>, background: &mut BackgroundTasks) {
-        background.spawn(self.run_scrubber(global));
+    pub fn start_scrubber(self, global: Arc<RegistryClient>, workers: &Workers) {
+        workers.spawn("scrubber", self, move |checker| checker.run_scrubber(Arc::clone(&global)));
     }
 
     /// Runs the check in the background until the node stops: the leader of the global Raft group

@@ -12,7 +12,7 @@ mod handler;
 
 pub use handler::RepairHandler;
 
-use crate::background_tasks::BackgroundTasks;
+use crate::workers::{Workers, record_error};
 use handler::RepairRequest;
 use proto::{
     id::{NodeId, ShardId},
@@ -66,8 +66,8 @@ impl CorruptionRepairer {
     }
 
     /// Runs the repairs until the node stops.
-    pub fn start(self, background: &mut BackgroundTasks) {
-        background.spawn(self.run());
+    pub fn start(self, workers: &Workers) {
+        workers.spawn("corruption-repair", self, Self::run);
     }
 
     /// Repairs corrupt rows for as long as the node runs.
@@ -81,6 +81,7 @@ impl CorruptionRepairer {
                 Ok(true) => sleep(REPAIR_INTERVAL).await,
                 Ok(false) => sleep(PAUSE_WITHOUT_PROGRESS).await,
                 Err(error) => {
+                    record_error(&error);
                     tracing::error!(%error, "repair of corrupt rows failed and will be retried");
                     sleep(PAUSE_WITHOUT_PROGRESS).await;
                 }

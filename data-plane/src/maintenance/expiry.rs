@@ -2,6 +2,7 @@
 //! of views, and every store drops the rows below them.
 
 use crate::metadata::group::MetadataGroup;
+use anyhow::Context as _;
 use raft::registry::{Registry, RegistryCommand, RegistryRequest};
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -13,7 +14,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Raises the watermarks for as long as the node runs.
-pub async fn run(global: MetadataGroup<Registry>, clock: Arc<dyn Clock>) {
+pub async fn run(global: MetadataGroup<Registry>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     loop {
         sleep(CHECK_INTERVAL).await;
         if !global.status().is_leader {
@@ -37,12 +38,7 @@ pub async fn run(global: MetadataGroup<Registry>, clock: Arc<dyn Clock>) {
             at_millis,
             request: RegistryRequest::RaiseExpiryWatermarks { watermarks },
         };
-        match global.propose(&command, PROPOSE_TIMEOUT).await {
-            Ok(_) => tracing::info!(
-                views,
-                "expiry watermarks were raised; stores drop the rows below them"
-            ),
-            Err(error) => tracing::info!(%error, "expiry watermarks could not be raised; retrying"),
-        }
+        global.propose(&command, PROPOSE_TIMEOUT).await.context("raise the expiry watermarks")?;
+        tracing::info!(views, "expiry watermarks were raised; stores drop the rows below them");
     }
 }

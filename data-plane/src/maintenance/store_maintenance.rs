@@ -1,7 +1,7 @@
 //! Runs the store's maintenance: prepares segments, writes hint files, compacts at a rate that
 //! follows the writes, and sweeps rows that are no longer needed.
 
-use crate::{background_tasks::BackgroundTasks, shard::ShardStatusTable};
+use crate::{shard::ShardStatusTable, workers::Workers};
 use raft::group::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::{MaintenanceError, Store};
@@ -31,20 +31,17 @@ pub fn start(
     store: Arc<Store>,
     table: ShardStatusTable,
     executor: BlockingExecutor,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) {
     let mut maintenance = MaintenanceLoop::new(store, table);
     match executor {
-        BlockingExecutor::Inline => background.spawn(async move {
-            loop {
-                let pause = maintenance.step();
-                tokio::task::yield_now().await;
-                sleep(pause).await;
-            }
-        }),
+        BlockingExecutor::Inline => workers.spawn_consumer("compaction", run_inline(maintenance)),
         BlockingExecutor::Threads => {
             let (running, stopped) = std::sync::mpsc::channel::<()>();
+            // The thread drops the sender when it ends.
+            let (alive, ended) = tokio::sync::oneshot::channel::<()>();
             let run = move || {
+                let _alive = alive;
                 lower_thread_priority();
                 let is_running = |pause| {
                     stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
@@ -53,12 +50,20 @@ pub fn start(
             };
             let thread = std::thread::Builder::new().name("maintenance".into());
             thread.spawn(run).expect("the operating system can start a thread");
-            let stopping = background.wait_for_stop();
-            background.spawn(async move {
-                stopping.await;
+            let stopping = workers.wait_for_stop();
+            workers.spawn_consumer("compaction", async move {
+                futures::future::select(stopping, ended).await;
                 drop(running);
             });
         }
+    }
+}
+
+async fn run_inline(mut maintenance: MaintenanceLoop) {
+    loop {
+        let pause = maintenance.step();
+        tokio::task::yield_now().await;
+        sleep(pause).await;
     }
 }
 

@@ -12,7 +12,7 @@ pub use last_report::LastReportFile;
 pub use rebuild::RebuildPlan;
 
 use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse, StateCaller};
-use crate::{background_tasks::BackgroundTasks, peer::raft_groups::MeshRaftNetwork};
+use crate::{peer::raft_groups::MeshRaftNetwork, workers::Workers};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::{NodeId, Revision};
@@ -106,7 +106,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         own_address: PeerAddress,
         last_report: LastReportFile<S>,
         mesh: &Arc<Mesh>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Self {
         let state = member.as_ref().map(|member| member.committed_state().state);
         let network = Arc::new(MeshRaftNetwork(Arc::clone(mesh)));
@@ -128,11 +128,11 @@ impl<S: StateMachine> MetadataGroup<S> {
                 RaftGroupConfig::default().max_command_bytes(),
             ),
         }));
-        background.spawn(group.clone().follow_member());
-        background.spawn(group.clone().follow_peers());
         if group.0.member.is_some() {
-            background.spawn(group.clone().monitor_majority());
+            workers.spawn_consumer(format!("{id}-state"), group.clone().follow_member());
+            workers.spawn(format!("{id}-majority"), group.clone(), Self::monitor_majority);
         }
+        workers.spawn(format!("{id}-follower"), group.clone(), Self::follow_peers);
         group
     }
 

@@ -1,7 +1,7 @@
 //! Reads the newest committed registry on this node, and proposes changes to it.
 
 use super::group::MetadataGroup;
-use crate::background_tasks::BackgroundTasks;
+use crate::workers::Workers;
 use gateway::{access::Caller, error::ApiError};
 use proto::{id::Revision, reason::ErrorReason, request::RequestId};
 use raft::{
@@ -26,14 +26,12 @@ pub struct RegistryClient {
 
 impl RegistryClient {
     #[must_use]
-    pub fn new(
-        group: MetadataGroup<Registry>,
-        clock: Arc<dyn Clock>,
-        background: &mut BackgroundTasks,
-    ) -> Self {
+    pub fn new(group: MetadataGroup<Registry>, clock: Arc<dyn Clock>, workers: &Workers) -> Self {
         let first = Catalog::from_registry(&group.latest(), &Catalog::default());
         let (sender, catalogs) = watch::channel(Arc::new(first));
-        background.spawn(follow_registry(group.clone(), sender));
+        workers.spawn("catalog", (group.clone(), sender), |(group, sender)| {
+            follow_registry(group, sender)
+        });
         Self { group, catalogs, clock }
     }
 

@@ -4,7 +4,6 @@
 //! Every two seconds the node calls one node of each region and measures the round trip. It uses
 //! the connections that lookups and writes use, so that these are open when they are needed.
 
-use crate::metadata::region_directory::RegionDirectory;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::id::{NodeId, RegionId};
@@ -15,11 +14,10 @@ use std::{
     time::Duration,
 };
 use transport::{
-    components::{Clock, wait_for_next_period},
+    components::Clock,
     peer::{Mesh, ReadClock, TrafficClass},
 };
 
-const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 /// If a node does not answer within this time, the next one is called.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// If this many nodes of a region fail in a row, the region counts as unreachable. A lookup or
@@ -121,25 +119,21 @@ impl OtherRegions {
         nodes.extend(new);
     }
 
-    /// Measures the other regions for as long as the node runs.
-    pub async fn run(self, region_directory: RegionDirectory) {
-        for round in 0.. {
-            let others = region_directory.others();
-            let regions: BTreeSet<RegionId> =
-                others.iter().map(|region_members| region_members.region).collect();
-            for region_members in &others {
-                let members = region_members.members.values();
-                let members = members.map(|member| (member.node, member.addresses.peer.clone()));
-                self.set_nodes(region_members.region, &members.collect());
-            }
-            {
-                let mut state = self.state.lock();
-                state.nodes.retain(|region, _| regions.contains(region));
-                state.ranking.retain(|region| regions.contains(&region));
-            }
-            join_all(regions.iter().map(|region| self.measure(*region, round))).await;
-            wait_for_next_period(MEASURE_INTERVAL).await;
+    /// Measures each region once. `regions` has the peer addresses of their nodes.
+    pub async fn measure_all(
+        &self,
+        regions: &BTreeMap<RegionId, BTreeMap<NodeId, String>>,
+        round: usize,
+    ) {
+        for (region, members) in regions {
+            self.set_nodes(*region, members);
         }
+        {
+            let mut state = self.state.lock();
+            state.nodes.retain(|region, _| regions.contains_key(region));
+            state.ranking.retain(|region| regions.contains_key(&region));
+        }
+        join_all(regions.keys().map(|region| self.measure(*region, round))).await;
     }
 
     /// Calls nodes of a region until one answers.

@@ -4,7 +4,7 @@ use super::{
     PAGE_BYTES,
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
-use crate::lookup::LocalShardReader;
+use crate::lookup::local_shards::LocalShardReader;
 use parking_lot::Mutex;
 use proto::{
     id::{NodeId, ShardId, StreamKey, ViewId},

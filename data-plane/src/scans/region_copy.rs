@@ -11,13 +11,13 @@ use super::{
     stored_snapshot::StoredSnapshot,
 };
 use crate::{
-    background_tasks::BackgroundTasks,
     metadata::region_directory::RegionDirectory,
     region_link::kafka_region_logs::KafkaRegionLogs,
     shard::{
         CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
         ShardDriverEvent, row_hash,
     },
+    workers::Workers,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -117,12 +117,8 @@ impl RegionCopyFetcher {
     }
 
     /// Runs the fetcher until the node stops.
-    pub fn start(
-        self,
-        commands: mpsc::Receiver<RegionCopyCommand>,
-        background: &mut BackgroundTasks,
-    ) {
-        background.spawn(self.run(commands));
+    pub fn start(self, commands: mpsc::Receiver<RegionCopyCommand>, workers: &Workers) {
+        workers.spawn_consumer("region-copies", self.run(commands));
     }
 
     /// Fetches copies until the node stops. A link repeats its command if the copy failed.

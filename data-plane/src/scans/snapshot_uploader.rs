@@ -12,9 +12,9 @@ use super::{
     stored_snapshot::{self, SnapshotSource, SnapshotView},
 };
 use crate::{
-    background_tasks::BackgroundTasks,
     backup::objects::{self, RowObjectBuilder},
     metadata::region_view::RegionView,
+    workers::{Workers, record_error},
 };
 use net::object_location::ObjectLocation;
 use proto::id::{ClusterId, RegionId, ShardId, ViewId};
@@ -58,12 +58,16 @@ struct UploadPlan {
 
 impl SnapshotUploader {
     /// Runs the uploader until the node stops.
-    pub fn start(self, background: &mut BackgroundTasks) {
-        background.spawn(self.run());
+    pub fn start(self, workers: &Workers) {
+        workers.spawn(
+            "snapshot-upload",
+            Arc::new(self),
+            |uploader| async move { uploader.run().await },
+        );
     }
 
     /// Uploads snapshots until the node stops.
-    pub async fn run(self) {
+    async fn run(&self) {
         // When the newest known snapshot of each shard and residency began, in microseconds.
         let mut newest = BTreeMap::new();
         let mut last_error = String::new();
@@ -74,7 +78,11 @@ impl SnapshotUploader {
             let Some(plan) = plan else {
                 continue;
             };
-            match self.upload_due_snapshots(&plan, &mut newest).await {
+            match self
+                .upload_due_snapshots(&plan, &mut newest)
+                .await
+                .inspect_err(|reason| record_error(reason))
+            {
                 Ok(()) => last_error.clear(),
                 Err(reason) if reason != last_error => {
                     tracing::warn!(

@@ -27,13 +27,13 @@ use super::{
     log_reads::LogReadQueue,
     log_retention::LogRetention,
     peer_messages::PeerMessageBuffer,
-    pieces::{PartPieces, PartWriteResponse},
+    pieces::PartPieces,
     recovery::RecoveredShards,
     snapshot_event::SnapshotRequest,
     status_table::ShardStatusTable,
     storage_quota::StorageQuotaCheck,
 };
-use crate::clock::hlc_bound::HlcBound;
+use crate::{clock::hlc_bound::HlcBound, write::part_attempt::PartWriteResponse};
 use disk_batches::PendingLogWrites;
 use links::RegionLinks;
 use proto::{

@@ -2,12 +2,12 @@
 
 use super::{
     log_reads::LogReadResult,
-    pieces::PartWriteResponse,
     snapshot_event::SnapshotEvent,
     storage_quota::StorageQuotaCheck,
     streams::{RegionLinkEvent, StreamProblem},
     write_preparer::PreparedWrite,
 };
+use crate::write::part_attempt::PartWriteResponse;
 use gateway::write::writer::{WriteBatch, WritePart};
 use proto::{
     hlc::Hlc,

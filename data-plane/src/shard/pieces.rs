@@ -10,42 +10,12 @@
 //! A repeated request has the same fingerprint; other rows under the same request id have a
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
+use crate::write::part_attempt::PartWriteResponse;
 use gateway::write::writer::{RowChange, WritePart, WriteRow};
 use proto::reason::RequestError;
 use replication::deduplication::WriteReceipt;
 use std::{ops::Range, time::Duration};
 use xxhash_rust::xxh3::Xxh3;
-
-/// The primary's response to a part of a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PartWriteResponse {
-    /// The part is committed.
-    Written {
-        /// The receipt. A repeated request gets the same one.
-        receipt: WriteReceipt,
-        /// The number of replicas that hold the write.
-        copies: u32,
-    },
-    /// The part changed nothing.
-    Refused {
-        error: RequestError,
-        /// When to retry, if a retry can help.
-        retry_after: Option<Duration>,
-    },
-    /// The part may or may not have been written.
-    Unknown,
-}
-
-impl PartWriteResponse {
-    /// Whether the same part may be written later, if the client repeats the request.
-    pub fn can_be_repeated(&self) -> bool {
-        match self {
-            Self::Written { .. } => false,
-            Self::Refused { error, .. } => error.reason.is_temporary(),
-            Self::Unknown => true,
-        }
-    }
-}
 
 /// The response to one piece.
 #[derive(Debug, Clone, PartialEq, Eq)]

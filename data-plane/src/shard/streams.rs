@@ -14,7 +14,7 @@ pub use link_event::{
     CompletePosition, CopiedStreamPosition, NodeHeartbeat, RegionCopyCommand, RegionCopyError,
     RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, RowRepairCommand,
 };
-pub use own_stream_table::{Confirmations, OwnStreamKey, OwnStreamTable};
+pub use own_stream_table::OwnStreamTable;
 pub use stream_map::StreamMap;
 pub use stream_problem::StreamProblem;
 pub(super) use stream_problem::StreamProgress;

@@ -16,5 +16,3 @@ mod region;
 mod repairs;
 mod snapshots;
 mod writes;
-
-pub use super::prepare::tests::catalog_with;

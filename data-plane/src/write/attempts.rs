@@ -10,7 +10,7 @@
 //! tried only while no attempt may have reached a primary. Once the part may have been written in a
 //! region, it is attempted only there.
 
-use crate::shard::PartWriteResponse;
+use crate::write::part_attempt::PartWriteResponse;
 use proto::reason::ErrorReason;
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ const VERSION: u16 = 4;
 
 use crate::{
     peer::message_header::{begin_message, finish_message, read_message},
-    shard::PartWriteResponse,
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use proto::{codec::DecodeError, id::RegionId};

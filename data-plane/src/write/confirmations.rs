@@ -6,14 +6,12 @@
 //! primaries until enough regions have confirmed. The write itself is not affected: it is durable
 //! in this region before the wait begins.
 
-use crate::{
-    metadata::region_view::RegionView,
-    shard::{Confirmations, OwnStreamKey},
-};
+use crate::metadata::region_view::RegionView;
 use futures::future::join_all;
 use gateway::{deadline::Deadline, write::writer::AckLevel};
+use parking_lot::RwLock;
 use proto::{
-    id::{NodeId, RegionId, ResidencyId},
+    id::{NodeId, RegionId, ResidencyId, ShardId},
     token::StreamPosition,
 };
 use raft::registry::Catalog;
@@ -36,6 +34,40 @@ type ConfirmationRequest = Vec<(OwnStreamKey, StreamPosition)>;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a primary may take to answer before it is polled again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A shard's replication stream for one residency.
+pub type OwnStreamKey = (ShardId, ResidencyId);
+
+/// How far other regions have stored the streams of the shards whose primary is here. Clones share
+/// it.
+#[derive(Clone, Default)]
+pub struct Confirmations(Arc<RwLock<BTreeMap<OwnStreamKey, BTreeMap<RegionId, StreamPosition>>>>);
+
+impl Confirmations {
+    /// Records that another region has stored an own stream up to `stored_through`.
+    pub fn record(&self, stream: OwnStreamKey, region: RegionId, stored_through: StreamPosition) {
+        let mut known_positions = self.0.write();
+        let known_position = known_positions.entry(stream).or_default().entry(region).or_default();
+        *known_position = (*known_position).max(stored_through);
+    }
+
+    /// The regions that hold an entry and all entries before it.
+    #[must_use]
+    pub fn regions_holding(
+        &self,
+        stream: OwnStreamKey,
+        entry: StreamPosition,
+    ) -> BTreeSet<RegionId> {
+        let known_positions = self.0.read();
+        let known = known_positions.get(&stream).into_iter().flatten();
+        // For another incarnation it is unknown whether the entry still exists.
+        let holds = |position: &StreamPosition| {
+            position.incarnation == entry.incarnation && position.sequence >= entry.sequence
+        };
+        let confirmed = known.filter(|(_, position)| holds(position));
+        confirmed.map(|(region, _)| *region).collect()
+    }
+}
 
 /// Answers gateways on other nodes.
 pub struct ConfirmationHandler(pub Confirmations);
@@ -179,5 +211,32 @@ impl ConfirmationWaiter {
         let regions_by_entry =
             self.mesh.call(node, &ConfirmEntries(request), REQUEST_TIMEOUT).await.ok()?;
         (regions_by_entry.len() == entry_count).then_some(regions_by_entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Incarnation, Sequence};
+
+    const STREAM: OwnStreamKey = (ShardId(3), ResidencyId(0));
+
+    fn position(incarnation: u32, sequence: u64) -> StreamPosition {
+        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
+    }
+
+    #[test]
+    fn region_holds_entries_up_to_its_reported_position_of_the_same_incarnation() {
+        let confirmations = Confirmations::default();
+        let (us, ap) = (RegionId(2), RegionId(3));
+        confirmations.record(STREAM, us, position(1, 9));
+        // A late report with a lower position changes nothing.
+        confirmations.record(STREAM, us, position(1, 5));
+        confirmations.record(STREAM, ap, position(2, 1));
+        assert_eq!(confirmations.regions_holding(STREAM, position(1, 9)), BTreeSet::from([us]));
+        assert_eq!(confirmations.regions_holding(STREAM, position(1, 10)), BTreeSet::new());
+        assert_eq!(confirmations.regions_holding(STREAM, position(2, 1)), BTreeSet::from([ap]));
+        let other = (ShardId(4), ResidencyId(0));
+        assert_eq!(confirmations.regions_holding(other, position(1, 1)), BTreeSet::new());
     }
 }

@@ -1,19 +1,16 @@
 //! Passes parts of writes to the shards of this process, and builds the responses of failed
 //! attempts.
 
-use crate::{
-    shard::{PartWriteRequest, PartWriteResponse, ShardDriverEvent, WritePreparer},
-    write::attempts::MAX_BACKOFF,
-};
+use crate::write::attempts::MAX_BACKOFF;
+use async_trait::async_trait;
 use gateway::write::writer::WriteBatch;
 use proto::{
     hlc::Hlc,
     id::ShardId,
     reason::{ErrorReason, RequestError},
 };
-use replication::FencingToken;
+use replication::{FencingToken, deduplication::WriteReceipt};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::{mpsc, oneshot};
 
 /// The approximate memory that a row uses besides its key and values.
 const ROW_OVERHEAD_BYTES: usize = 128;
@@ -37,44 +34,48 @@ impl PartAttempt<'_> {
     }
 }
 
-/// Writes parts to the shards of this process. Clones share their limits.
-#[derive(Clone)]
-pub struct LocalShardWriter {
-    shards: mpsc::Sender<ShardDriverEvent>,
-    preparer: Arc<WritePreparer>,
+/// The primary's response to a part of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PartWriteResponse {
+    /// The part is committed.
+    Written {
+        /// The receipt. A repeated request gets the same one.
+        receipt: WriteReceipt,
+        /// The number of replicas that hold the write.
+        copies: u32,
+    },
+    /// The part changed nothing.
+    Refused {
+        error: RequestError,
+        /// When to retry, if a retry can help.
+        retry_after: Option<Duration>,
+    },
+    /// The part may or may not have been written.
+    Unknown,
 }
 
-impl LocalShardWriter {
-    #[must_use]
-    pub fn new(shards: mpsc::Sender<ShardDriverEvent>, preparer: WritePreparer) -> Self {
-        Self { shards, preparer: Arc::new(preparer) }
-    }
-
-    /// Passes a part to its shard and waits for the outcome.
-    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> PartWriteResponse {
-        // If there is no response in time, or none because the node stops, the outcome is unknown.
-        let response = tokio::time::timeout(timeout, self.submit(part)).await;
-        response.unwrap_or(PartWriteResponse::Unknown)
-    }
-
-    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse {
-        let prepared = self.preparer.prepare(part.batch, part.index).await;
-        let (reply, response) = oneshot::channel();
-        let write = PartWriteRequest {
-            batch: Arc::clone(part.batch),
-            part_index: part.index,
-            fence: part.fence,
-            after_hlc: part.after_hlc,
-            prepared: prepared.map(Box::new),
-            reply,
-        };
-        let write = ShardDriverEvent::Write(write);
-        if self.shards.try_send(write).is_err() {
-            return overloaded_response(
-                "the shard's primary has too many writes in progress; try again later",
-            );
+impl PartWriteResponse {
+    /// Whether the same part may be written later, if the client repeats the request.
+    pub fn can_be_repeated(&self) -> bool {
+        match self {
+            Self::Written { .. } => false,
+            Self::Refused { error, .. } => error.reason.is_temporary(),
+            Self::Unknown => true,
         }
-        response.await.unwrap_or(PartWriteResponse::Unknown)
+    }
+}
+
+/// The primaries in this process.
+#[async_trait]
+pub trait LocalPrimaries: Send + Sync {
+    /// Passes a part to its shard, and waits for the outcome without a time limit.
+    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse;
+}
+
+impl dyn LocalPrimaries {
+    /// Passes a part to its shard. Without a response in time, the outcome is unknown.
+    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> PartWriteResponse {
+        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(PartWriteResponse::Unknown)
     }
 }
 

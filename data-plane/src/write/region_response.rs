@@ -1,7 +1,7 @@
 //! Merges the outcomes of a write's parts, which different regions may have accepted, into one
 //! response. Pure.
 
-use crate::{shard::PartWriteResponse, write::attempts::MAX_BACKOFF};
+use crate::write::{attempts::MAX_BACKOFF, part_attempt::PartWriteResponse};
 use gateway::write::writer::{WriteBatch, WriteBatchOutcome, WritePart, WritePartOutcome};
 use proto::{
     id::{RegionId, ResidencyId, ShardId, StreamId},

@@ -8,15 +8,15 @@ use super::{
     attempts::{RemainingTime, RetryDecision, WriteAttempts},
     confirmations::ConfirmationWaiter,
     part_attempt::{
-        self, LocalShardWriter, PartAttempt, deadline_response, no_primary_response,
-        refused_response,
+        LocalPrimaries, PartAttempt, deadline_response, no_primary_response, refused_response,
+        {self},
     },
     region_response::{self, RegionWriteResponse},
     rpc::{WriteClient, WriteForwarder},
 };
 use crate::{
     metadata::region_view::{RegionView, WriteTarget},
-    shard::PartWriteResponse,
+    write::part_attempt::PartWriteResponse,
 };
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -47,7 +47,7 @@ pub struct WriteRouter {
     in_flight_kib: Semaphore,
     cluster: ClusterId,
     region: RegionView,
-    shards: LocalShardWriter,
+    shards: Arc<dyn LocalPrimaries>,
     write_client: WriteClient,
     clock: Arc<dyn Clock>,
     max_offset: Duration,
@@ -76,7 +76,7 @@ impl WriteRouter {
     pub fn new(
         cluster: ClusterId,
         region: RegionView,
-        shards: LocalShardWriter,
+        shards: Arc<dyn LocalPrimaries>,
         write_client: WriteClient,
         clock: Arc<dyn Clock>,
         max_offset: Duration,

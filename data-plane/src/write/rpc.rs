@@ -15,14 +15,14 @@ use super::{
         encode_part, encode_response,
     },
     part_attempt::{
-        LocalShardWriter, PartAttempt, no_primary_response, overloaded_response, refused_response,
+        LocalPrimaries, PartAttempt, no_primary_response, overloaded_response, refused_response,
     },
     region_response::RegionWriteResponse,
 };
 use crate::{
     peer::row_encoding::{RowEncoding, encoded_rows},
     region_link::other_regions::{CrossRegionCallKind, OtherRegions},
-    shard::PartWriteResponse,
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use gateway::{call_log::SlowLog, deadline::Deadline, write::writer::WriteBatch};
@@ -197,7 +197,7 @@ impl WriteForwarder {
 pub struct WriteHandler {
     /// Has a permit for each KiB of parts that may be in progress.
     in_flight_kib: Semaphore,
-    shards: LocalShardWriter,
+    shards: Arc<dyn LocalPrimaries>,
     catalogs: watch::Receiver<Arc<Catalog>>,
     slow_log: SlowLog,
     clock: Arc<dyn Clock>,
@@ -208,7 +208,7 @@ impl WriteHandler {
     /// or longer.
     #[must_use]
     pub fn new(
-        shards: LocalShardWriter,
+        shards: Arc<dyn LocalPrimaries>,
         catalogs: watch::Receiver<Arc<Catalog>>,
         slow_threshold: Option<Duration>,
         clock: &Arc<dyn Clock>,

@@ -5,7 +5,10 @@ mod report;
 
 use super::AdminHandler;
 use bytes::Bytes;
-use data_plane::maintenance::consistency_check::{ConsistencyChecker, ReplicaNode};
+use data_plane::{
+    lookup::node_fetch::LocalReplicas as _,
+    maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
+};
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},

@@ -4,10 +4,10 @@
 
 use crate::shard_list::format_shards;
 use data_plane::{
-    background_tasks::BackgroundTasks,
     metadata::{self, group::MetadataGroup, region_view},
     region_link::stream_status::StreamStatusCache,
     shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
+    workers::Workers,
 };
 use proto::id::{NodeId, ProcessRunId, ReplicaId, ShardId};
 use raft::{
@@ -162,7 +162,7 @@ impl PlacementDriver {
         self,
         proposals: mpsc::UnboundedReceiver<ShardProposal>,
         peers: &Dispatcher,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> watch::Receiver<Arc<Placement>> {
         let (event_sender, node_events) = mpsc::channel(NODE_EVENT_QUEUE_LENGTH);
         peers.register(StatusReceiver(event_sender.clone()));
@@ -173,10 +173,10 @@ impl PlacementDriver {
             }
         });
         let (sender, placements) = watch::channel(self.group.latest());
-        background.spawn(self.clone().follow_placement(sender));
-        background.spawn(self.clone().propose_all(proposals));
-        background.spawn(self.clone().check_voters_periodically());
-        background.spawn(self.run_controller(node_events));
+        workers.spawn_consumer("placement-feed", self.clone().follow_placement(sender));
+        workers.spawn_consumer("shard-proposals", self.clone().propose_all(proposals));
+        workers.spawn("regional-voters", self.clone(), Self::check_voters_periodically);
+        workers.spawn_consumer("placement-controller", self.run_controller(node_events));
         placements
     }
 

@@ -7,9 +7,9 @@
 //! executes the decisions.
 
 use data_plane::{
-    background_tasks::BackgroundTasks,
     metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
     shard::{RegionLinkEvent, ShardDriverEvent},
+    workers::Workers,
 };
 use futures::future::join_all;
 use proto::id::{NodeId, RegionId};
@@ -125,7 +125,7 @@ impl RegionOperationDriver {
         mesh: &Arc<Mesh>,
         peers: &Dispatcher,
         shard_events: &mpsc::Sender<ShardDriverEvent>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Self {
         peers.register(ReplicationStatusHandler(shard_events.clone()));
         peers.register(RegionCopyHandler(shard_events.clone()));
@@ -135,7 +135,7 @@ impl RegionOperationDriver {
             mesh: Arc::clone(mesh),
             shard_events: shard_events.clone(),
         };
-        background.spawn(driver.clone().run());
+        workers.spawn("region-operations", driver.clone(), Self::run);
         driver
     }
 

@@ -37,6 +37,7 @@ const REPLACE_AFTER: Duration = Duration::from_secs(60);
 const REPLACE_RENAMED_AFTER: Duration = Duration::from_secs(3);
 
 /// Manages the voters of the global group.
+#[derive(Clone)]
 pub struct VoterManager {
     /// The global group.
     pub global: MetadataGroup<Registry>,

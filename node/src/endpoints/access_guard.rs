@@ -1,7 +1,7 @@
 //! Keeps the gateway's access guard up to date with the access tokens in the registry.
 
 use crate::endpoints::audit_log;
-use data_plane::{background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient};
+use data_plane::{metadata::registry_client::RegistryClient, workers::Workers};
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use proto::id::Revision;
 use std::{sync::Arc, time::Duration};
@@ -30,10 +30,9 @@ pub fn start(
     global: &RegistryClient,
     components: &Components,
     storage: &dyn NodeStorage,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> (AccessGuard, Arc<AuditLog>, GuardRevision) {
-    let audit_log =
-        audit_log::start(storage.audit_log_directory(), components.blocking, background);
+    let audit_log = audit_log::start(storage.audit_log_directory(), components.blocking, workers);
     let clock = Arc::clone(&components.clock);
     let guard = AccessGuard::new(clock).with_audit_log(Arc::clone(&audit_log));
     let mut catalogs = global.catalogs();
@@ -41,7 +40,7 @@ pub fn start(
     guard.update_tokens(TokenSnapshot::from_registry(applied_catalog.registry()));
     let (revision_sender, revisions) = watch::channel(applied_catalog.revision());
     let updated_guard = guard.clone();
-    background.spawn(async move {
+    workers.spawn_consumer("access-tokens", async move {
         while catalogs.changed().await.is_ok() {
             let newest = Arc::clone(&catalogs.borrow_and_update());
             let (before, now) = (applied_catalog.registry(), newest.registry());

@@ -1,7 +1,7 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
 //! most eight files of 8 MiB. The newest file has no number.
 
-use data_plane::background_tasks::BackgroundTasks;
+use data_plane::workers::{Workers, record_error};
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
 use raft::group::BlockingExecutor;
 use std::{
@@ -26,12 +26,12 @@ const DEFAULT_LIMIT: usize = 100;
 pub fn start(
     directory: Option<PathBuf>,
     executor: BlockingExecutor,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Arc<AuditLog> {
     let earlier = directory.as_deref().map_or_else(VecDeque::new, read_newest);
     let (audit_log, mut entries) = AuditLog::new(earlier);
-    let stopping = background.wait_for_stop();
-    background.serve(async move {
+    let stopping = workers.wait_for_stop();
+    workers.spawn_server("audit-log", async move {
         tokio::pin!(stopping);
         let mut is_stopping = false;
         loop {
@@ -46,7 +46,8 @@ pub fn start(
             };
             let written = executor.run(move || append(&directory, &entry)).await;
             if let Err(error) = written {
-                tracing::error!(%error, "an audit log entry could not be written");
+                record_error(&error);
+tracing::error!(%error, "an audit log entry could not be written");
             }
         }
     });

@@ -2,8 +2,9 @@
 //! write reaches a primary in this process with a schema that the primary does not know.
 
 use data_plane::{
-    background_tasks::BackgroundTasks, metadata::registry_client::RegistryClient,
+    metadata::registry_client::RegistryClient,
     shard::ShardDriverEvent,
+    workers::{Workers, record_error},
 };
 use gateway::{catalog::GatewayCatalog, error::ApiError};
 use proto::id::Revision;
@@ -25,12 +26,12 @@ impl CatalogFeed {
     pub fn start(
         global: &RegistryClient,
         shard_events: mpsc::Sender<ShardDriverEvent>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Result<Arc<Self>, ApiError> {
         let mut catalogs = global.catalogs();
         let first = Arc::new(GatewayCatalog::from_registry(&catalogs.borrow_and_update())?);
         let (sender, receiver) = watch::channel(first);
-        background.spawn(async move {
+        workers.spawn_consumer("catalog-feed", async move {
             while catalogs.changed().await.is_ok() {
                 let newest = Arc::clone(&catalogs.borrow_and_update());
                 let gateway_catalog = GatewayCatalog::from_registry(&newest);
@@ -44,7 +45,8 @@ impl CatalogFeed {
                 match gateway_catalog {
                     Ok(catalog) => drop(sender.send_replace(Arc::new(catalog))),
                     // Requests continue with the previous definitions.
-                    Err(error) => tracing::error!(%error, "new definitions cannot be read; requests continue with the previous ones"),
+                    Err(error) => { record_error(&error);
+tracing::error!(%error, "new definitions cannot be read; requests continue with the previous ones"); }
                 }
             }
         });

@@ -2,10 +2,11 @@
 
 use crate::config::CutOffReadiness;
 use data_plane::{
-    background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
+    lookup::replica_status::ReplicaStatusMap,
     metadata::{group::MetadataGroup, region_view::RegionView},
-    shard::{ReplicaStatusMap, ShardStatusTable},
+    shard::ShardStatusTable,
+    workers::Workers,
 };
 use gateway::Readiness;
 use proto::id::{NodeId, ProcessRunId, ShardId};
@@ -48,12 +49,9 @@ pub struct ReadinessSources {
 /// whose in-sync set it is in. Replicas that are still catching up do not count, as other nodes
 /// answer for them. The node is not ready while the cluster is restored from a backup, while the
 /// node's clock is wrong, or while it is cut off from its region.
-pub fn watch(
-    sources: ReadinessSources,
-    background: &mut BackgroundTasks,
-) -> watch::Receiver<Readiness> {
+pub fn watch(sources: ReadinessSources, workers: &Workers) -> watch::Receiver<Readiness> {
     let (sender, readiness) = watch::channel(sources.check());
-    background.spawn(async move {
+    workers.spawn_consumer("readiness", async move {
         let mut is_stopping = sources.is_stopping.clone();
         let mut catalogs = sources.catalogs.clone();
         loop {
@@ -182,7 +180,7 @@ pub fn count_unreadable_shards(
 mod tests {
     use super::*;
     use crate::admin::test_fixtures::region;
-    use data_plane::shard::ReplicaStatus;
+    use data_plane::lookup::replica_status::ReplicaStatus;
     use replication::ReplicaRole;
 
     #[test]

@@ -9,7 +9,7 @@ use crate::{
     config::{NodeConfig, TlsSection},
     start_error::StartError,
 };
-use data_plane::background_tasks::BackgroundTasks;
+use data_plane::workers::{Workers, record_error};
 use std::{
     fs, io,
     path::Path,
@@ -96,11 +96,14 @@ impl GatewayTls {
     pub fn watch_certificates(
         self,
         storage: &Arc<dyn NodeStorage>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Result<(), StartError> {
         let identity = load_identity(&self.tls, &**storage)?;
         self.use_identity(&identity)?;
-        background.spawn(self.follow_changes(Arc::downgrade(storage), identity));
+        workers.spawn_consumer(
+            "client-certificate",
+            self.follow_changes(Arc::downgrade(storage), identity),
+        );
         Ok(())
     }
 
@@ -114,6 +117,7 @@ impl GatewayTls {
                 Ok(newer) if newer == identity => continue,
                 Ok(newer) => newer,
                 Err(error) => {
+                    record_error(&error);
                     tracing::error!(%error, "the new TLS certificate for clients cannot be loaded; the previous one stays in use");
                     continue;
                 }
@@ -124,6 +128,7 @@ impl GatewayTls {
                     tracing::info!("a new TLS certificate for clients is in use");
                 }
                 Err(error) => {
+                    record_error(&error);
                     tracing::error!(%error, "the new TLS certificate for clients cannot be used; the previous one stays in use");
                 }
             }

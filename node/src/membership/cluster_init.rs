@@ -5,7 +5,6 @@ use crate::config::{
     ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
     RegionSection, TlsSection,
 };
-use async_trait::async_trait;
 use data_plane::metadata::group::MetadataGroup;
 use futures::future::join_all;
 use proto::{

@@ -13,7 +13,10 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
     spawn_chitchat, transport::Transport,
 };
-use data_plane::{background_tasks::BackgroundTasks, metadata::region_view::RegionView};
+use data_plane::{
+    metadata::region_view::RegionView,
+    workers::{Workers, record_error},
+};
 use liveness::{Liveness, NodeLiveness};
 use node_info::{NodeInfo, NodeUsage};
 use parking_lot::Mutex;
@@ -84,10 +87,10 @@ type LivenessSender = watch::Sender<Arc<BTreeMap<NodeId, NodeLiveness>>>;
 pub fn start(
     dependencies: GossipDependencies,
     socket: Box<dyn Socket>,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Liveness {
     let (liveness_sender, liveness) = watch::channel(Arc::default());
-    background.spawn(dependencies.run(socket, liveness_sender));
+    workers.spawn_consumer("gossip", dependencies.run(socket, liveness_sender));
     Liveness::new(liveness)
 }
 
@@ -95,12 +98,14 @@ impl GossipDependencies {
     async fn run(self, mut socket: Box<dyn Socket>, liveness_sender: LivenessSender) {
         loop {
             let fault = self.gossip(socket, &liveness_sender).await;
+            record_error(&fault);
             tracing::warn!(%fault, "gossip failed; it restarts, and this node may count as dead meanwhile");
             socket = loop {
                 sleep(RESTART_DELAY).await;
                 match self.datagrams.open(self.listen, &self.authentication).await {
                     Ok(socket) => break socket,
                     Err(error) => {
+                        record_error(&error);
                         tracing::warn!(%error, "cannot listen on the address in the setting listen.gossip; trying again");
                     }
                 }

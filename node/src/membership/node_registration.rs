@@ -3,7 +3,7 @@
 
 use super::cluster_join::find_groups_through_seeds;
 use crate::config::{NodeConfig, NodeRole};
-use data_plane::metadata::group::MetadataGroup;
+use data_plane::{metadata::group::MetadataGroup, workers::record_error};
 use proto::id::StoreId;
 use raft::{
     placement::{
@@ -113,11 +113,13 @@ pub async fn maintain_registration(
                 // The node stops once it has lost its votes, see `node_removal`.
                 PlacementOutcome::Refused { refusal: PlacementError::NodeRemoved(_), .. } => return,
                 PlacementOutcome::Refused { refusal, .. } => {
+                    record_error(&refusal);
                     tracing::info!(%refusal, "the registration of this node was refused; retrying");
                     sleep(RETRY_INTERVAL).await;
                 }
             },
             Err(error) => {
+                record_error(&error);
                 tracing::info!(%error, "this node could not be registered yet; retrying");
                 sleep(RETRY_INTERVAL).await;
             }
@@ -174,6 +176,7 @@ pub async fn run_group_discovery(
                 regional.update_info(join_response.regional());
             }
             Err(reason) => {
+                record_error(&reason);
                 tracing::debug!(%reason, "no seed returned peers of the metadata groups");
             }
         }

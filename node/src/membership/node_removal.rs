@@ -20,6 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1_000);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Passes the removals in the metadata to the connections of this node.
+#[derive(Clone)]
 pub struct RemovalEnforcer {
     pub global: MetadataGroup<Registry>,
     pub regional: MetadataGroup<Placement>,

@@ -8,8 +8,7 @@ use crate::{
     endpoints::tls::GatewayTls,
     start_error::{StartError, io},
 };
-use data_plane::background_tasks::BackgroundTasks;
-use data_plane::listeners::SharedListener;
+use data_plane::{listeners::SharedListener, workers::Workers};
 use gateway::{
     Readiness,
     access::AccessGuard,
@@ -66,10 +65,10 @@ impl ClientListeners {
     pub(super) fn start_tls(
         &mut self,
         storage: &Arc<dyn NodeStorage>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Result<(), StartError> {
         match self.tls.take() {
-            Some(tls) => tls.watch_certificates(storage, background),
+            Some(tls) => tls.watch_certificates(storage, workers),
             None => Ok(()),
         }
     }

@@ -16,7 +16,6 @@ use crate::{
     start_error::StartError,
 };
 use data_plane::{
-    background_tasks::BackgroundTasks,
     backup::restore::{RestoreHandler, RestoreWriter},
     ingest::{
         IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
@@ -31,6 +30,7 @@ use data_plane::{
         MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
     },
     scans::{BackupReader, ScanHandler, ShardScanner},
+    workers::Workers,
     write::{
         confirmations::ConfirmationWaiter,
         forwarding::ForwardedWriteHandler,
@@ -68,12 +68,12 @@ pub(super) fn prepare<'a>(
     runtime: &ShardRuntime,
     liveness: Liveness,
     storage: &dyn NodeStorage,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<(GatewayStartup<'a>, Arc<AdminHandler>), StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let JoinedCluster { groups, global, region_directory, .. } = cluster;
     let (guard, audit_log, guard_revision) =
-        access_guard::start(global, components, storage, background);
+        access_guard::start(global, components, storage, workers);
     let gateway = GatewayStartup {
         settings,
         components,
@@ -83,19 +83,19 @@ pub(super) fn prepare<'a>(
         max_offset: global.catalog().max_offset(),
         guard,
     };
-    let catalog_feed = CatalogFeed::start(global, runtime.shard_events.clone(), background)?;
+    let catalog_feed = CatalogFeed::start(global, runtime.shard_events.clone(), workers)?;
     let region_operation_driver = RegionOperationDriver::start(
         global,
         region_directory,
         &runtime.mesh,
         &runtime.peers,
         &runtime.shard_events,
-        background,
+        workers,
     );
     let (backup_reader, restore_writer) =
         gateway.register_backup_handlers(runtime, global, region_directory);
     let (consistency_checker, row_explainer) =
-        register_row_handlers(runtime, global, region_directory, components, background);
+        register_row_handlers(runtime, global, region_directory, components, workers);
     let source_operator = register_source_handler(runtime, environment, global, groups);
     let admin = Arc::new(AdminHandler {
         tokens: TokenHandler::new(cluster.id, global, guard_revision),
@@ -132,7 +132,7 @@ fn register_row_handlers(
     global: &Arc<RegistryClient>,
     region_directory: &RegionDirectory,
     components: &Components,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> (ConsistencyChecker, RowExplainer) {
     let checker = ConsistencyChecker::new(
         Arc::clone(&runtime.store),
@@ -141,10 +141,11 @@ fn register_row_handlers(
         region_directory.clone(),
         Arc::clone(&runtime.mesh),
         runtime.shard_events.clone(),
-        components,
+        Arc::clone(&components.clock),
+        components.blocking,
     );
     runtime.peers.register(checker.clone());
-    checker.clone().start_scrubber(Arc::clone(global), background);
+    checker.clone().start_scrubber(Arc::clone(global), workers);
     let explainer = RowExplainer(checker.clone());
     runtime.peers.register(explainer.clone());
     (checker, explainer)
@@ -223,7 +224,7 @@ impl GatewayStartup<'_> {
         let replicas = ReplicaFetcher::new(
             self.cluster,
             runtime.region.clone(),
-            runtime.reader.clone(),
+            Arc::new(runtime.reader.clone()),
             fetch_client,
             runtime.others.clone(),
             Arc::clone(clock),
@@ -396,7 +397,7 @@ impl GatewayStartup<'_> {
         gateway: &Gateway,
         runtime: &ShardRuntime,
         operator: &SourceOperator,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) {
         let environment = ReaderEnvironment {
             injected_bug: self.components.injected_bug,
@@ -418,7 +419,7 @@ impl GatewayStartup<'_> {
             environment: Arc::new(environment),
             table: operator.table.clone(),
         });
-        service.start(background);
+        service.start(workers);
     }
 
     /// Starts the gateway, which serves clients until the node stops. Returns the addresses of its
@@ -429,22 +430,25 @@ impl GatewayStartup<'_> {
         runtime: &ShardRuntime,
         readiness: watch::Receiver<Readiness>,
         admin: Arc<AdminHandler>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> (SocketAddr, SocketAddr) {
         let ClientListeners { grpc, http, max_connections, .. } = listeners;
         let dependencies = self.gateway_dependencies(runtime, readiness, Arc::clone(&admin));
         let gateway = &Arc::new(Gateway::new(dependencies));
         let addresses = (grpc.address(), http.address());
         admin.debug_bundle.set_gateway(gateway);
-        self.start_ingestion(gateway, runtime, &admin.source_operator, background);
+        self.start_ingestion(gateway, runtime, &admin.source_operator, workers);
         // A backup's definitions may be larger than the library's default limit.
         let admin = AdminServiceServer::from_arc(admin).max_decoding_message_size(MESSAGE_BYTES);
         let services = gateway::grpc::services(gateway).add_service(admin);
         let router = gateway::http::router(gateway);
         let (guard, admission) = (self.guard.clone(), Arc::clone(gateway.admission()));
-        let (stop_grpc, stop_http) = (background.wait_for_stop(), background.wait_for_stop());
-        background.serve(grpc.serve_grpc(services, guard, admission, max_connections, stop_grpc));
-        background.serve(http.serve_http(router, max_connections, stop_http));
+        let (stop_grpc, stop_http) = (workers.wait_for_stop(), workers.wait_for_stop());
+        workers.spawn_server(
+            "grpc-server",
+            grpc.serve_grpc(services, guard, admission, max_connections, stop_grpc),
+        );
+        workers.spawn_server("http-server", http.serve_http(router, max_connections, stop_http));
         addresses
     }
 }

@@ -9,17 +9,17 @@ mod only_voter;
 use crate::{
     config::{ClusterConfig, NodeConfig, NodeRole},
     membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
-    start_error::io,
+    start_error::{MetadataError, io},
 };
 use cluster_membership::GroupStartup;
 use data_plane::{
-    background_tasks::BackgroundTasks,
     metadata::{
-        MetadataError, MetadataGroups,
+        MetadataGroups,
         group::{LastReportFile, MetadataGroup},
         placement_policy,
     },
     peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
+    workers::Workers,
 };
 use gateway::Readiness;
 use only_voter::{OnlyVoterCheck, other_seeds};
@@ -92,10 +92,10 @@ impl MetadataStartup<'_> {
         &self,
         groups: &LocalRaftGroups,
         init_requests: &mut mpsc::Receiver<InitRequest>,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Result<MetadataGroups, MetadataError> {
         let global =
-            self.join_or_init_cluster(GroupStartup { groups, background }, init_requests).await?;
+            self.join_or_init_cluster(GroupStartup { groups, workers }, init_requests).await?;
         self.connect_to_global_group(&global).await?;
         let registry = self.wait_for_registry(&global).await;
         let group = self.wait_for_regional_group(&global, &registry).await?;
@@ -104,7 +104,7 @@ impl MetadataStartup<'_> {
             .start_group(
                 RaftGroupId::Regional { region, number },
                 RaftTiming::within_a_region(),
-                background,
+                workers,
             )
             .await?;
         groups.set_regional(regional.member().cloned());
@@ -136,7 +136,7 @@ impl MetadataStartup<'_> {
         let timing = load_or_choose_timing(&*self.disk, regions).map_err(|error| {
             MetadataError::Disk(io("store the timing of the global group")(error).to_string())
         })?;
-        let global = self.start_group(RaftGroupId::Global, timing, startup.background).await?;
+        let global = self.start_group(RaftGroupId::Global, timing, startup.workers).await?;
         startup.groups.set_global(global.member().cloned());
         Ok(global)
     }
@@ -146,7 +146,7 @@ impl MetadataStartup<'_> {
         &self,
         id: RaftGroupId,
         timing: RaftTiming,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> Result<MetadataGroup<S>, MetadataError> {
         let member =
             if self.can_vote() { Some(self.start_raft_member(id, timing).await?) } else { None };
@@ -155,15 +155,9 @@ impl MetadataStartup<'_> {
             format!("raft/{id}"),
             self.components.blocking,
         );
-        let group = MetadataGroup::start(
-            id,
-            member,
-            self.own_address(),
-            last_report,
-            self.mesh,
-            background,
-        );
-        background.spawn(self.only_voter_check().run(group.clone()));
+        let group =
+            MetadataGroup::start(id, member, self.own_address(), last_report, self.mesh, workers);
+        workers.spawn_job(format!("{id}-only-voter"), self.only_voter_check().run(group.clone()));
         Ok(group)
     }
 

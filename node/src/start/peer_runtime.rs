@@ -19,7 +19,6 @@ use crate::{
     start_error::StartError,
 };
 use data_plane::{
-    background_tasks::BackgroundTasks,
     clock::offsets::{ClockHandler, ClockOffsets},
     metadata::{
         MetadataGroups,
@@ -29,6 +28,7 @@ use data_plane::{
     peer::raft_groups::LocalRaftGroups,
     shard::{self, ShardDriverEvent},
     snapshot_transfer::SnapshotProgressMap,
+    workers::Workers,
 };
 use proto::id::{ClusterId, ProcessRunId};
 use std::{sync::Arc, time::Duration};
@@ -89,7 +89,7 @@ pub(super) fn connect(
     storage: &dyn NodeStorage,
     listener: Box<dyn Listener>,
     max_handshakes: usize,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<PeerRuntime, StartError> {
     let me = LocalNode {
         cluster: ClusterMembership::default(),
@@ -112,10 +112,12 @@ pub(super) fn connect(
         Arc::clone(&mesh),
     ));
     handler.register(exchange.clone());
-    background.spawn(exchange.run(Arc::clone(&groups)));
+    workers.spawn("address-exchange", (exchange, Arc::clone(&groups)), |(exchange, groups)| {
+        exchange.run(groups)
+    });
     let (peers, own_node) = (Arc::clone(&handler), me.clone());
     let shutdown_on_drop = peers.clear_on_drop();
-    background.spawn(async move {
+    workers.spawn_consumer("peer-server", async move {
         let _shutdown_on_drop = shutdown_on_drop;
         peer::serve(listener, own_node, handler, max_handshakes).await;
     });
@@ -138,7 +140,7 @@ pub(super) fn register_membership_handlers(
     peering: &PeerRuntime,
     groups: &MetadataGroups,
     storage: &Arc<dyn NodeStorage>,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<RegionDirectory, StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let (me, peers) = (&peering.me, &peering.peers);
@@ -146,7 +148,7 @@ pub(super) fn register_membership_handlers(
     let region_directory = RegionDirectory::new(groups.region, global.clone(), regional.clone());
     let states = MetadataStateHandler { global: global.clone(), regional: regional.clone() };
     peers.register(states);
-    start_clock_comparison(peering, groups, background);
+    start_clock_comparison(peering, groups, workers);
     let handler = JoinHandler {
         me: me.clone(),
         global: global.clone(),
@@ -162,33 +164,39 @@ pub(super) fn register_membership_handlers(
     };
     peers.register(handler);
     peers.register(DirectoryHandler(region_directory.clone()));
-    background.spawn(region_directory.clone().run_exchange(Arc::clone(&peering.mesh)));
+    workers.spawn(
+        "region-directory",
+        (region_directory.clone(), Arc::clone(&peering.mesh)),
+        |(directory, mesh)| directory.run_exchange(mesh),
+    );
     let removals = RemovalEnforcer {
         global: global.clone(),
         regional: regional.clone(),
         removed_nodes: me.security.removed_nodes().clone(),
         clock: Arc::clone(&components.clock),
     };
-    background.spawn(removals.run());
+    workers.spawn("node-removals", removals, RemovalEnforcer::run);
     let mesh = Arc::clone(&peering.mesh);
-    background.spawn(node_registration::update_mesh_addresses(regional.clone(), mesh));
-    background.spawn(node_registration::run_group_discovery(
-        settings.clone(),
-        components.clone(),
-        me.clone(),
-        global,
-        regional,
-    ));
-    start_enrollment(environment, peering, groups, &region_directory, storage, background)?;
+    workers.spawn_consumer(
+        "peer-addresses",
+        node_registration::update_mesh_addresses(regional.clone(), mesh),
+    );
+    workers.spawn_consumer(
+        "group-discovery",
+        node_registration::run_group_discovery(
+            settings.clone(),
+            components.clone(),
+            me.clone(),
+            global,
+            regional,
+        ),
+    );
+    start_enrollment(environment, peering, groups, &region_directory, storage, workers)?;
     Ok(region_directory)
 }
 
 /// Lets other nodes read this node's clock, and starts to compare it with theirs.
-fn start_clock_comparison(
-    peering: &PeerRuntime,
-    groups: &MetadataGroups,
-    background: &mut BackgroundTasks,
-) {
+fn start_clock_comparison(peering: &PeerRuntime, groups: &MetadataGroups, workers: &Workers) {
     let clocks = peering.clocks.clone();
     if let Some(settings) = &groups.global.latest().cluster_settings {
         let max_offset = Duration::from_millis(settings.max_offset_millis);
@@ -197,7 +205,11 @@ fn start_clock_comparison(
     let handler = ClockHandler(Arc::clone(clocks.clock()));
     peering.peers.register(handler);
     let mesh = Arc::clone(&peering.mesh);
-    background.spawn(clocks.run(groups.regional.clone(), mesh));
+    workers.spawn(
+        "clock-offsets",
+        (clocks, groups.regional.clone(), mesh),
+        |(clocks, regional, mesh)| clocks.run(regional, mesh),
+    );
 }
 
 /// Issues and renews certificates for other nodes, and renews this node's own.
@@ -207,7 +219,7 @@ fn start_enrollment(
     groups: &MetadataGroups,
     region_directory: &RegionDirectory,
     storage: &Arc<dyn NodeStorage>,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<(), StartError> {
     if !peering.me.security.has_certificate() {
         return Ok(());
@@ -222,6 +234,9 @@ fn start_enrollment(
         signing: SigningAuthority::load(&**storage).map_err(StartError::Setting)?,
     };
     issuer.register(&peering.peers);
-    background.spawn(issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()));
+    workers.spawn_consumer(
+        "certificate-renewal",
+        issuer.run_renewal(Arc::downgrade(storage), environment.settings.clone()),
+    );
     Ok(())
 }

@@ -2,9 +2,9 @@
 
 use crate::start_error::NodeRemovedError;
 use data_plane::{
-    background_tasks::{BackgroundTasks, STOP_TIMEOUT},
     metadata::MetadataGroups,
     shard::ShardDriverEvent,
+    workers::{STOP_TIMEOUT, Workers},
 };
 use futures::future::join;
 use gateway::Readiness;
@@ -52,7 +52,7 @@ pub struct RunningNode {
     pub(crate) is_stopping: watch::Sender<bool>,
     pub(crate) node: NodeId,
     pub(crate) removed_nodes: RemovedNodeSet,
-    pub(crate) background: BackgroundTasks,
+    pub(crate) workers: Workers,
     pub(crate) groups: MetadataGroups,
     pub(crate) storage: Arc<dyn NodeStorage>,
 }
@@ -161,7 +161,7 @@ impl RunningNode {
     /// Stops the node: accepts no new calls, completes and syncs the running ones, and closes the
     /// files.
     pub async fn stop(self) {
-        self.background.stop().await;
+        self.workers.stop().await;
         let (reply, stopped) = oneshot::channel();
         let stop = ShardDriverEvent::Stop(reply);
         if self.shard_events.send(stop).await.is_ok() {

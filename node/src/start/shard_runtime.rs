@@ -9,9 +9,8 @@ use crate::{
     start_error::{StartError, io},
 };
 use data_plane::{
-    background_tasks::BackgroundTasks,
     clock::offsets::ClockOffsets,
-    lookup::{FetchHandler, LocalShardReader},
+    lookup::{FetchHandler, local_shards::LocalShardReader},
     maintenance::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
         store_maintenance,
@@ -25,13 +24,15 @@ use data_plane::{
     },
     scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
     shard::{
-        self, Confirmations, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
+        self, LocalShardWriter, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
         RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
         ShardDriverEvent, ShardProposal, ShardStatusTable, SnapshotRequest, WritePreparer,
     },
     snapshot_transfer::{self, SnapshotProgressMap},
+    workers::Workers,
     write::{
-        confirmations::ConfirmationHandler, part_attempt::LocalShardWriter, rpc::WriteHandler,
+        confirmations::{ConfirmationHandler, Confirmations},
+        rpc::WriteHandler,
     },
 };
 use gateway::Readiness;
@@ -54,7 +55,7 @@ const MAX_QUEUED_COPIES: usize = 4_096;
 /// The running shards, and the parts of the node that depend on them.
 pub(super) struct ShardRuntime {
     pub(super) shard_events: mpsc::Sender<ShardDriverEvent>,
-    pub(super) shard_writer: LocalShardWriter,
+    pub(super) shard_writer: Arc<LocalShardWriter>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) peers: Arc<Dispatcher>,
     pub(super) store: Arc<Store>,
@@ -80,7 +81,7 @@ pub(super) async fn start_shards(
     files: NodeFiles,
     peering: PeerRuntime,
     cluster: &JoinedCluster,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> Result<ShardRuntime, StartError> {
     let (settings, components) = (environment.settings, environment.components);
     let (groups, global) = (&cluster.groups, &cluster.global);
@@ -105,7 +106,7 @@ pub(super) async fn start_shards(
         &peers,
         &shard_events,
         &progress,
-        background,
+        workers,
     );
     let (transport, links) =
         RegionTransport::open(environment, &me, cluster, &peers, &shard_events).await?;
@@ -133,8 +134,8 @@ pub(super) async fn start_shards(
         sync_policy: settings.store.sync_policy(),
         injected_bug: components.injected_bug,
     });
-    let end = run_driver(driver, shard_events.clone(), shard_event_queue, components, background);
-    store_maintenance::start(Arc::clone(&store), table.clone(), components.blocking, background);
+    let end = run_driver(driver, shard_events.clone(), shard_event_queue, components, workers);
+    store_maintenance::start(Arc::clone(&store), table.clone(), components.blocking, workers);
     let placement_driver = PlacementDriver {
         group: groups.regional.clone(),
         global: groups.global.clone(),
@@ -147,13 +148,17 @@ pub(super) async fn start_shards(
         streams: StreamStatusCache::default(),
     };
     let (streams, placement) =
-        start_placement_driver(placement_driver, &peers, proposal_queue, background);
+        start_placement_driver(placement_driver, &peers, proposal_queue, workers);
     let reader = register_read_handlers(environment, &me, &peers, &store, &table, global);
     let name = settings.node.region.to_string();
     let region = RegionView::new(me.node, groups.region, name, placement);
-    start_corruption_repair(components, &mesh, &peers, &store, &region, background);
+    start_corruption_repair(components, &mesh, &peers, &store, &region, workers);
     let others = OtherRegions::new(Arc::clone(&mesh), Arc::clone(&components.clock));
-    background.spawn(others.clone().run(cluster.region_directory.clone()));
+    workers.spawn(
+        "region-latency",
+        (cluster.region_directory.clone(), others.clone()),
+        |(directory, others)| directory.measure(others),
+    );
     let runtime = ShardRuntime {
         shard_events,
         shard_writer,
@@ -172,7 +177,7 @@ pub(super) async fn start_shards(
         others,
         is_stopping,
     };
-    transport.serve(&runtime, cluster, components, background);
+    transport.serve(&runtime, cluster, components, workers);
     Ok(runtime)
 }
 
@@ -183,7 +188,7 @@ fn register_write_handler(
     store: &Arc<Store>,
     peering: &PeerRuntime,
     cluster: &JoinedCluster,
-) -> LocalShardWriter {
+) -> Arc<LocalShardWriter> {
     let clock = &environment.components.clock;
     let preparer = WritePreparer::new(
         Arc::clone(store),
@@ -192,7 +197,8 @@ fn register_write_handler(
         Arc::clone(clock),
         environment.components.blocking,
     );
-    let shard_writer = LocalShardWriter::new(peering.shard_events.clone(), preparer);
+    let shard_writer =
+        Arc::new(LocalShardWriter { shards: peering.shard_events.clone(), preparer });
     let handler = WriteHandler::new(
         shard_writer.clone(),
         cluster.global.catalogs(),
@@ -211,17 +217,20 @@ fn start_snapshot_transfer(
     peers: &Dispatcher,
     shard_events: &mpsc::Sender<ShardDriverEvent>,
     progress: &SnapshotProgressMap,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> mpsc::UnboundedSender<SnapshotRequest> {
     let (requests, request_queue) = mpsc::unbounded_channel();
-    background.spawn(snapshot_transfer::start(
-        Arc::clone(mesh),
-        peers,
-        shard_events.clone(),
-        request_queue,
-        progress.clone(),
-        executor,
-    ));
+    workers.spawn_consumer(
+        "snapshot-sender",
+        snapshot_transfer::start(
+            Arc::clone(mesh),
+            peers,
+            shard_events.clone(),
+            request_queue,
+            progress.clone(),
+            executor,
+        ),
+    );
     requests
 }
 
@@ -231,7 +240,7 @@ impl ShardRuntime {
         &self,
         settings: &NodeConfig,
         cluster: &JoinedCluster,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) -> watch::Receiver<Readiness> {
         let sources = ReadinessSources {
             region: self.region.clone(),
@@ -243,7 +252,7 @@ impl ShardRuntime {
             regional: cluster.groups.regional.clone(),
             when_cut_off: settings.node.when_cut_off,
         };
-        readiness::watch(sources, background)
+        readiness::watch(sources, workers)
     }
 }
 
@@ -254,12 +263,15 @@ fn run_driver(
     shard_events: mpsc::Sender<ShardDriverEvent>,
     shard_event_queue: mpsc::Receiver<ShardDriverEvent>,
     components: &Components,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> watch::Receiver<Option<Option<String>>> {
     let (end_sender, end) = watch::channel(None);
     let report_end = move |error: Option<String>| drop(end_sender.send(Some(error)));
     if matches!(components.blocking, BlockingExecutor::Inline) {
-        background.spawn(shard::runner::send_ticks(shard_events.clone(), driver.activity()));
+        workers.spawn_consumer(
+            "shard-ticks",
+            shard::runner::send_ticks(shard_events.clone(), driver.activity()),
+        );
     }
     shard::runner::spawn_driver(
         driver,
@@ -294,8 +306,13 @@ fn register_read_handlers(
     let cluster = cluster.expect("a node with metadata belongs to a cluster");
     let slow_threshold = environment.settings.log.slow_lookup();
     let responses = Arc::clone(&environment.call_memory.responses);
-    let handler =
-        FetchHandler::new(cluster, local_shard_reader.clone(), responses, slow_threshold, clock);
+    let handler = FetchHandler::new(
+        cluster,
+        Arc::new(local_shard_reader.clone()),
+        responses,
+        slow_threshold,
+        clock,
+    );
     peers.register(handler);
     let scans = ScanHandler::new(
         Arc::clone(store),
@@ -315,7 +332,7 @@ fn start_corruption_repair(
     peers: &Dispatcher,
     store: &Arc<Store>,
     region: &RegionView,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) {
     let executor = components.blocking;
     let handler = RepairHandler::new(Arc::clone(store), executor);
@@ -324,7 +341,7 @@ fn start_corruption_repair(
     let in_sync_peers = Arc::new(move |shard| region.others_in_sync(shard));
     let repairer =
         CorruptionRepairer::new(Arc::clone(store), Arc::clone(mesh), in_sync_peers, executor);
-    repairer.start(background);
+    repairer.start(workers);
 }
 
 /// Starts the placement driver, which passes the placement to the shards, and the shards' proposals
@@ -334,10 +351,10 @@ fn start_placement_driver(
     driver: PlacementDriver,
     peers: &Dispatcher,
     proposals: mpsc::UnboundedReceiver<ShardProposal>,
-    background: &mut BackgroundTasks,
+    workers: &Workers,
 ) -> (StreamStatusCache, watch::Receiver<Arc<Placement>>) {
     let streams = driver.streams.clone();
-    (streams, driver.start(proposals, peers, background))
+    (streams, driver.start(proposals, peers, workers))
 }
 
 /// The transport for replication streams between regions: direct links or Kafka, as the cluster's
@@ -426,7 +443,7 @@ impl RegionTransport {
         runtime: &ShardRuntime,
         cluster: &JoinedCluster,
         components: &Components,
-        background: &mut BackgroundTasks,
+        workers: &Workers,
     ) {
         let (executor, clock) = (components.blocking, Arc::clone(&components.clock));
         let fetcher = RegionCopyFetcher::new(
@@ -438,7 +455,7 @@ impl RegionTransport {
             executor,
             self.kafka,
         );
-        fetcher.start(self.copy_command_queue, background);
+        fetcher.start(self.copy_command_queue, workers);
         let Some(endpoint) = self.endpoint else {
             let scans = ScanHandler::new(
                 Arc::clone(&runtime.store),
@@ -454,7 +471,7 @@ impl RegionTransport {
                 clock,
                 erase_within: runtime.store.settings().erase_within,
             };
-            uploader.start(background);
+            uploader.start(workers);
             return;
         };
         let server = DirectLogServer {
@@ -464,6 +481,6 @@ impl RegionTransport {
             region: runtime.region.clone(),
             blocking: executor,
         };
-        server.start(endpoint, background);
+        server.start(endpoint, workers);
     }
 }

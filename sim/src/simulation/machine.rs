@@ -24,6 +24,7 @@ use store::{
 use tokio::time::{Instant, sleep_until};
 use transport::{
     data_dir::DataDirError,
+    security::SecretStore,
     storage::{NodeStorage, StorageProvider},
 };
 
@@ -219,6 +220,18 @@ impl StorageProvider for SimulatedMachine {
     }
 }
 
+impl SecretStore for SimulatedMachine {
+    fn secret(&self, name: &str) -> io::Result<Option<String>> {
+        Ok(self.identity().secrets.get(name).cloned())
+    }
+
+    fn write_secret(&self, name: &str, text: &str) -> io::Result<()> {
+        let (name, text) = (name.to_owned(), text.to_owned());
+        self.identity().secrets.insert(name, text);
+        Ok(())
+    }
+}
+
 impl NodeStorage for SimulatedMachine {
     fn node(&self) -> NodeId {
         self.identity().node.expect("the storage was opened before its id is read")
@@ -260,16 +273,6 @@ impl NodeStorage for SimulatedMachine {
             Some(wrap_disk) => wrap_disk(disk),
             None => disk,
         })
-    }
-
-    fn secret(&self, name: &str) -> Result<Option<String>, DataDirError> {
-        Ok(self.identity().secrets.get(name).cloned())
-    }
-
-    fn write_secret(&self, name: &str, text: &str) -> Result<(), DataDirError> {
-        let (name, text) = (name.to_owned(), text.to_owned());
-        self.identity().secrets.insert(name, text);
-        Ok(())
     }
 
     fn record_removal(&self) -> Result<(), DataDirError> {

@@ -1,8 +1,11 @@
 //! Creates and stores a cluster's certificate authority and its first token when the cluster is
 //! initialized.
 
-use super::{CertificateAuthority, FIRST_TOKEN, node_identity::AUTHORITY, random_bits};
-use crate::storage::NodeStorage;
+use super::{
+    CertificateAuthority, FIRST_TOKEN,
+    node_identity::{AUTHORITY, SecretStore},
+    random_bits,
+};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
 use raft::registry::access::{
@@ -15,7 +18,7 @@ pub(super) const AUTHORITY_KEY: &str = "authority.key";
 /// Creates the authority of `cluster` and the first token, or loads those that an earlier attempt
 /// left in `storage`. The token remains there as text until an administrator removes it.
 pub fn create_authority(
-    storage: &dyn NodeStorage,
+    storage: &dyn SecretStore,
     cluster: ClusterId,
     at_millis: u64,
 ) -> Result<ClusterSecurity, CredentialsError> {
@@ -54,7 +57,7 @@ pub fn create_authority(
 
 /// Loads the authority. Returns `None` if this node may not sign.
 pub fn load_authority(
-    storage: &dyn NodeStorage,
+    storage: &dyn SecretStore,
 ) -> Result<Option<CertificateAuthority>, CredentialsError> {
     let pem = storage.secret(AUTHORITY_KEY).map_err(credentials_error("read a secret"))?;
     pem.map(|pem| CertificateAuthority::from_key_pem(&pem)).transpose()
@@ -62,14 +65,14 @@ pub fn load_authority(
 
 /// Loads the authority's certificate. Every node that has received credentials has it.
 pub fn load_authority_certificate(
-    storage: &dyn NodeStorage,
+    storage: &dyn SecretStore,
 ) -> Result<Option<String>, CredentialsError> {
     storage.secret(AUTHORITY).map_err(credentials_error("read a secret"))
 }
 
 /// Saves the authority's key, so that this node may sign.
 pub fn save_authority(
-    storage: &dyn NodeStorage,
+    storage: &dyn SecretStore,
     authority: &CertificateAuthority,
 ) -> Result<(), CredentialsError> {
     let written = storage.write_secret(AUTHORITY_KEY, &authority.key_pem());

@@ -1,11 +1,11 @@
 //! The identity of a node in a secure cluster: its key pair and the credentials that the authority
 //! issued.
 
-use crate::storage::NodeStorage;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde::{Deserialize, Serialize};
+use std::io;
 
 /// The secret with the node's private key.
 const KEY: &str = "node.key";
@@ -33,6 +33,15 @@ pub struct NodeCredentials {
     pub gossip: String,
 }
 
+/// Where a node keeps its secrets. Other users of the machine cannot read them.
+pub trait SecretStore {
+    /// Returns `None` if the secret does not exist.
+    fn secret(&self, name: &str) -> io::Result<Option<String>>;
+
+    /// Writes or replaces a secret.
+    fn write_secret(&self, name: &str, text: &str) -> io::Result<()>;
+}
+
 /// A node's private key and credentials.
 #[derive(Clone)]
 pub struct NodeIdentity {
@@ -44,7 +53,7 @@ pub struct NodeIdentity {
 impl NodeIdentity {
     /// Loads the identity from `storage`. Returns `None` if the node has not joined a secure
     /// cluster yet.
-    pub fn load(storage: &dyn NodeStorage) -> Result<Option<Self>, CredentialsError> {
+    pub fn load(storage: &dyn SecretStore) -> Result<Option<Self>, CredentialsError> {
         let read = |name| storage.secret(name).map_err(credentials_error("read a secret"));
         let (Some(key), Some(credentials)) = (read(KEY)?, read(IDENTITY)?) else {
             return Ok(None);
@@ -56,7 +65,7 @@ impl NodeIdentity {
 
     /// Saves new credentials for the node's key.
     pub fn save(
-        storage: &dyn NodeStorage,
+        storage: &dyn SecretStore,
         credentials: NodeCredentials,
     ) -> Result<Self, CredentialsError> {
         let key = NodeKey::load_or_create(storage)?;
@@ -76,7 +85,7 @@ pub struct NodeKey(KeyPair);
 
 impl NodeKey {
     /// Loads the key from `storage`, or creates it there.
-    pub fn load_or_create(storage: &dyn NodeStorage) -> Result<Self, CredentialsError> {
+    pub fn load_or_create(storage: &dyn SecretStore) -> Result<Self, CredentialsError> {
         if let Some(pem) = storage.secret(KEY).map_err(credentials_error("read a secret"))? {
             let key = KeyPair::from_pem(&pem).map_err(credentials_error("read the node's key"))?;
             return Ok(Self(key));

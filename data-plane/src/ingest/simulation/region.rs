@@ -1,7 +1,7 @@
 //! A region with three nodes and the logs of its shards.
 
 use super::super::PlacementProposer;
-use crate::shard::{PartWriteResponse, check_reader};
+use crate::{shard::check_reader, write::part_attempt::PartWriteResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
 use gateway::write::writer::{

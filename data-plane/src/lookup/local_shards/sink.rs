@@ -1,6 +1,7 @@
 //! Stages the rows of a lookup as the store reads them, and counts their memory.
 
-use super::{KeySelection, ReadWatermark, StoreRows};
+use super::{ReadWatermark, StoreRows};
+use crate::lookup::node_fetch::KeySelection;
 use gateway::{
     admission::LookupMemory,
     lookup::{
@@ -55,7 +56,7 @@ impl<'a> LookupSink<'a> {
     ) -> Self {
         let mut views = Vec::new();
         let mut first_request = 0;
-        for (group, keys) in fetch.groups.iter().zip(&selection.0) {
+        for (group, keys) in fetch.groups.iter().zip(selection.key_indexes()) {
             for layout in &group.views {
                 views.push(ViewSink {
                     first_request,
@@ -113,7 +114,7 @@ impl<'a> LookupSink<'a> {
             rows.sort_exceptional_rows();
         }
         let mut views = self.views.into_iter().map(|view| view.rows);
-        let groups = fetch.groups.iter().zip(&selection.0);
+        let groups = fetch.groups.iter().zip(selection.key_indexes());
         let groups = groups.map(|(group, keys)| EntityRows {
             views: views.by_ref().take(group.views.len()).collect(),
             keys: keys.clone(),

@@ -2,13 +2,12 @@
 //! region.
 
 use super::*;
-use crate::shard::ReplicaStatus;
+use crate::lookup::replica_status::ReplicaStatus;
 use bytes::Bytes;
-use gateway::admission::LookupMemory;
-use gateway::deadline::Deadline;
+use gateway::{admission::LookupMemory, deadline::Deadline};
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
-    id::{Epoch, Incarnation, Position, ProjectId, ResidencyId, Revision, Sequence},
+    id::{Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, Sequence},
     request::{RequestId, RequestPartNumber},
 };
 use replication::{

@@ -4,6 +4,7 @@
 //! older list of the caller's region, the caller then sends its own.
 
 use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
+use crate::{region_link::other_regions::OtherRegions, workers::record_error};
 use proto::id::{NodeId, RegionId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -14,6 +15,9 @@ use transport::{
 
 /// How often a node calls another one.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// How often it does so while the members of a region are unknown.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(300);
 /// If a node does not answer within this time, another one is called next.
@@ -86,10 +90,26 @@ impl RegionDirectory {
             if let Some((node, address)) = self.peer_to_call(round, mesh.local_node().node) {
                 mesh.suggest_address(node, &address);
                 if let Err(reason) = self.exchange_with(&mesh, node).await {
+                    record_error(&reason);
                     tracing::debug!(%node, %reason, "the exchange of region members with a node failed");
                 }
             }
             round += 1;
+        }
+    }
+
+    /// Measures the round trips to the other regions for as long as the node runs.
+    pub async fn measure(self, other_regions: OtherRegions) {
+        for round in 0.. {
+            let regions = self.others().into_iter().map(|region| {
+                let addresses = region
+                    .members
+                    .values()
+                    .map(|member| (member.node, member.addresses.peer.clone()));
+                (region.region, addresses.collect())
+            });
+            other_regions.measure_all(&regions.collect(), round).await;
+            wait_for_next_period(MEASURE_INTERVAL).await;
         }
     }
 

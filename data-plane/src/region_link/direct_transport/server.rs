@@ -4,7 +4,9 @@
 
 use super::protocol::{FrameReader, ReaderFrame, ServerFrame, VERSION};
 use crate::{
-    background_tasks::BackgroundTasks, metadata::region_view::RegionView, shard::OwnStreamTable,
+    metadata::region_view::RegionView,
+    shard::OwnStreamTable,
+    workers::{Workers, record_error},
 };
 use bytes::{Bytes, BytesMut};
 use proto::{
@@ -54,8 +56,8 @@ pub struct DirectLogServer {
 
 impl DirectLogServer {
     /// Serves the readers of other regions until the node stops.
-    pub fn start(self, endpoint: Arc<dyn LinkEndpoint>, background: &mut BackgroundTasks) {
-        background.spawn(self.serve(endpoint));
+    pub fn start(self, endpoint: Arc<dyn LinkEndpoint>, workers: &Workers) {
+        workers.spawn_consumer("link-server", self.serve(endpoint));
     }
 
     /// Accepts readers until the node stops.
@@ -65,6 +67,7 @@ impl DirectLogServer {
             let (connection, from) = match endpoint.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
+                    record_error(&error);
                     tracing::error!(%error, "nodes of other regions can no longer read this node's log: the endpoint of listen.links is closed; restart the node");
                     return;
                 }

@@ -2,11 +2,14 @@
 //! to the shard's replica piece by piece, and answers the caller once the replica has answered.
 
 use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
-use crate::shard::{
-    event::PartWriteRequest,
-    pieces::{PartPieces, PartWriteResponse, PieceResponse, fingerprint},
-    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
-    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
+use crate::{
+    shard::{
+        event::PartWriteRequest,
+        pieces::{PartPieces, PieceResponse, fingerprint},
+        prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
+        write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
+    },
+    write::part_attempt::PartWriteResponse,
 };
 use gateway::write::writer::{ReaderToken, WritePart, WriteRow};
 use proto::{

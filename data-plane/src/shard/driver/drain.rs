@@ -2,7 +2,7 @@
 //! log the state, so that later primaries know it too.
 
 use super::ShardDriver;
-use crate::shard::pieces::PartWriteResponse;
+use crate::write::part_attempt::PartWriteResponse;
 use proto::{
     id::ShardId,
     reason::{ErrorReason, RequestError},

@@ -17,8 +17,9 @@ mod remote_log;
 mod shipping_progress;
 
 use super::{ShardDriver, step_time};
-use crate::shard::streams::{
-    Confirmations, OwnStreamTable, RegionCopyCommand, RegionLinkEvent, StreamMap,
+use crate::{
+    shard::streams::{OwnStreamTable, RegionCopyCommand, RegionLinkEvent, StreamMap},
+    write::confirmations::Confirmations,
 };
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};

@@ -2,9 +2,9 @@
 //! placement controller on request.
 
 use super::ShardDriver;
-use crate::shard::{
-    event::{NodeReport, ShardReport},
-    status_table::ReplicaStatus,
+use crate::{
+    lookup::replica_status::ReplicaStatus,
+    shard::event::{NodeReport, ShardReport},
 };
 use proto::id::ShardId;
 use raft::placement::controller::DiskSpace;

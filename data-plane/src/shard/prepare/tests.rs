@@ -7,7 +7,7 @@ use proto::{
     key::EntityKey,
     record::{seal, set_write_time},
 };
-use raft::registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region};
+use raft::registry::testing::catalog_with;
 use std::collections::BTreeMap;
 
 const NOW_MILLIS: u64 = 1_795_000_000_000;
@@ -32,60 +32,6 @@ pub fn catalog() -> Catalog {
 /// The same with several regions.
 pub fn catalog_of(regions: &[&str]) -> Catalog {
     catalog_with(regions, DEFINITIONS)
-}
-
-/// Creates a catalog with four shards and the definitions of a YAML file.
-pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
-    let mut registry = Registry::default();
-    let region = |name: &&str| region::RegionConfig {
-        name: name.parse().unwrap(),
-        copies: 1,
-        min_in_sync: 1,
-        durability: region::Durability::Fsync,
-        kafka: None,
-        objects: None,
-    };
-    let record = region::ClusterSettings {
-        id: proto::id::ClusterId(1),
-        name: "test".into(),
-        sharding: proto::shard::Sharding {
-            shards: 4,
-            seed: 1,
-            algorithm: proto::shard::ShardHashAlgorithm::Xxh3Multiply,
-        },
-        transport: region::LinkTransport::Direct,
-        max_offset_millis: 500,
-        max_future_millis: 300_000,
-    };
-    let definitions = parse_yaml("test.yaml", definitions).unwrap();
-    // A cluster's only region is active from the start.
-    let activate = (1..=regions.len() as u16).map(|region| RegistryRequest::SetRegionState {
-        region: RegionId(region),
-        expected_state: region::RegionState::Joining,
-        new_state: region::RegionState::Active,
-    });
-    let requests = [
-        RegistryRequest::CreateCluster {
-            settings: record,
-            regions: regions.iter().map(region).collect(),
-            security: None,
-        },
-        RegistryRequest::Apply {
-            definitions,
-            prune: false,
-            expect_revision: None,
-            breaking_changes: Default::default(),
-        },
-    ];
-    for request in requests.into_iter().chain(activate) {
-        registry.apply(RegistryCommand {
-            idempotency_key: None,
-            author: "test".into(),
-            at_millis: 1,
-            request,
-        });
-    }
-    Catalog::from_registry(&registry, &Catalog::default())
 }
 
 /// The stored rows by view, and the tombstone watermark.

@@ -8,9 +8,8 @@
 use parking_lot::RwLock;
 use proto::{
     hlc::Hlc,
-    id::{Position, RegionId, ResidencyId, ShardId},
+    id::{Position, ResidencyId, ShardId},
     link::{Heartbeat, HeartbeatClosedTimestamp},
-    token::StreamPosition,
 };
 use replication::{MonotonicMicros, closed_timestamps::CloseRound};
 use std::{
@@ -185,66 +184,5 @@ impl OwnStreamTable {
             return None;
         }
         positions.values().min().copied()
-    }
-}
-
-/// A shard's replication stream for one residency.
-pub type OwnStreamKey = (ShardId, ResidencyId);
-
-/// How far other regions have stored the streams of the shards whose primary is here. Clones share
-/// it.
-#[derive(Clone, Default)]
-pub struct Confirmations(Arc<RwLock<BTreeMap<OwnStreamKey, BTreeMap<RegionId, StreamPosition>>>>);
-
-impl Confirmations {
-    /// Records that another region has stored an own stream up to `stored_through`.
-    pub fn record(&self, stream: OwnStreamKey, region: RegionId, stored_through: StreamPosition) {
-        let mut known_positions = self.0.write();
-        let known_position = known_positions.entry(stream).or_default().entry(region).or_default();
-        *known_position = (*known_position).max(stored_through);
-    }
-
-    /// The regions that hold an entry and all entries before it.
-    #[must_use]
-    pub fn regions_holding(
-        &self,
-        stream: OwnStreamKey,
-        entry: StreamPosition,
-    ) -> BTreeSet<RegionId> {
-        let known_positions = self.0.read();
-        let known = known_positions.get(&stream).into_iter().flatten();
-        // For another incarnation it is unknown whether the entry still exists.
-        let holds = |position: &StreamPosition| {
-            position.incarnation == entry.incarnation && position.sequence >= entry.sequence
-        };
-        let confirmed = known.filter(|(_, position)| holds(position));
-        confirmed.map(|(region, _)| *region).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proto::id::{Incarnation, Sequence};
-
-    const STREAM: OwnStreamKey = (ShardId(3), ResidencyId(0));
-
-    fn position(incarnation: u32, sequence: u64) -> StreamPosition {
-        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
-    }
-
-    #[test]
-    fn region_holds_entries_up_to_its_reported_position_of_the_same_incarnation() {
-        let confirmations = Confirmations::default();
-        let (us, ap) = (RegionId(2), RegionId(3));
-        confirmations.record(STREAM, us, position(1, 9));
-        // A late report with a lower position changes nothing.
-        confirmations.record(STREAM, us, position(1, 5));
-        confirmations.record(STREAM, ap, position(2, 1));
-        assert_eq!(confirmations.regions_holding(STREAM, position(1, 9)), BTreeSet::from([us]));
-        assert_eq!(confirmations.regions_holding(STREAM, position(1, 10)), BTreeSet::new());
-        assert_eq!(confirmations.regions_holding(STREAM, position(2, 1)), BTreeSet::from([ap]));
-        let other = (ShardId(4), ResidencyId(0));
-        assert_eq!(confirmations.regions_holding(other, position(1, 1)), BTreeSet::new());
     }
 }

@@ -6,11 +6,14 @@ use super::{
     node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment},
     region::TestRegionalGroup,
 };
-use crate::shard::{
-    PartWriteRequest, PartWriteResponse, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-    RegionLinkEvent, ShardDriverEvent,
-    prepare::tests::{row, set},
-    write_preparer::PreparedWrite,
+use crate::{
+    shard::{
+        PartWriteRequest, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
+        ShardDriverEvent,
+        prepare::tests::{row, set},
+        write_preparer::PreparedWrite,
+    },
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use gateway::{

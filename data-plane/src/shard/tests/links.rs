@@ -5,10 +5,12 @@ use super::{
     logs::Topics,
     node::{SHARD, TestClock},
 };
-use crate::shard::{
-    CopiedStreamPosition, PartWriteResponse, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-    StreamProblem,
-    prepare::tests::{catalog_of, set},
+use crate::{
+    shard::{
+        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem,
+        prepare::tests::{catalog_of, set},
+    },
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use gateway::write::writer::RowChange;

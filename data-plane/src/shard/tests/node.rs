@@ -10,14 +10,14 @@ use crate::{
     clock::hlc_bound::HlcBound,
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
     shard::{
-        Confirmations, CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer,
-        RegionCopyCommand, RegionLinkDependencies, ReplicaHost, ShardDriver,
-        ShardDriverDependencies, ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy,
-        WritePreparer,
+        CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
+        RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
+        ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
         prepare::tests::{catalog, row, set},
         recover_shards, runner,
     },
     snapshot_transfer,
+    write::confirmations::Confirmations,
 };
 use gateway::write::writer::WriteRow;
 use parking_lot::Mutex;

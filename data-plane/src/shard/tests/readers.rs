@@ -1,7 +1,7 @@
 //! Tests that a shard accepts rows of a Kafka topic only from the node that reads it now.
 
 use super::{cluster::TestCluster, node::SHARD};
-use crate::shard::PartWriteResponse;
+use crate::write::part_attempt::PartWriteResponse;
 use gateway::write::writer::{ReaderToken, WriteBatch};
 use proto::reason::ErrorReason;
 use replication::FencingToken;

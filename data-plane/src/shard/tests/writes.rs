@@ -1,7 +1,7 @@
 //! Tests of writes whose rows are prepared before they reach the log thread.
 
 use super::cluster::TestCluster;
-use crate::shard::{PartWriteResponse, prepare::tests::set};
+use crate::{shard::prepare::tests::set, write::part_attempt::PartWriteResponse};
 use proto::{
     hlc::Hlc,
     row::{Cell, CellValue, Row},

@@ -3,7 +3,7 @@
 use super::VERSION;
 use crate::{
     peer::message_header::{begin_message, finish_message, read_message},
-    shard::PartWriteResponse,
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use proto::{

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     peer::message_header::{damage_payload, finish_message},
-    shard::PartWriteResponse,
+    write::part_attempt::PartWriteResponse,
 };
 use bytes::Bytes;
 use gateway::{

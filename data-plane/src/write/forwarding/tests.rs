@@ -5,15 +5,15 @@ use super::*;
 use crate::{
     metadata::region_view::RegionView,
     region_link::other_regions::OtherRegions,
-    shard::{Confirmations, PartWriteRequest, ShardDriverEvent},
     write::{
-        confirmations::ConfirmationWaiter,
+        confirmations::{ConfirmationWaiter, Confirmations},
         router::CrossRegionWrites,
         rpc::{
             WriteClient, WriteForwarder,
             tests::{
-                CLUSTER, DEFINITIONS, FakeNode, LONG, SHORT, batch_with, catalog_with_regions,
-                describe_outcomes, local_node, placement, shard_writer, written,
+                CLUSTER, DEFINITIONS, FakeNode, LONG, PartWriteRequest, SHORT, batch_with,
+                catalog_with_regions, describe_outcomes, local_node, placement, shard_writer,
+                written,
             },
         },
     },
@@ -39,7 +39,7 @@ const MAX_OFFSET: Duration = Duration::from_millis(500);
 /// has the primaries of all shards.
 struct ForwardingTestRegion {
     write_router: WriteRouter,
-    shards: mpsc::Receiver<ShardDriverEvent>,
+    shards: mpsc::Receiver<PartWriteRequest>,
     mesh: Arc<Mesh>,
     peers: Arc<Dispatcher>,
     view: RegionView,
@@ -69,8 +69,8 @@ impl ForwardingTestRegion {
 struct ForwardingTest {
     catalog: Arc<Catalog>,
     eu: Arc<WriteRouter>,
-    shards_of_eu: mpsc::Receiver<ShardDriverEvent>,
-    shards_of_us: mpsc::Receiver<ShardDriverEvent>,
+    shards_of_eu: mpsc::Receiver<PartWriteRequest>,
+    shards_of_us: mpsc::Receiver<PartWriteRequest>,
 }
 
 impl ForwardingTest {
@@ -124,10 +124,7 @@ impl ForwardingTest {
     }
 
     async fn next_part_in_us(&mut self) -> PartWriteRequest {
-        match self.shards_of_us.recv().await {
-            Some(ShardDriverEvent::Write(write)) => write,
-            _ => panic!("a part was expected"),
-        }
+        self.shards_of_us.recv().await.expect("a part arrives")
     }
 }
 

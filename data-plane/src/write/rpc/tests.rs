@@ -2,11 +2,7 @@
 //! of the shards.
 
 use super::*;
-use crate::{
-    metadata::region_view::RegionView,
-    shard::{PartWriteRequest, ShardDriverEvent, WritePreparer},
-    write::router::WriteRouter,
-};
+use crate::{metadata::region_view::RegionView, write::router::WriteRouter};
 use gateway::write::writer::{
     AckLevel, RowChange, ShardWriter as _, WriteBatchOutcome, WritePart, WritePartOutcome, WriteRow,
 };
@@ -24,14 +20,12 @@ use proto::{
     token::{ConsistencyToken, StreamPosition},
 };
 use raft::{
-    group::BlockingExecutor,
     placement::{Placement, ShardConfig},
     registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region},
 };
 use replication::{FencingToken, deduplication::WriteReceipt};
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Store, StoreConfig, disk::FaultDisk};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use transport::{
     clock::SystemClock,
     network::{Network, TcpNetwork},
@@ -115,20 +109,47 @@ fn system_clock() -> Arc<dyn Clock> {
     Arc::new(SystemClock)
 }
 
-/// Creates a writer for shards that the test answers for.
-pub(crate) fn shard_writer(shards: mpsc::Sender<ShardDriverEvent>) -> LocalShardWriter {
-    let settings = StoreConfig { segment_bytes: 1 << 20, ..StoreConfig::default() };
-    let (store, ..) = Store::open(Arc::new(FaultDisk::new(1)), settings).unwrap();
-    let catalogs = watch::channel(eu_catalog(DEFINITIONS)).1;
-    let executor = BlockingExecutor::Inline;
-    let preparer = WritePreparer::new(store, RegionId(1), catalogs, system_clock(), executor);
-    LocalShardWriter::new(shards, preparer)
+/// A part that has reached the shards, for which the test answers.
+pub(crate) struct PartWriteRequest {
+    pub batch: Arc<WriteBatch>,
+    pub part_index: usize,
+    pub fence: FencingToken,
+    pub after_hlc: Hlc,
+    pub reply: oneshot::Sender<PartWriteResponse>,
+}
+
+impl PartWriteRequest {
+    pub fn part(&self) -> &WritePart {
+        &self.batch.parts[self.part_index]
+    }
+
+    fn request_part(&self) -> RequestPartNumber {
+        self.part().number
+    }
+}
+
+struct TestPrimaries(mpsc::Sender<PartWriteRequest>);
+
+#[async_trait::async_trait]
+impl LocalPrimaries for TestPrimaries {
+    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse {
+        let (reply, response) = oneshot::channel();
+        let PartAttempt { batch, index: part_index, fence, after_hlc } = part;
+        let request =
+            PartWriteRequest { batch: Arc::clone(batch), part_index, fence, after_hlc, reply };
+        let _ = self.0.send(request).await;
+        response.await.unwrap_or(PartWriteResponse::Unknown)
+    }
+}
+
+pub(crate) fn shard_writer(shards: mpsc::Sender<PartWriteRequest>) -> Arc<dyn LocalPrimaries> {
+    Arc::new(TestPrimaries(shards))
 }
 
 /// A node whose parts are answered by the test.
 pub(crate) struct FakeNode {
     pub(crate) address: String,
-    shards: mpsc::Receiver<ShardDriverEvent>,
+    shards: mpsc::Receiver<PartWriteRequest>,
     catalogs: watch::Sender<Arc<Catalog>>,
 }
 
@@ -149,10 +170,7 @@ impl FakeNode {
 
     /// Returns the next part that reaches the shards.
     pub(crate) async fn next_part(&mut self) -> PartWriteRequest {
-        match self.shards.recv().await {
-            Some(ShardDriverEvent::Write(write)) => write,
-            _ => panic!("a part was expected"),
-        }
+        self.shards.recv().await.expect("a part arrives")
     }
 }
 
@@ -354,8 +372,7 @@ async fn parts_after_unknown_part_of_same_shard_are_not_sent() {
     let _unanswered = primary.next_part().await;
     let outcome = write.await.unwrap();
     assert_eq!(describe_outcomes(&outcome), ["unknown", "unknown", "unknown"]);
-    while let Ok(input) = primary.shards.try_recv() {
-        let ShardDriverEvent::Write(repeated) = input else { panic!("a part was expected") };
+    while let Ok(repeated) = primary.shards.try_recv() {
         assert_eq!(repeated.request_part(), RequestPartNumber(0));
     }
 }

@@ -1,8 +1,9 @@
 //! One node's report on the staleness and the replication streams of its shards.
 
 use data_plane::{
+    lookup::replica_status::{ReplicaStatus, ReplicaStatusMap},
     region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, ReplicaStatus, ReplicaStatusMap, StreamProblem},
+    shard::{LinkReport, OutboxReport, StreamProblem},
 };
 use proto::{
     id::{Incarnation, RegionId, ResidencyId, ShardId},

@@ -3,8 +3,9 @@
 use super::*;
 use crate::admin::test_fixtures::region;
 use data_plane::{
+    lookup::replica_status::ReplicaStatus,
     region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, ReplicaStatus, StreamProblem},
+    shard::{LinkReport, OutboxReport, StreamProblem},
 };
 use gateway::cluster::lag_json;
 use proto::{

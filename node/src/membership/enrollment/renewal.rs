@@ -3,6 +3,7 @@
 
 use super::{CertificateIssuer, FetchAuthorityKey, RenewCertificate, certificate_request};
 use crate::config::NodeConfig;
+use data_plane::workers::record_error;
 use proto::id::NodeId;
 use raft::group::PeerAddress;
 use std::{
@@ -31,6 +32,7 @@ impl CertificateIssuer {
                 return;
             };
             if let Err(reason) = self.renew_if_needed(&*storage, &settings).await {
+                record_error(&reason);
                 tracing::warn!(%reason, "the node's certificate could not be renewed; retrying");
             }
         }

@@ -93,13 +93,13 @@ fn members(numbers: &[u16]) -> Arc<Placement> {
 struct GossipingNode {
     liveness: Liveness,
     placements: watch::Sender<Arc<Placement>>,
-    background: BackgroundTasks,
+    workers: Workers,
 }
 
 impl GossipingNode {
     async fn start(number: u16, process_run: u64, datagrams: &MemoryDatagrams) -> Self {
         let (placements, placement_receiver) = watch::channel(members(&[1, 2, 3]));
-        let mut background = BackgroundTasks::default();
+        let workers = Workers::default();
         let me = member(number, process_run);
         let dependencies = GossipDependencies {
             cluster: ClusterId(7),
@@ -122,7 +122,7 @@ impl GossipingNode {
             .open(dependencies.listen, &dependencies.authentication)
             .await
             .unwrap();
-        Self { liveness: start(dependencies, socket, &mut background), placements, background }
+        Self { liveness: start(dependencies, socket, &workers), placements, workers }
     }
 
     /// The nodes that this node regards as alive, with their process runs.
@@ -157,7 +157,7 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
     assert_eq!(liveness.info.roles, ["node", "voter"]);
     assert_eq!(first.liveness.nearly_full_nodes(), [NodeId(3)].into());
 
-    third.background.stop().await;
+    third.workers.stop().await;
     datagrams.0.lock().remove(&address(3));
     sleep(Duration::from_secs(8)).await;
     assert_eq!(first.alive(), all[..2]);

@@ -8,11 +8,10 @@ use crate::{
         cluster_join::{JoinResponse, find_groups_through_seeds},
         enrollment,
     },
+    start_error::MetadataError,
 };
 use data_plane::{
-    background_tasks::BackgroundTasks,
-    metadata::{MetadataError, group::MetadataGroup},
-    peer::raft_groups::LocalRaftGroups,
+    metadata::group::MetadataGroup, peer::raft_groups::LocalRaftGroups, workers::Workers,
 };
 use proto::id::ClusterId;
 use raft::registry::{Registry, RegistryRequest, access::ClusterSecurity};
@@ -23,7 +22,7 @@ use transport::security::{self, FIRST_TOKEN, NodeIdentity};
 pub(super) struct GroupStartup<'a> {
     /// Receives the group once it has started.
     pub(super) groups: &'a LocalRaftGroups,
-    pub(super) background: &'a mut BackgroundTasks,
+    pub(super) workers: &'a Workers,
 }
 
 /// The global group, if it was already started in order to initialize a cluster.
