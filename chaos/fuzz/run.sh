@@ -30,9 +30,9 @@ cp "$root"/store/tests/golden/* corpus/store_file/
 number=0
 while read -r value; do
     base64 --decode <<<"$value" >"corpus/topic_record/recorded-$((++number))"
-done < <(sed -n 's/.*"value": *"\([A-Za-z0-9+/=]*\)".*/\1/p' "$root"/ingest/tests/records/*.jsonl)
+done < <(sed -n 's/.*"value": *"\([A-Za-z0-9+/=]*\)".*/\1/p' "$root"/node/ingest/tests/records/*.jsonl)
 # The first recorded value is Avro after a zero byte and four bytes of its schema's id.
-{ cat "$root/ingest/tests/records/click.avsc"; printf '\0'; tail -c +6 corpus/topic_record/recorded-1; } \
+{ cat "$root/node/ingest/tests/records/click.avsc"; printf '\0'; tail -c +6 corpus/topic_record/recorded-1; } \
     >corpus/avro_schema/click
 
 for target in "${targets[@]}"; do

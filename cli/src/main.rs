@@ -5,9 +5,9 @@ use cli::commands::{
     exit_status,
     help::parse_command_line,
 };
+use runtime::{RecentLog, runtime_builder};
 use std::{io::IsTerminal as _, process::ExitCode};
 use tracing_subscriber::{EnvFilter, fmt::writer::MakeWriterExt as _};
-use transport::components::{RecentLog, runtime_builder};
 
 fn main() -> ExitCode {
     cli::panic_hook::install();

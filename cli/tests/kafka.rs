@@ -12,6 +12,7 @@ mod kafka {
     pub mod topics;
 }
 
+use ::kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
 use bytes::Bytes;
 use cli::inspect::{self, InspectedItem, InspectionReport, ItemFilter};
 use kafka::{
@@ -19,19 +20,16 @@ use kafka::{
     topics,
 };
 use replication::link::{LinkState, ReadStart};
+use shards::region_log::{
+    DeliveryReport, LogPartition, LogReadEvent, PartitionFlow, RecordSendError, RecordTag,
+    RegionLogReader, RegionLogWriter,
+    kafka::{KafkaReader, KafkaWriter, TopicConfig, TopicError, topic_name},
+};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
 use test_harness::broker::KafkaBroker;
-use transport::region_log::{
-    DeliveryReport, LogPartition, LogReadEvent, PartitionFlow, RecordSendError, RecordTag,
-    RegionLogReader, RegionLogWriter,
-    kafka::{
-        BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, KafkaReader, KafkaWriter,
-        SaslMechanism, TopicConfig, TopicError, topic_name,
-    },
-};
 
 /// A client notices a frozen broker after four seconds. A killed broker needs the start time of its
 /// JVM.

@@ -25,7 +25,7 @@ use proto::{
     id::{ClusterId, TokenId},
     reason::{CallerAction, ErrorReason},
 };
-use raft::registry::{
+use registry::{
     Registry,
     access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
 };

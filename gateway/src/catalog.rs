@@ -2,12 +2,12 @@
 //!
 //! It is built once for each revision, shared, and never changes.
 //!
-//! It exists beside [`raft::registry::Catalog`], from which it is built, because that one contains
+//! It exists beside [`registry::Catalog`], from which it is built, because that one contains
 //! the whole registry and links its objects by id. Here a name leads straight to the view, and a
 //! service's column to its view, so a request resolves no ids. An unknown name is an [`ApiError`]
 //! with suggestions, and tests of the gateway can build a catalog without a registry.
 
-mod registry;
+mod from_registry;
 
 use crate::{admission::quota::ProjectQuota, error::ApiError, suggestion};
 use proto::{
@@ -19,7 +19,7 @@ use proto::{
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
-use raft::registry::quota::Quota;
+use registry::quota::Quota;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// All definitions at one revision.

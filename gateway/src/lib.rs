@@ -11,6 +11,8 @@ pub mod admission;
 mod api_method;
 pub mod deadline;
 pub mod error;
+pub mod listeners;
+pub mod routing;
 pub(crate) use proto::suggestion;
 
 pub mod catalog;

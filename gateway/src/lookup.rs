@@ -5,6 +5,7 @@
 pub mod assemble;
 pub mod fetch;
 pub mod plan;
+pub mod replicas;
 mod select;
 pub mod staging;
 

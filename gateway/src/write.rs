@@ -4,8 +4,10 @@
 //! and does not need the registry.
 
 mod column;
+pub mod event_time_limits;
 pub mod group;
 pub mod merge;
+pub mod primaries;
 pub mod rows;
 pub mod writer;
 

@@ -3,5 +3,6 @@
 //! knows nothing about clusters or rows.
 
 pub mod connection_limits;
+pub mod network;
 pub mod object_location;
 pub mod tls;

@@ -18,7 +18,7 @@ mod replica_moves;
 pub mod replica_positions;
 pub mod row_explainer;
 mod shard_counts;
-mod shards;
+mod shard_status;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;
@@ -28,35 +28,38 @@ use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{audit_log, catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
-    membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
-};
-use data_plane::{
-    backup::restore::RestoreWriter,
-    clock::offsets::ClockOffsets,
-    ingest::SourceOperator,
-    maintenance::consistency_check::ConsistencyChecker,
-    metadata::{
-        group::MetadataGroup, region_directory::RegionDirectory, region_view::RegionView,
-        registry_client::RegistryClient,
+    membership::{
+        clock_offsets::ClockOffsets,
+        gossip::{liveness::Liveness, usage::check_storage_quotas},
     },
-    region_link::other_regions::OtherRegions,
-    scans::BackupReader,
-    shard::ShardStatusTable,
-    shard::storage_quota::sum_projects,
 };
 use gateway::{
     access::{AuditLog, AuditNote, Caller},
     cluster::{ClusterBackend, lag_json},
     grpc::to_status,
+    routing::{other_regions::OtherRegions, region_view::RegionView},
 };
+use ingest::SourceOperator;
 #[cfg(test)]
 pub(crate) use lag::OutboxBacklog;
 pub(crate) use lag::{NodeLagReport, ReportedLinkState};
 use lag_collector::LagCollector;
-use proto::id::{NodeId, Revision, ShardId};
+use metadata::{
+    group::MetadataGroup, region_directory::RegionDirectory, registry_client::RegistryClient,
+};
+use proto::{
+    environment::Clock,
+    id::{NodeId, Revision, ShardId},
+};
 use raft::{group::RaftGroupStatus, placement::Placement};
 use replica_positions::{PositionCollector, PositionReport};
 use shard_counts::ShardCounts;
+use shards::{
+    backup::restore::RestoreWriter,
+    maintenance::consistency_check::ConsistencyChecker,
+    scans::BackupReader,
+    shard::{ShardStatusTable, storage_quota::sum_projects},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -64,7 +67,6 @@ use std::{
 use store::Store;
 use tokens::TokenHandler;
 use tonic::{Request, Response, Status};
-use transport::components::Clock;
 use warnings::{GroupHealth, WarningInputs};
 use wire::v1::{self, admin_service_server::AdminService};
 
@@ -87,7 +89,7 @@ pub struct AdminHandler {
     /// Measured clock offsets to other nodes.
     pub clock_offsets: ClockOffsets,
     /// The connections to the other nodes.
-    pub mesh: Arc<transport::peer::Mesh>,
+    pub mesh: Arc<peer::Mesh>,
     /// Collects log positions of replicas.
     pub position_collector: PositionCollector,
     /// Drains, evacuates and removes whole regions.

@@ -27,6 +27,6 @@ pub use node::{
     FeastSection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password,
     RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection, StoreSection, TlsSection,
 };
-pub use raft::registry::region::{Durability, LinkTransport};
 pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};
+pub use registry::region::{Durability, LinkTransport};
 pub use units::{ByteSize, ConfigDuration, ItemCount};

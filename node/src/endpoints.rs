@@ -1,5 +1,5 @@
 //! What the gateway needs from a node to serve clients: TLS, access tokens, the audit log,
-//! definitions and readiness. The servers run in `data_plane::listeners`.
+//! definitions and readiness. The servers run in `gateway::listeners`.
 
 pub mod access_guard;
 pub mod audit_log;

@@ -2,14 +2,17 @@
 //! and what operators see and do. `start` connects them with the crate `data-plane`, which moves the rows.
 
 mod admin;
+pub mod components;
 pub mod config;
 mod controllers;
+pub mod data_dir;
 mod endpoints;
 mod membership;
 mod metrics;
 mod shard_list;
 mod start;
 mod start_error;
+pub mod storage;
 
 pub use config::single;
 pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};

@@ -1,9 +1,11 @@
 //! How a node creates or joins a cluster, gets its certificate, and learns which nodes are alive.
 
 pub mod address_exchange;
+pub mod clock_offsets;
 pub mod cluster_init;
 pub mod cluster_join;
 pub mod enrollment;
 pub mod gossip;
 pub mod node_registration;
 pub mod node_removal;
+pub mod reachability;

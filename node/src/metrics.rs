@@ -4,17 +4,18 @@ mod region;
 mod replication;
 
 use crate::admin::AdminHandler;
-use data_plane::{shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
+use peer::security::PeerSecurity;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Registry,
 };
+use proto::environment::Clock;
 use rustix::process::{Resource, getrlimit};
+use shards::{shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
 use std::{fmt, fs, sync::Arc};
 use store::Store;
-use transport::{components::Clock, security::PeerSecurity};
 
 /// Creates a registry with the metrics of the process, of the store and of the catch-up of replicas.
 #[must_use]

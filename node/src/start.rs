@@ -9,48 +9,48 @@ pub mod running_node;
 mod shard_runtime;
 
 use crate::{
+    components::Components,
     config::{ClusterConfig, MemoryBudget, NodeConfig},
     controllers::{region_activation, voter_manager::VoterManager},
     membership::{
+        clock_offsets::ClockOffsets,
         cluster_init,
         gossip::{self, liveness::Liveness, usage},
         node_registration,
     },
     start::running_node::RunningNode,
     start_error::{NodeRemovedError, StartError, io},
+    storage::NodeStorage,
 };
 use bound_listeners::{ClientListeners, PreJoinServers};
-use data_plane::{
-    clock::{hlc_bound::HlcBound, monitored_clock::MonitoredClock, offsets::ClockOffsets},
-    maintenance::expiry,
-    metadata::{
-        MetadataGroups, group::MetadataGroup, region_directory::RegionDirectory,
-        registry_client::RegistryClient,
-    },
-    workers::Workers,
-};
 use futures::future::BoxFuture;
 use gateway::{
     Readiness,
     admission::{CallMemory, PendingRequests, PendingResponses},
 };
+use metadata::{
+    MetadataGroups, group::MetadataGroup, region_directory::RegionDirectory,
+    registry_client::RegistryClient,
+};
 use metadata_startup::MetadataStartup;
+use peer::{
+    LocalNode, Mesh,
+    datagrams::Socket,
+    security::{GossipAuthentication, NodeIdentity},
+};
 use peer_runtime::PeerRuntime;
 use proto::{
+    environment::Clock,
     hlc::{Hlc, HybridClock},
     id::{ClusterId, NodeId, StoreId},
 };
 use raft::placement::{Placement, RegisteredNode};
+use runtime::{monitored_clock::MonitoredClock, workers::Workers};
 use shard_runtime::ShardRuntime;
+use shards::{hlc_bound::HlcBound, maintenance::expiry};
 use std::sync::Arc;
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
 use tokio::sync::watch;
-use transport::{
-    components::{Clock, Components, Socket},
-    peer::{LocalNode, Mesh},
-    security::{GossipAuthentication, NodeIdentity},
-    storage::NodeStorage,
-};
 
 /// The settings of the node that is being started, and the system components that it uses.
 #[derive(Clone, Copy)]

@@ -1,8 +1,9 @@
 //! The error of a node's start, which the modules that `start` connects also return.
 
+use crate::data_dir::DataDirError;
+use peer::security::CredentialsError;
 use proto::id::NodeId;
 use raft::group::{ProposeError, RaftGroupError};
-use transport::{data_dir::DataDirError, security::CredentialsError};
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

@@ -10,6 +10,7 @@ pub mod limits;
 pub mod name;
 pub mod panic_guard;
 pub mod reason;
+pub mod state_machine;
 pub mod suggestion;
 
 pub mod conversion;

@@ -6,9 +6,5 @@
 //! files, applied state in sled. No rows pass through this crate.
 
 pub mod placement;
-pub mod registry;
-pub mod state_machine;
-
-pub mod regions;
 
 pub mod group;

@@ -1,6 +1,6 @@
 //! gRPC clients of a gateway that record every call and its outcome.
 //!
-//! They use the public schema over any [`Network`](transport::network::Network), so the same client
+//! They use the public schema over any [`Network`](net::network::Network), so the same client
 //! runs in the simulation and against real processes. [`crate::workload`] generates the operations,
 //! and [`crate::checker`] checks the recorded history afterwards.
 

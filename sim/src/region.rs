@@ -40,7 +40,7 @@ use crate::{
     },
     workload::WorkloadSchema,
 };
-use ::node::config::Durability;
+use ::node::{components::Components, config::Durability};
 pub use fault_generator::{ScenarioName, UnknownScenarioError};
 use fault_triggers::FaultTriggers;
 pub use faults::RegionFaults;
@@ -50,7 +50,6 @@ use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;
 use scripted_scenarios::ScriptedScenario;
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
-use transport::components::Components;
 use volume_faults::{COPY_HOST, VolumeFaultContext};
 
 /// The outcome of a run.

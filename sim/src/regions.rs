@@ -25,6 +25,7 @@ use crate::{
 };
 use changelog::Changelog;
 use operator::MultiRegionOperator;
+use peer::links::PlainLinkNetwork;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{
     cell::Cell,
@@ -37,7 +38,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::watch;
-use transport::components::PlainLinkNetwork;
 
 /// The number of nodes and of replicas per shard, by region. The first region continues when it
 /// loses a node. The other regions do not answer until their node restarts.

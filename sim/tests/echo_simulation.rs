@@ -2,6 +2,7 @@
 //! under crashes, pauses and partitions. Two runs of a seed have the same trace, and different
 //! seeds have different traces.
 
+use net::network::Network;
 use sim::{
     faults::{self, FaultBudget, HostFault},
     random::Random,
@@ -22,7 +23,6 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::{sleep, timeout},
 };
-use transport::network::Network;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 const PORT: u16 = 7000;

@@ -1,5 +1,5 @@
 //! `docs`: rewrites the generated parts of the reference pages. The generators are tests, which
-//! otherwise only compare: see `test-harness/src/reference_page.rs`.
+//! otherwise only compare: see `chaos/harness/src/reference_page.rs`.
 
 use std::path::Path;
 

@@ -11,8 +11,10 @@ use super::{
 use crate::{machine::read_process_cpu, server_process::ServerProcess};
 use anyhow::Context as _;
 use client::gateway_client::GatewayClient;
+use net::network::TcpNetwork;
 use node::{
     InitError, InitOptions,
+    components::SystemEntropy,
     config::{ClusterConfig, ListenSection},
     init,
 };
@@ -29,7 +31,6 @@ use test_harness::{
     ports,
 };
 use tokio::time::sleep;
-use transport::{components::SystemEntropy, network::TcpNetwork};
 
 /// One port each for gRPC, HTTP, peers, region links and gossip.
 const NODE_PORTS: u16 = 5;

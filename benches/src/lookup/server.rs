@@ -7,7 +7,7 @@ use crate::{
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use node::{RunningNode, single, start, start_single};
+use node::{RunningNode, components::Components, single, start, start_single};
 use std::{
     convert::Infallible,
     future::{Ready, ready},
@@ -29,7 +29,6 @@ use tonic::{
     server::{Grpc, NamedService, UnaryService},
     transport::{Server, server::TcpIncoming},
 };
-use transport::components::{self, Components};
 
 /// The HTTP/2 flow control windows of the node's own server.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -140,7 +139,7 @@ fn read_own_cpu() -> anyhow::Result<Duration> {
 }
 
 fn start_runtime() -> anyhow::Result<Runtime> {
-    components::runtime_builder().build().context("start a runtime")
+    runtime::runtime_builder().build().context("start a runtime")
 }
 
 /// Answers each lookup with the same bytes.

@@ -2,7 +2,7 @@
 #![no_main]
 
 use fuzz::recording::NOW;
-use ingest::{RecordDecoder, SourceRecord, SourceSettings};
+use ingest::record::{RecordDecoder, SourceRecord, SourceSettings};
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut parts = bytes.splitn(2, |byte| *byte == 0);

@@ -1,7 +1,7 @@
 //! Files of `atoll apply`. Each is accepted, or refused with a position.
 #![no_main]
 
-use raft::registry::{locate_object, parse_yaml};
+use registry::{locate_object, parse_yaml};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let _ = locate_object(text, "view customer_activity@1");

@@ -7,5 +7,5 @@ mod checks;
 
 libfuzzer_sys::fuzz_target!(|lines: &str| {
     checks::apply_commands::<raft::placement::Placement>(lines);
-    checks::apply_commands::<raft::registry::Registry>(lines);
+    checks::apply_commands::<registry::Registry>(lines);
 });

@@ -2,11 +2,12 @@
 #![no_main]
 
 use fuzz::recording::{NOW, Recording};
-use ingest::{RecordDecoder, SchemaReference, SourceRecord, SourceSettings};
+use ingest::record::{RecordDecoder, SchemaReference, SourceRecord, SourceSettings};
 use std::sync::LazyLock;
 
 static DECODER: LazyLock<RecordDecoder> = LazyLock::new(|| {
-    let recording = Recording::parse(include_str!("../../../ingest/tests/records/confluent.jsonl"));
+    let recording =
+        Recording::parse(include_str!("../../../node/ingest/tests/records/confluent.jsonl"));
     let (view, mapping) = fuzz::click_view();
     let decoder = RecordDecoder::new(&SourceSettings::default(), view, &mapping);
     let mut decoder = decoder.expect("the mapping fits the view");

@@ -1,9 +1,9 @@
 //! What several fuzz targets share: reading every part of a row, a view for topics, and a runtime.
 
-#[path = "../../../ingest/tests/decoder/recording.rs"]
+#[path = "../../../node/ingest/tests/decoder/recording.rs"]
 pub mod recording;
 
-use ingest::{ViewFields, ViewMapping};
+use ingest::record::{ViewFields, ViewMapping};
 use proto::{
     id::{FeatureId, SchemaVersion, ViewId},
     record::RecordView,
@@ -33,7 +33,7 @@ pub fn read_row(record: &RecordView<'_>) {
     }
 }
 
-/// A view of the clicks in `ingest/tests/records`, and its mapping.
+/// A view of the clicks in `node/ingest/tests/records`, and its mapping.
 pub fn click_view() -> (ViewFields, ViewMapping) {
     let features = [
         ("orders", "int32"),

@@ -9,16 +9,16 @@ use client::{
     gateway_client::{ClientError, GatewayClient},
     load::rate_limiter::RowRateLimiter,
 };
-use data_plane::backup::{
+use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
+use proto::codec::DecodeError;
+use shards::backup::{
     manifest::{
         BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
         MANIFEST,
     },
     objects::{self, RowObjectBuilder},
 };
-use futures::{StreamExt as _, stream};
-use net::object_location::{ObjectLocation, ObjectStoreError};
-use proto::codec::DecodeError;
 use std::{
     collections::BTreeSet,
     time::{Duration, SystemTime},

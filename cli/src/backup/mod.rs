@@ -1,4 +1,4 @@
-//! Creates, verifies and restores backups. [`data_plane::backup`] describes their files.
+//! Creates, verifies and restores backups. [`shards::backup`] describes their files.
 
 pub mod create;
 pub mod open;

@@ -1,13 +1,13 @@
 //! Opens an existing backup, reads its definitions and verifies all its objects.
 
 use bytes::Bytes;
-use data_plane::backup::{
+use futures::{StreamExt as _, stream};
+use net::object_location::{ObjectLocation, ObjectStoreError};
+use registry::Registry;
+use shards::backup::{
     manifest::{BackupManifest, BackupPart, MANIFEST, ManifestError},
     objects::{self, BackupObjectError},
 };
-use futures::{StreamExt as _, stream};
-use net::object_location::{ObjectLocation, ObjectStoreError};
-use raft::registry::Registry;
 
 /// How many parts are verified at once.
 const CONCURRENT_PARTS: usize = 4;

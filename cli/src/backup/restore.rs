@@ -8,14 +8,14 @@ use client::{
     gateway_client::{ClientError, GatewayClient},
     request_id,
 };
-use data_plane::backup::{
-    manifest::BackupPart,
-    objects::{self, BackupObjectError},
-};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use node::config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection};
 use proto::{codec::DecodeError, record::RecordView};
-use raft::registry::Registry;
+use registry::Registry;
+use shards::backup::{
+    manifest::BackupPart,
+    objects::{self, BackupObjectError},
+};
 use std::time::Duration;
 use tokio::time::Instant;
 use wire::v1;

@@ -1,10 +1,6 @@
 //! Tests that damaged backups are detected, and that the error names the damaged object.
 
 use super::open::{Backup, OpenBackupError};
-use data_plane::backup::{
-    manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError},
-    objects::{self, RowObjectBuilder},
-};
 use net::object_location::ObjectLocation;
 use proto::{
     hlc::Hlc,
@@ -16,7 +12,11 @@ use proto::{
     time::EventTime,
     version::CellVersion,
 };
-use raft::registry::Registry;
+use registry::Registry;
+use shards::backup::{
+    manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError},
+    objects::{self, RowObjectBuilder},
+};
 use std::{fs, path::Path};
 
 /// Creates tombstones for some customers. They are the smallest rows.

@@ -10,9 +10,9 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use client::value_text::format_micros;
-use data_plane::backup::manifest::BackupManifest;
 use net::object_location::ObjectLocation;
 use serde_json::{Value as Json, json};
+use shards::backup::manifest::BackupManifest;
 use std::time::Instant;
 
 /// The arguments of `atoll backup`.

@@ -4,7 +4,7 @@
 use super::exit_status::UsageError;
 use anyhow::Context as _;
 use proto::name::Name;
-use raft::registry::{
+use registry::{
     parse_yaml_for,
     source::{is_schema_path, schema_file_name},
 };

@@ -53,8 +53,7 @@ pub fn run(context: &CommandContext, arguments: &ImportArguments) -> anyhow::Res
     let yaml =
         serde_saphyr::to_string(&imported.definitions).context("cannot write the definitions")?;
     // The registry's own parser reports errors here that `atoll apply` would report later.
-    raft::registry::parse_yaml("the definitions", &yaml)
-        .map_err(proto::reason::RequestError::from)?;
+    registry::parse_yaml("the definitions", &yaml).map_err(proto::reason::RequestError::from)?;
     context.output.print_result(
         || yaml.trim_end().to_owned(),
         || serde_json::to_value(&imported.definitions).unwrap_or_default(),

@@ -2,13 +2,14 @@
 
 use crate::output::Output;
 use clap::Args;
+use net::network::TcpNetwork;
 use node::{
     InitError, InitOptions,
+    components::SystemEntropy,
     config::{self, ClusterConfig},
 };
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
-use transport::{components::SystemEntropy, network::TcpNetwork};
 
 /// How long the node may take to initialize the cluster.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);

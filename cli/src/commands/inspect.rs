@@ -11,14 +11,12 @@ use crate::{
 };
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use kafka::{BrokerConfig, BrokerSecurity};
 use serde_json::Value as Json;
+use shards::region_log::LogPartition;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-};
-use transport::region_log::{
-    LogPartition,
-    kafka::{BrokerConfig, BrokerSecurity},
 };
 
 /// The arguments of `atoll inspect`.

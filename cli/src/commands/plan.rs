@@ -10,7 +10,7 @@ use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::registry::json;
 use proto::name::Name;
-use raft::registry::plan::shorten_list;
+use registry::plan::shorten_list;
 use std::path::PathBuf;
 use wire::v1::{Change, ChangeAction, PlanError, PlanRequest, PlanResponse, SourceMapping};
 

@@ -4,7 +4,7 @@
 use super::context::CommandContext;
 use anyhow::Context as _;
 use client::calls::COMMAND_DEADLINE;
-use raft::registry::validate::OBJECTS_PER_FILE;
+use registry::validate::OBJECTS_PER_FILE;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 use wire::v1::{ListRequest, RegistryObject};

@@ -12,13 +12,15 @@ use crate::{
 use anyhow::anyhow;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
-use net::object_location::ObjectLocation;
+use net::{network::TcpNetwork, object_location::ObjectLocation};
 use node::{
     InitError, InitOptions, InitializedCluster,
+    components::SystemEntropy,
     config::{self, ClusterConfig},
 };
+use peer::security::{AUTHORITY, FIRST_TOKEN};
 use proto::reason::ErrorReason;
-use raft::registry::restore::RestoreSource;
+use registry::restore::RestoreSource;
 use serde_json::json;
 use std::{
     fs,
@@ -26,11 +28,6 @@ use std::{
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
-};
-use transport::{
-    components::SystemEntropy,
-    network::TcpNetwork,
-    security::{AUTHORITY, FIRST_TOKEN},
 };
 use wire::v1::StatusRequest;
 

@@ -6,12 +6,13 @@ use anyhow::anyhow;
 use clap::Args;
 use node::{
     NodeFailure, NodeRemovedError, RunningNode, StartError,
+    components::Components,
     config::{self, ConfigError, MemoryBudget, NodeConfig},
     single,
 };
+use runtime::detect_memory_limit;
 use std::{collections::BTreeMap, path::PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
-use transport::components::{Components, detect_memory_limit};
 
 /// The arguments of `atoll serve`.
 #[derive(Debug, Clone, Args)]

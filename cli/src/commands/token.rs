@@ -5,10 +5,13 @@ use super::{
 };
 use crate::output::format_table;
 use clap::{Args, Subcommand, ValueEnum};
-use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE, value_text};
+use client::{
+    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
+    value_text,
+};
 use node::config::ConfigDuration;
+use peer::security::random_bits;
 use serde_json::{Value as Json, json};
-use transport::security::random_bits;
 use wire::v1::{CreateTokenRequest, Grant, ListTokensRequest, RevokeTokenRequest, TokenInfo};
 
 /// The arguments of `atoll token`.

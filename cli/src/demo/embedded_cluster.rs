@@ -11,10 +11,13 @@ use client::{
     gateway_address::GatewayAddress, gateway_client::GatewayClient, gateway_error::ClientSetupError,
 };
 use futures::future::{join_all, try_join_all};
+use ingest::topic::MemoryTopics;
 use node::{
     RunningNode,
+    components::Components,
     config::{ClusterConfig, NodeConfig},
 };
+use runtime::runtime_builder;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -25,10 +28,6 @@ use tokio::{
     runtime::Runtime,
     sync::Mutex,
     time::{Instant, sleep},
-};
-use transport::{
-    components::{Components, runtime_builder},
-    source_topic::MemoryTopics,
 };
 
 /// Timeout for a member to become ready. A restarted member first waits until the stopped one has

@@ -13,6 +13,7 @@ use client::{
     gateway_client::GatewayClient,
     load::send::{self, RetryLimits},
 };
+use ingest::topic::{MemoryTopics, TopicRecord};
 use proto::id::SourcePartition;
 use serde_json::json;
 use std::{
@@ -24,7 +25,6 @@ use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval},
 };
-use transport::source_topic::{MemoryTopics, TopicRecord};
 use wire::{codec, v1};
 
 /// How often the lines that are due are written.

@@ -10,6 +10,7 @@ mod connection;
 
 use super::members::DemoRegion;
 use futures::future::BoxFuture;
+use node::components::Components;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -17,7 +18,6 @@ use std::{
     time::Duration,
 };
 use tokio::{sync::watch, time::timeout};
-use transport::components::Components;
 
 /// An open connection fails after waiting this long, which is the idle timeout of the QUIC links.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -7,13 +7,13 @@
 use super::{InspectedItem, InspectionReport, rows};
 use bytes::Bytes;
 use client::value_text::format_micros;
-use data_plane::backup::{
+use proto::{codec::decode_skipping_corruption, record::RecordView};
+use registry::Registry;
+use serde_json::{Value as Json, json};
+use shards::backup::{
     manifest::{BackupManifest, BackupObject, BackupPart, MANIFEST},
     objects::{parse_checked_record, parse_shard, strip_header},
 };
-use proto::{codec::decode_skipping_corruption, record::RecordView};
-use raft::registry::Registry;
-use serde_json::{Value as Json, json};
 use std::{
     collections::BTreeMap,
     fs, io,

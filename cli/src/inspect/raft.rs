@@ -1,14 +1,11 @@
 //! Reads the files of Raft groups: logs, which have the votes as well, and snapshots.
 
 use super::{InspectedItem, InspectionReport, LogEnds};
-use proto::id::NodeId;
-use raft::{
-    group::{
-        log::{LogRecord, LogState},
-        snapshot::{self, SnapshotHeader},
-        types::{EntryPayload, LogId, RaftEntry, Vote},
-    },
-    state_machine::split_version,
+use proto::{id::NodeId, state_machine::split_version};
+use raft::group::{
+    log::{LogRecord, LogState},
+    snapshot::{self, SnapshotHeader},
+    types::{EntryPayload, LogId, RaftEntry, Vote},
 };
 use serde_json::{Value as Json, json};
 use std::{collections::BTreeSet, fs, io, path::Path, sync::Arc};

@@ -5,10 +5,6 @@ use super::{
     topic,
 };
 use bytes::Bytes;
-use data_plane::backup::{
-    manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST},
-    objects::{self, RowObjectBuilder},
-};
 use net::object_location::ObjectLocation;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
@@ -32,9 +28,13 @@ use raft::{
         RaftGroupId, RaftGroupStorage, RaftRequest, applied::MemoryState, network::RaftCallFuture,
     },
     placement::{Placement, PlacementCommand, state::PlacementPolicy},
-    registry::Registry,
 };
+use registry::Registry;
 use serde_json::{Value as Json, json};
+use shards::backup::{
+    manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST},
+    objects::{self, RowObjectBuilder},
+};
 use std::{
     collections::BTreeMap,
     fs,

@@ -6,21 +6,19 @@
 use super::{InspectedItem, InspectionReport, rows};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use kafka::BrokerConfig;
 use proto::{
     codec::{DecodeError, decode_skipping_corruption},
     link::{self, Heartbeat, LinkEntry, LinkRecord, LinkRecordError, UnsupportedField, VERSION},
     token::StreamPosition,
 };
 use replication::link::ReadStart;
+use shards::region_log::{LogPartition, LogReadEvent, RegionLogReader as _, kafka::KafkaReader};
 use std::{
     cell::Cell,
     fs, io,
     path::Path,
     time::{Duration, Instant},
-};
-use transport::region_log::{
-    LogPartition, LogReadEvent, RegionLogReader as _,
-    kafka::{BrokerConfig, KafkaReader},
 };
 
 /// How long to wait for a broker that sends no records, although the partition should have more.

@@ -5,12 +5,12 @@ use super::secured_test_nodes::{
     SecuredNodeOptions, SecuredTestNodes, connect_as_peer, get_over_tls, get_without_tls,
     has_certificate_for, is_private, read_gateway_certificate,
 };
+use peer::security::{CertificateAuthority, CertificateRequest, NodeCredentials};
 use proto::id::NodeId;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value as Json;
 use std::{fs, time::SystemTime};
 use test_harness::process::{CommandOutput, atoll, wait_for};
-use transport::security::{CertificateAuthority, CertificateRequest, NodeCredentials};
 
 const DEFINITIONS: &str = "
 project: lab

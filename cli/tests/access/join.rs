@@ -3,11 +3,10 @@
 
 use super::secured_node::{SecuredNode, with_token};
 use client::tls::TlsOptions;
-use node::{RunningNode, StartError, config::NodeConfig, single};
+use node::{RunningNode, StartError, components::Components, config::NodeConfig, single};
 use std::{path::Path, time::Duration};
 use test_harness::ports::free_ports;
 use tonic::transport::Endpoint;
-use transport::components::Components;
 use wire::v1::{self, admin_service_client::AdminServiceClient};
 
 async fn create_join_token(node: &SecuredNode) -> String {

@@ -1,6 +1,6 @@
 //! A secured node inside the test process, and calls that its administrator makes.
 
-use node::{RunningNode, single};
+use node::{RunningNode, components::Components, single};
 use proto::name::Name;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -9,7 +9,6 @@ use tonic::{
     Request, Status,
     transport::{Channel, Endpoint},
 };
-use transport::components::Components;
 use wire::v1::{self, admin_service_client::AdminServiceClient};
 
 pub const DEFINITIONS: &str = "

@@ -22,7 +22,7 @@ use test_harness::{
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dev/schema_registry.sh");
 const API: &str = "/apis/ccompat/v6";
 /// What Confluent's serializers wrote, and the schemas that they registered.
-pub const RECORDING: &str = include_str!("../../../ingest/tests/records/confluent.jsonl");
+pub const RECORDING: &str = include_str!("../../../node/ingest/tests/records/confluent.jsonl");
 pub const FORMATS: [&str; 3] = ["avro", "protobuf", "json"];
 pub const ENTITY: &str =
     "project: lab\nentities: [{ name: thing, keys: [{ name: id, type: int64 }] }]\n";

@@ -1,5 +1,5 @@
 //! What Confluent's serializers, Debezium and Hopsworks' client wrote, from a real broker to a lookup.
-//! `ingest/tests/records/record.sh` runs these producers.
+//! `node/ingest/tests/records/record.sh` runs these producers.
 //!
 //! The Apicurio schema registry cannot resolve the GUIDs of schemas or use their recorded ids, so a
 //! mock server serves the recorded schemas.
@@ -17,8 +17,8 @@ use test_harness::{
     broker::KafkaBroker, process::wait_for, single_node::SingleNode, topic::UserTopic,
 };
 
-const DEBEZIUM: &str = include_str!("../../../ingest/tests/records/debezium.jsonl");
-const HOPSWORKS: &str = include_str!("../../../ingest/tests/records/hopsworks.jsonl");
+const DEBEZIUM: &str = include_str!("../../../node/ingest/tests/records/debezium.jsonl");
+const HOPSWORKS: &str = include_str!("../../../node/ingest/tests/records/hopsworks.jsonl");
 const ITEM_FEATURES: &str = r#"[
     { name: name, type: string }, { name: ratio, type: float64 }, { name: single, type: float32 },
     { name: active, type: bool }, { name: small, type: int32 }, { name: seen_at, type: timestamp },

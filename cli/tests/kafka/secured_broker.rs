@@ -3,21 +3,19 @@
 use crate::{
     collect_delivery_reports, encode_number, ensure_topic, read_numbers, topic_config, wait_until,
 };
+use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use replication::link::ReadStart;
+use shards::region_log::{
+    LogPartition, RecordTag, RegionLogReader as _, RegionLogWriter as _,
+    kafka::{KafkaReader, KafkaWriter},
+};
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 use test_harness::{broker::KafkaBroker, process::wait_for, single_node::SingleNode};
-use transport::region_log::{
-    LogPartition, RecordTag, RegionLogReader as _, RegionLogWriter as _,
-    kafka::{
-        BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, KafkaReader, KafkaWriter,
-        SaslMechanism,
-    },
-};
 
 const PASSWORD: &str = "s3cret-of-eu";
 

@@ -2,6 +2,7 @@
 //! and a Kafka reader. The test polls both.
 
 use bytes::Bytes;
+use kafka::BrokerConfig;
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
     hlc::Hlc,
@@ -20,14 +21,14 @@ use replication::{
         OutboxEffect, OutboxEvent, OutgoingClosedTimestamp, ReadStart, RegionLink,
     },
 };
+use shards::region_log::{
+    DeliveryReport, LogPartition, LogReadEvent, RecordSendError, RecordTag, RegionLogReader,
+    RegionLogWriter,
+    kafka::{KafkaReader, KafkaWriter},
+};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
-use transport::region_log::{
-    DeliveryReport, LogPartition, LogReadEvent, RecordSendError, RecordTag, RegionLogReader,
-    RegionLogWriter,
-    kafka::{BrokerConfig, KafkaReader, KafkaWriter},
 };
 
 const CLUSTER: ClusterId = ClusterId(7);

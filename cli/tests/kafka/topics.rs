@@ -1,15 +1,16 @@
 //! Topics that exist before Atoll needs them.
 
 use crate::{collect_delivery_reports, ensure_topic, topic_config, wait_until, write_numbers};
+use kafka::BrokerConfig;
 use rdkafka::{
     ClientConfig,
     admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication},
     client::DefaultClientContext,
     producer::{BaseProducer, BaseRecord, Producer as _},
 };
+use shards::region_log::kafka::{KafkaWriter, TopicConfig};
 use std::{collections::BTreeMap, time::Duration};
 use test_harness::{broker::KafkaBroker, process::wait_for};
-use transport::region_log::kafka::{BrokerConfig, KafkaWriter, TopicConfig};
 
 /// The requests of another user of the broker.
 struct OtherUser {

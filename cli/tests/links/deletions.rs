@@ -5,14 +5,15 @@ use super::{
     foreign_records,
     streams::{IDS, apply_definitions, build_rows, direct_settings, wait_for_values, write_rows},
 };
+use kafka::BrokerConfig;
 use serde_json::{Value as Json, json};
+use shards::region_log::kafka::{KafkaWriter, topic_name};
 use std::{thread, time::Duration};
 use test_harness::{
     broker::KafkaBroker,
     multi_region::{MultiRegionCluster, REGIONS},
     process::{CommandOutput, atoll, wait_for},
 };
-use transport::region_log::kafka::{BrokerConfig, KafkaWriter, topic_name};
 
 /// With this `max_late`, tombstones are collected a few seconds after they have reached all
 /// regions.

@@ -3,21 +3,22 @@
 
 use super::streams::{IDS, build_rows, wait_for_values, write_rows};
 use bytes::Bytes;
+use kafka::BrokerConfig;
 use proto::{
     id::ShardId,
     link::{LinkRecord, decode},
 };
 use replication::link::ReadStart;
 use serde_json::{Value as Json, json};
+use shards::region_log::{
+    LogPartition, LogReadEvent, RecordTag, RegionLogReader as _, RegionLogWriter as _,
+    kafka::{KafkaReader, KafkaWriter, topic_name},
+};
 use std::{collections::BTreeMap, time::Duration};
 use test_harness::{
     broker::KafkaBroker,
     multi_region::{MultiRegionCluster, REGIONS},
     process::wait_for,
-};
-use transport::region_log::{
-    LogPartition, LogReadEvent, RecordTag, RegionLogReader as _, RegionLogWriter as _,
-    kafka::{BrokerConfig, KafkaReader, KafkaWriter, topic_name},
 };
 
 const PARTITIONS: u16 = 4;

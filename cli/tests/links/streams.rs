@@ -2,13 +2,13 @@
 
 use super::{backups, deletions, foreign_records};
 use serde_json::{Value as Json, json};
+use shards::region_log::kafka::topic_name;
 use std::collections::BTreeMap;
 use test_harness::{
     broker::KafkaBroker,
     multi_region::{MultiRegionCluster, REGIONS, files_contain},
     process::wait_for,
 };
-use transport::region_log::kafka::topic_name;
 
 const DEFINITIONS: &str = "
 project: lab

@@ -1,9 +1,9 @@
 //! Clients that would use up the node's file descriptors or its memory.
 
+use node::components::raise_open_file_limit;
 use serde_json::json;
 use std::net::{Ipv4Addr, TcpStream};
 use test_harness::{http, process::limit_open_files, single_node::SingleNode};
-use transport::components::raise_open_file_limit;
 
 const DEFINITIONS: &str = "
 project: lab

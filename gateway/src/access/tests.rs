@@ -2,7 +2,7 @@
 
 use super::*;
 use proto::name::Name;
-use raft::registry::access::TokenHash;
+use registry::access::TokenHash;
 
 fn caller(grants: &[(AccessRole, Option<&str>)]) -> Caller {
     let grant = |(role, project): &(AccessRole, Option<&str>)| RoleGrant {

@@ -8,7 +8,7 @@
 use crate::error::ApiError;
 use parking_lot::Mutex;
 use proto::{id::ProjectId, name::Name, reason::ErrorReason};
-use raft::registry::quota::Quota;
+use registry::quota::Quota;
 use std::{collections::HashMap, time::Duration};
 
 /// The capacity of a bucket, in seconds of its quota. It allows short bursts.

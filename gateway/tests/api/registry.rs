@@ -7,8 +7,8 @@ use proto::{
     shard::{ShardHashAlgorithm, Sharding},
     time::EventTime,
 };
-use raft::registry::{
-    self, Registry, RegistryCommand, RegistryOutcome, RegistryRequest, parse_yaml,
+use registry::{
+    Registry, RegistryCommand, RegistryOutcome, RegistryRequest, parse_yaml,
     region::{ClusterSettings, Durability, LinkTransport, RegionConfig},
 };
 use serde_json::{Value, json};

@@ -2,22 +2,21 @@
 
 use super::AdminHandler;
 use bytes::Bytes;
-use data_plane::{metadata::registry_client::idempotency_key, scans::BackupPartReader};
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
 use gateway::{access::Caller, error::ApiError, grpc::to_status};
+use metadata::registry_client::idempotency_key;
 use proto::{
     hlc::Hlc,
     id::{RegionId, ResidencyId, ShardId},
     limits::REFERENCE_SHARDS,
     reason::ErrorReason,
-};
-use raft::{
-    registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource},
     state_machine::IdempotencyKey,
 };
+use registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource};
+use shards::scans::BackupPartReader;
 use std::{collections::BTreeSet, time::Duration};
 use tonic::Status;
 use wire::v1;

@@ -2,21 +2,19 @@
 
 use super::{
     AdminHandler, failure_tolerance, nodes_with_store, replica_positions::LogValidity,
-    shard_counts::ShardCounts, shards,
+    shard_counts::ShardCounts, shard_status,
 };
-use data_plane::lookup::RemoteRowCache;
 use gateway::{
     cluster::{ClusterBackend, ErasureRetention},
     error::ApiError,
+    lookup::replicas::RemoteRowCache,
 };
 use proto::{
     id::{NodeId, RegionId, ResidencyId, ShardId},
     reason::ErrorReason,
 };
-use raft::{
-    placement::{Placement, ShardConfig},
-    registry::{definition::RemoteReads, region::Region, state::ALL_REGIONS},
-};
+use raft::placement::{Placement, ShardConfig};
+use registry::{definition::RemoteReads, region::Region, state::ALL_REGIONS};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wire::v1;
 
@@ -87,7 +85,7 @@ impl ClusterBackend for AdminHandler {
             shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0))
         });
         let status = |(shard, config): (&ShardId, &Arc<ShardConfig>)| {
-            shards::status(*shard, config, &placement, &positions)
+            shard_status::status(*shard, config, &placement, &positions)
         };
         Ok(v1::ShardsResponse {
             revision: placement.revision.0,

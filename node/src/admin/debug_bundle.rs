@@ -3,13 +3,14 @@
 
 use crate::config::NodeConfig;
 use gateway::Gateway;
+use proto::environment::Clock;
+use runtime::RecentLog;
 use std::{
     fmt::Write as _,
     fs,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
-use transport::components::{Clock, RecentLog};
 use wire::v1::DebugFile;
 
 /// Collects the files for a debug bundle.

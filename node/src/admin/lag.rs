@@ -9,10 +9,8 @@ mod node_report;
 pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};
 
 use proto::id::{NodeId, RegionId, ResidencyId, ShardId};
-use raft::{
-    placement::{Placement, RegisteredNode},
-    registry::Registry,
-};
+use raft::placement::{Placement, RegisteredNode};
+use registry::Registry;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -3,17 +3,17 @@
 //! replication streams.
 
 use super::lag::{NodeLagReport, writing_regions};
-use data_plane::{region_link::stream_status::StreamStatusCache, shard::ShardStatusTable};
 use futures::future::join_all;
-use proto::id::{NodeId, RegionId};
-use raft::registry::Catalog;
+use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
+use proto::{
+    environment::Clock,
+    id::{NodeId, RegionId},
+};
+use registry::Catalog;
 use serde::{Deserialize, Serialize};
+use shards::{region_link::stream_status::StreamStatusCache, shard::ShardStatusTable};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
-use transport::{
-    components::Clock,
-    peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass},
-};
 
 /// The timeout for one node. A person waits for the result, so a node that takes longer is shown as
 /// unknown.

@@ -7,16 +7,14 @@ use super::{
     node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
 };
 use crate::membership::enrollment::has_authority_key;
-use data_plane::metadata::registry_client::idempotency_key;
 use gateway::{error::ApiError, grpc::to_status};
+use metadata::registry_client::idempotency_key;
 use proto::{
     id::{NodeId, Revision},
     reason::{ErrorReason, RequestError},
-};
-use raft::{
-    placement::{PlacementCommand, PlacementOutcome},
     state_machine::IdempotencyKey,
 };
+use raft::placement::{PlacementCommand, PlacementOutcome};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Status;

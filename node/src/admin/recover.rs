@@ -6,13 +6,15 @@ use super::{
     AdminHandler, node_name,
     replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
-use data_plane::metadata::registry_client::idempotency_key;
 use gateway::grpc::to_status;
-use proto::id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId};
+use metadata::registry_client::idempotency_key;
+use proto::{
+    id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId},
+    state_machine::IdempotencyKey,
+};
 use raft::{
     group::ProposeError,
     placement::{Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardConfig},
-    state_machine::IdempotencyKey,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

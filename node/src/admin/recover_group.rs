@@ -2,15 +2,12 @@
 //! from the survivor with the longest log. An operator must accept the loss first.
 
 use super::AdminHandler;
-use data_plane::metadata::{
+use metadata::{
     group::{MetadataGroup, RebuildPlan},
     region_directory::peer_address,
 };
-use proto::id::NodeId;
-use raft::{
-    placement::{PlacementCommand, RegisteredNode},
-    state_machine::StateMachine,
-};
+use proto::{id::NodeId, state_machine::StateMachine};
+use raft::placement::{PlacementCommand, RegisteredNode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

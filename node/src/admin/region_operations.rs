@@ -1,4 +1,4 @@
-//! Runs operators' commands for whole regions: [`raft::regions`] plans them, and this module
+//! Runs operators' commands for whole regions: [`registry::regions`] plans them, and this module
 //! proposes them to the global Raft group. The region operation driver then carries out the steps.
 //! It runs on the leader of that group, so this node may stop in the meantime.
 
@@ -7,21 +7,19 @@ use crate::{
     config::{RegionConfigFile, RegionSection},
     membership::cluster_init::region_settings,
 };
-use data_plane::metadata::registry_client::idempotency_key;
 use gateway::{
     access::{AuditNote, Caller},
     error::ApiError,
 };
+use metadata::registry_client::idempotency_key;
 use proto::{
     id::Revision,
     reason::{ErrorReason, RequestError},
 };
-use raft::{
+use registry::{
+    Registry, RegistryRequest,
+    region::{Durability, LinkTransport, Region, RegionState},
     regions::{RegionOperation, RegionOperationPlan},
-    registry::{
-        Registry, RegistryRequest,
-        region::{Durability, LinkTransport, Region, RegionState},
-    },
 };
 use std::sync::Arc;
 use wire::v1;

@@ -6,8 +6,8 @@ use proto::id::NodeId;
 use raft::{
     group::RaftGroupStatus,
     placement::{Placement, RegisteredNode},
-    registry::region::{Region, RegionState},
 };
+use registry::region::{Region, RegionState};
 use std::collections::BTreeMap;
 use wire::v1;
 

@@ -6,30 +6,26 @@ mod responses;
 
 use crate::endpoints::catalog_feed::CatalogFeed;
 use async_trait::async_trait;
-use data_plane::shard::storage_quota::ProjectUsageMap;
-use data_plane::{
-    ingest::{SourceConnector, check_mappings},
-    metadata::registry_client::{RegistryClient, idempotency_key},
-};
 use futures::stream::{self, BoxStream, StreamExt};
 use gateway::{
     access::{AuditNote, Caller, Permission},
     error::ApiError,
     registry::RegistryBackend,
 };
+use ingest::{SourceConnector, check_mappings};
+use metadata::registry_client::{RegistryClient, idempotency_key};
 use proto::{
     id::{ProjectId, Revision},
     name::Name,
     reason::ErrorReason,
+    state_machine::IdempotencyKey,
     suggestion,
 };
-use raft::{
-    registry::{
-        self, BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan,
-        RegistryRequest, quota::Quota,
-    },
-    state_machine::IdempotencyKey,
+use registry::{
+    BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan, RegistryRequest,
+    quota::Quota,
 };
+use shards::shard::storage_quota::ProjectUsageMap;
 use std::sync::Arc;
 use wire::v1;
 

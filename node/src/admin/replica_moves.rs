@@ -66,8 +66,8 @@ mod tests {
         replica_positions::ReplicaPosition,
         test_fixtures::{replica, shard_on},
     };
-    use data_plane::snapshot_transfer::SnapshotProgress;
     use proto::id::{Epoch, Position};
+    use shards::snapshot_transfer::SnapshotProgress;
     use std::sync::Arc;
 
     /// The report of a node whose log ends at `end`. `rows_sent` has the receiver and the number of rows

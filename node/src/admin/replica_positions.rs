@@ -1,19 +1,19 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use data_plane::{
+use futures::future::join_all;
+use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
+use proto::id::{Epoch, NodeId, Position, ShardId};
+use serde::{Deserialize, Serialize};
+use shards::{
     shard::ShardDriverEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
-use futures::future::join_all;
-use proto::id::{Epoch, NodeId, Position, ShardId};
-use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use transport::peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 
 /// The timeout for one node. A person waits for the result, so a node that takes longer is shown
 /// without positions.

@@ -5,16 +5,14 @@ mod report;
 
 use super::AdminHandler;
 use bytes::Bytes;
-use data_plane::{
-    lookup::node_fetch::LocalReplicas as _,
-    maintenance::consistency_check::{ConsistencyChecker, ReplicaNode},
-};
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
     error::ApiError,
+    lookup::replicas::node_fetch::LocalReplicas as _,
     write::rows::{ParsedRows, RoutedRow, RowParser},
 };
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     codec::bytes_field,
@@ -23,9 +21,9 @@ use proto::{
 };
 use report::{ExplainContext, ExplainReport};
 use serde::{Deserialize, Serialize};
+use shards::maintenance::consistency_check::{ConsistencyChecker, ReplicaNode};
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowState, StagingBuffer, Store};
-use transport::peer::{Call, Encoding, Handler, PeerHandlerError, Postcard, TrafficClass};
 use wire::{packed, v1};
 
 /// How long a node may take to answer.

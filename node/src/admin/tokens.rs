@@ -2,25 +2,23 @@
 //! everything that a token grants.
 
 use crate::endpoints::access_guard::GuardRevision;
-use data_plane::metadata::registry_client::{RegistryClient, idempotency_key};
 use gateway::{
     access::{AuditNote, Caller, Permission},
     error::ApiError,
 };
+use metadata::registry_client::{RegistryClient, idempotency_key};
+use peer::security::{JoinToken, random_bits};
 use proto::{
     id::{ClusterId, TokenId},
     name::Name,
     reason::{ErrorReason, RequestError},
-};
-use raft::{
-    registry::{
-        RegistryRequest,
-        access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
-    },
     state_machine::IdempotencyKey,
 };
+use registry::{
+    RegistryRequest,
+    access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
+};
 use std::{sync::Arc, time::Duration};
-use transport::security::{JoinToken, random_bits};
 use wire::v1;
 
 /// The maximum lifetime of a token. With a longer one, the expiry time could overflow.

@@ -2,9 +2,9 @@
 //! lost. Pure.
 
 use crate::membership::gossip::node_info::NodeUsage;
-use data_plane::shard::storage_quota::StorageQuotaCheck;
 use proto::id::{NodeId, ReplicaId, ShardId};
 use raft::placement::{Placement, ShardConfig};
+use shards::shard::storage_quota::StorageQuotaCheck;
 use std::collections::{BTreeMap, BTreeSet};
 use store::IndexSpace;
 

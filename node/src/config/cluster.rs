@@ -6,7 +6,7 @@ use super::{
     units::ConfigDuration,
 };
 use proto::{limits, name::Name};
-use raft::registry::region::LinkTransport;
+use registry::region::LinkTransport;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -2,13 +2,11 @@
 //! node's own file or environment; other settings refer to them by name.
 
 use super::{CredentialsSection, NodeConfig, Password, region::KafkaSecurity};
-use raft::registry::region::KafkaConfig;
+use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
+use registry::region::KafkaConfig;
 use std::{
     fs,
     path::{Path, PathBuf},
-};
-use transport::region_log::kafka::{
-    BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism,
 };
 
 /// The node cannot connect to brokers because a setting is missing or unknown. `owner` is what needs

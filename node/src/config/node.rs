@@ -4,12 +4,12 @@ use super::{
     region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
-use data_plane::shard::SyncPolicy;
+use kafka::SaslMechanism;
 use proto::{limits, name::Name};
-use raft::registry::region::Durability;
+use registry::region::Durability;
 use serde::{Deserialize, Serialize};
+use shards::shard::SyncPolicy;
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, time::Duration};
-use transport::region_log::kafka::SaslMechanism;
 
 /// All settings of one node's file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -1,10 +1,10 @@
 //! The Kafka and the object store of a region, as `cluster.toml` configures them.
 
 use super::units::ConfigDuration;
-use raft::registry::region;
+use kafka::SaslMechanism;
+use registry::region;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use transport::region_log::kafka::SaslMechanism;
 
 /// The default retention of records.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);

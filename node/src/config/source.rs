@@ -5,14 +5,13 @@ use super::{
     region::KafkaSection, units::ConfigDuration,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use data_plane::kafka_settings::KafkaSettings;
-use raft::registry::region::KafkaConfig;
+use kafka::{BrokerConfig, settings::KafkaSettings};
+use registry::region::KafkaConfig;
 use reqwest::{
     Certificate, Client,
     header::{AUTHORIZATION, HeaderMap, HeaderValue},
 };
 use std::{fs, time::Duration};
-use transport::region_log::kafka::BrokerConfig;
 
 /// How long a schema registry may take to answer.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,13 +3,16 @@
 //! the controller, which acts on the leader only.
 
 use crate::shard_list::format_shards;
-use data_plane::{
-    metadata::{self, group::MetadataGroup, region_view},
-    region_link::stream_status::StreamStatusCache,
-    shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
-    workers::Workers,
+use gateway::routing::region_view;
+use metadata::group::MetadataGroup;
+use peer::{
+    Call, ConnectionEvent, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass,
 };
-use proto::id::{NodeId, ProcessRunId, ReplicaId, ShardId};
+use proto::{
+    environment::Clock,
+    id::{NodeId, ProcessRunId, ReplicaId, ShardId},
+    state_machine::StateMachine,
+};
 use raft::{
     group::PeerAddress,
     placement::{
@@ -19,11 +22,15 @@ use raft::{
             ControllerConfig, DiskSpace, Leadership, NodeHealth, NodeStatusReport, ReplicaLogEnd,
         },
     },
-    registry::Registry,
-    state_machine::StateMachine,
 };
+use registry::Registry;
 use replication::{ConfigProposal, ReplicaSetConfig};
+use runtime::{wait_for_next_period, workers::Workers};
 use serde::{Deserialize, Serialize};
+use shards::{
+    region_link::stream_status::StreamStatusCache,
+    shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -32,12 +39,6 @@ use std::{
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until, timeout},
-};
-use transport::{
-    components::{Clock, wait_for_next_period},
-    peer::{
-        Call, ConnectionEvent, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass,
-    },
 };
 
 /// How often a node reports its status, and how often the controller runs.

@@ -2,15 +2,12 @@
 //! the leader of its placement group sets it to active in the registry. A region that is added
 //! later has to meet more conditions, see `region_operations`.
 
-use data_plane::metadata::group::MetadataGroup;
-use proto::id::RegionId;
-use raft::{
-    placement::Placement,
-    registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest, region::RegionState},
-};
+use metadata::group::MetadataGroup;
+use proto::{environment::Clock, id::RegionId};
+use raft::placement::Placement;
+use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest, region::RegionState};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
-use transport::components::Clock;
 
 /// How long one attempt waits for a quorum.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,32 +3,28 @@
 //! conditions are met. After a change of leader the new one continues, because the registry and the
 //! logs of the shards have the complete state.
 //!
-//! [`raft::regions`] decides whether the conditions are met. This module collects the reports and
+//! [`registry::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
-use data_plane::{
-    metadata::{region_directory::RegionDirectory, registry_client::RegistryClient},
-    shard::{RegionLinkEvent, ShardDriverEvent},
-    workers::Workers,
-};
 use futures::future::join_all;
+use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
+use peer::{Call, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
 use proto::id::{NodeId, RegionId};
-use raft::{
+use registry::{
+    RegistryOutcome, RegistryRequest,
+    region::Region,
     regions::{
         NodeStreamReport, OperationProgress, RegionStreamReport, StreamCopyRequest,
         evaluate_progress,
     },
-    registry::{RegistryOutcome, RegistryRequest, region::Region},
 };
+use runtime::{wait_for_next_period, workers::Workers};
 use serde::{Deserialize, Serialize};
+use shards::shard::{RegionLinkEvent, ShardDriverEvent};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
-};
-use transport::{
-    components::wait_for_next_period,
-    peer::{Call, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass},
 };
 
 /// How often pending operations are checked.

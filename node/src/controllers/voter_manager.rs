@@ -9,8 +9,9 @@ mod other_regions;
 
 use super::placement_driver::{change_voters, maintain_voters, set_voters};
 use crate::membership::gossip::liveness::Liveness;
-use data_plane::metadata::{group::MetadataGroup, region_directory::RegionDirectory};
 use futures::future::join_all;
+use metadata::{group::MetadataGroup, region_directory::RegionDirectory};
+use peer::Mesh;
 use proto::id::NodeId;
 use raft::{
     group::PeerAddress,
@@ -18,15 +19,15 @@ use raft::{
         Placement,
         voters::{VoterCandidate, VoterSpread, has_replacement, retain_leader, select_voters},
     },
-    registry::Registry,
 };
+use registry::Registry;
+use runtime::wait_for_next_period;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 use tokio::time::Instant;
-use transport::{components::wait_for_next_period, peer::Mesh};
 
 /// How often the leader checks the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1_000);

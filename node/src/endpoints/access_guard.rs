@@ -1,12 +1,12 @@
 //! Keeps the gateway's access guard up to date with the access tokens in the registry.
 
-use crate::endpoints::audit_log;
-use data_plane::{metadata::registry_client::RegistryClient, workers::Workers};
+use crate::{components::Components, endpoints::audit_log, storage::NodeStorage};
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
+use metadata::registry_client::RegistryClient;
 use proto::id::Revision;
+use runtime::workers::Workers;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
-use transport::{components::Components, storage::NodeStorage};
 
 /// How long a caller that changed the registry waits for the guard to apply the change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
 //! most eight files of 8 MiB. The newest file has no number.
 
-use data_plane::workers::{Workers, record_error};
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
 use raft::group::BlockingExecutor;
+use runtime::workers::{Workers, record_error};
 use std::{
     collections::VecDeque,
     fs::{self, File},

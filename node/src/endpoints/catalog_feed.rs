@@ -1,13 +1,11 @@
 //! Passes the newest definitions to the gateway. The node's shards receive them first, so that no
 //! write reaches a primary in this process with a schema that the primary does not know.
 
-use data_plane::{
-    metadata::registry_client::RegistryClient,
-    shard::ShardDriverEvent,
-    workers::{Workers, record_error},
-};
 use gateway::{catalog::GatewayCatalog, error::ApiError};
+use metadata::registry_client::RegistryClient;
 use proto::id::Revision;
+use runtime::workers::{Workers, record_error};
+use shards::shard::ShardDriverEvent;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},

@@ -1,25 +1,20 @@
 //! Decides whether this process is ready for traffic, and if not, what it waits for.
 
-use crate::config::CutOffReadiness;
-use data_plane::{
-    clock::offsets::ClockOffsets,
-    lookup::replica_status::ReplicaStatusMap,
-    metadata::{group::MetadataGroup, region_view::RegionView},
-    shard::ShardStatusTable,
-    workers::Workers,
+use crate::{config::CutOffReadiness, membership::clock_offsets::ClockOffsets};
+use gateway::{
+    Readiness, lookup::replicas::replica_status::ReplicaStatusMap, routing::region_view::RegionView,
 };
-use gateway::Readiness;
+use metadata::group::MetadataGroup;
 use proto::id::{NodeId, ProcessRunId, ShardId};
-use raft::{
-    placement::Placement,
-    registry::{
-        Catalog,
-        region::{Region, RegionState},
-    },
+use raft::placement::Placement;
+use registry::{
+    Catalog,
+    region::{Region, RegionState},
 };
+use runtime::{wait_for_next_period, workers::Workers};
+use shards::shard::ShardStatusTable;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
-use transport::components::wait_for_next_period;
 
 /// How often a node that is not ready checks whether it is now.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -180,7 +175,7 @@ pub fn count_unreadable_shards(
 mod tests {
     use super::*;
     use crate::admin::test_fixtures::region;
-    use data_plane::lookup::replica_status::ReplicaStatus;
+    use gateway::lookup::replicas::replica_status::ReplicaStatus;
     use replication::ReplicaRole;
 
     #[test]

@@ -8,8 +8,14 @@
 use crate::{
     config::{NodeConfig, TlsSection},
     start_error::StartError,
+    storage::NodeStorage,
 };
-use data_plane::workers::{Workers, record_error};
+use net::network::Listener;
+use peer::security::{
+    CredentialsError, NodeIdentity, ServerTlsIdentity, SharedTlsAcceptor, TlsListener,
+};
+use proto::environment::Clock;
+use runtime::workers::{Workers, record_error};
 use std::{
     fs, io,
     path::Path,
@@ -17,12 +23,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::sleep;
-use transport::{
-    components::Clock,
-    network::Listener,
-    security::{CredentialsError, NodeIdentity, ServerTlsIdentity, SharedTlsAcceptor, TlsListener},
-    storage::NodeStorage,
-};
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -9,21 +9,19 @@
 //! present the certificate of that node, and only a member can tell its address.
 
 use crate::config::NodeConfig;
-use data_plane::peer::raft_groups::LocalRaftGroups;
 use futures::future::{join, join_all};
+use metadata::raft_groups::LocalRaftGroups;
+use net::network::Network;
 use parking_lot::Mutex;
+use peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass, call_address};
 use proto::id::NodeId;
+use runtime::wait_for_next_period;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     sync::Arc,
     time::Duration,
-};
-use transport::{
-    components::wait_for_next_period,
-    network::Network,
-    peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass, call_address},
 };
 
 /// How often a member without a leader calls the others.

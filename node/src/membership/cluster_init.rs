@@ -5,13 +5,19 @@ use crate::config::{
     ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
     RegionSection, TlsSection,
 };
-use data_plane::metadata::group::MetadataGroup;
 use futures::future::join_all;
+use metadata::group::MetadataGroup;
+use net::network::Network;
+use peer::{
+    Call, ClusterMembership, ClusterProbeOutcome, Handler, INITIALIZING, Json, LocalNode,
+    PeerCallError, PeerHandlerError, SingleCallError, TrafficClass, call_address, probe_cluster,
+};
 use proto::{
+    environment::Entropy,
     id::{ClusterId, NodeId, ProcessRunId},
     shard::{ShardHashAlgorithm, Sharding},
 };
-use raft::registry::{
+use registry::{
     Registry, RegistryRequest, access::ClusterSecurity, region, restore::RestoreSource,
 };
 use serde::{Deserialize, Serialize};
@@ -22,15 +28,6 @@ use tokio::{
         oneshot,
     },
     time::{Instant, sleep, timeout},
-};
-use transport::{
-    components::Entropy,
-    network::Network,
-    peer::{
-        Call, ClusterMembership, ClusterProbeOutcome, Handler, INITIALIZING, Json, LocalNode,
-        PeerCallError, PeerHandlerError, SingleCallError, TrafficClass, call_address,
-        probe_cluster,
-    },
 };
 
 /// How long a seed may take to say whether it belongs to a cluster.
@@ -135,7 +132,7 @@ async fn try_init(
         cluster: ClusterMembership::default(),
         node: NodeId(entropy.id()),
         process_run: ProcessRunId(entropy.id()),
-        security: transport::security::PeerSecurity::default(),
+        security: peer::security::PeerSecurity::default(),
     };
 
     let result = call_address(network, &me, address, options, timeout).await;
@@ -531,7 +528,7 @@ mod tests {
             cluster: ClusterMembership::default(),
             node: NodeId(1),
             process_run: ProcessRunId(1),
-            security: transport::security::PeerSecurity::default(),
+            security: peer::security::PeerSecurity::default(),
         };
         let handler = InitHandler { requests, me: me.clone() };
         let options = InitOptions { config: ClusterConfig::single(), restore: None };

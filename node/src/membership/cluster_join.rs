@@ -2,21 +2,16 @@
 //! longer reaches any voter of its groups.
 
 use super::cluster_init::removed_region_message;
-use crate::config::NodeConfig;
-use data_plane::metadata::{
-    group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo,
+use crate::{components::Components, config::NodeConfig};
+use metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo};
+use peer::{
+    Call, Handler, Json, LocalNode, PeerHandlerError, SingleCallError, TrafficClass, call_address,
 };
 use proto::id::{ClusterId, NodeId};
-use raft::{group::PeerAddress, placement::Placement, registry::Registry};
+use raft::{group::PeerAddress, placement::Placement};
+use registry::Registry;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
-use transport::{
-    components::Components,
-    peer::{
-        Call, Handler, Json, LocalNode, PeerHandlerError, SingleCallError, TrafficClass,
-        call_address,
-    },
-};
 
 /// How long a seed may take to answer before the next one is tried.
 const SEED_TIMEOUT: Duration = Duration::from_secs(2);

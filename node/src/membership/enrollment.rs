@@ -10,30 +10,28 @@ mod renewal;
 
 pub use client::{certificate_request, load_credentials, request_credentials};
 
-use crate::start_error::NodeRemovedError;
-use data_plane::metadata::{group::MetadataGroup, region_directory::RegionDirectory};
+use crate::{start_error::NodeRemovedError, storage::NodeStorage};
 use futures::future::join_all;
+use metadata::{group::MetadataGroup, region_directory::RegionDirectory};
 use parking_lot::RwLock;
-use proto::id::{ClusterId, NodeId};
-use raft::{
-    group::PeerAddress,
-    placement::Placement,
-    registry::{
-        Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
-        access::{JoinedNode, TokenPurpose, TokenSecret},
-    },
-};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use transport::{
-    components::Clock,
-    peer::{Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass},
+use peer::{
+    Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass,
     security::{
         CertificateAuthority, CertificateRequest, NodeCredentials, PreviousCertificate,
         load_authority, public_key_bytes,
     },
-    storage::NodeStorage,
 };
+use proto::{
+    environment::Clock,
+    id::{ClusterId, NodeId},
+};
+use raft::{group::PeerAddress, placement::Placement};
+use registry::{
+    Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
+    access::{JoinedNode, TokenPurpose, TokenSecret},
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long a voter may take to answer a forwarded request. Several voters may be called in turn.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);

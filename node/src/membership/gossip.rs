@@ -13,15 +13,23 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
     spawn_chitchat, transport::Transport,
 };
-use data_plane::{
-    metadata::region_view::RegionView,
-    workers::{Workers, record_error},
-};
+use gateway::routing::region_view::RegionView;
 use liveness::{Liveness, NodeLiveness};
 use node_info::{NodeInfo, NodeUsage};
 use parking_lot::Mutex;
-use proto::id::{ClusterId, NodeId};
+use peer::{
+    datagrams::{DatagramNetwork, Socket},
+    security::GossipAuthentication,
+};
+use proto::{
+    environment::Clock,
+    id::{ClusterId, NodeId},
+};
 use raft::placement::{Placement, RegisteredNode};
+use runtime::{
+    wait_for_next_period,
+    workers::{Workers, record_error},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -32,10 +40,6 @@ use std::{
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
-};
-use transport::{
-    components::{Clock, DatagramNetwork, Socket, wait_for_next_period},
-    security::GossipAuthentication,
 };
 
 /// How often a node gossips.

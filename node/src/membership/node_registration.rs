@@ -2,26 +2,27 @@
 //! the mesh.
 
 use super::cluster_join::find_groups_through_seeds;
-use crate::config::{NodeConfig, NodeRole};
-use data_plane::{metadata::group::MetadataGroup, workers::record_error};
-use proto::id::StoreId;
-use raft::{
-    placement::{
-        Placement, PlacementCommand, PlacementOutcome,
-        command::PlacementError,
-        state::{NodeAddresses, RegisteredNode},
-    },
-    registry::Registry,
+use crate::{
+    components::Components,
+    config::{NodeConfig, NodeRole},
 };
+use metadata::group::MetadataGroup;
+use peer::{
+    LocalNode, Mesh,
+    security::{ProcessRunTable, describe_second_process},
+};
+use proto::id::StoreId;
+use raft::placement::{
+    Placement, PlacementCommand, PlacementOutcome,
+    command::PlacementError,
+    state::{NodeAddresses, RegisteredNode},
+};
+use registry::Registry;
+use runtime::workers::record_error;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
-};
-use transport::{
-    components::Components,
-    peer::{LocalNode, Mesh},
-    security::{ProcessRunTable, describe_second_process},
 };
 
 /// How long one attempt to register waits for a quorum.

@@ -2,17 +2,13 @@
 //! region. Once the node has lost its votes, the region refuses its connections, and the leader of
 //! the region copies the record to the registry, for the other regions.
 
-use data_plane::metadata::group::MetadataGroup;
-use proto::id::NodeId;
-use raft::{
-    placement::Placement,
-    registry::{Registry, RegistryCommand, RegistryRequest},
-};
+use metadata::group::MetadataGroup;
+use peer::security::RemovedNodeSet;
+use proto::{environment::Clock, id::NodeId};
+use raft::placement::Placement;
+use registry::{Registry, RegistryCommand, RegistryRequest};
+use runtime::wait_for_next_period;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use transport::{
-    components::{Clock, wait_for_next_period},
-    security::RemovedNodeSet,
-};
 
 /// How often the removals are checked. A change of voters changes no state that could be watched.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1_000);

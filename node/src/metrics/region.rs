@@ -2,15 +2,14 @@
 //! roles, and what projects store.
 
 use crate::admin::AdminHandler;
-use data_plane::{
-    region_link::other_regions::CrossRegionCallKind, shard::storage_quota::measure_projects,
-};
+use gateway::routing::other_regions::CrossRegionCallKind;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use replication::{ReplicaRole, clock_monitor::ClockState};
+use shards::shard::storage_quota::measure_projects;
 use std::{fmt, sync::Arc};
 use store::StorageUsage;
 

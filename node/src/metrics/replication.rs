@@ -2,14 +2,14 @@
 //! each region, and the streams of the shards whose primary is here.
 
 use crate::admin::{AdminHandler, NodeLagReport, ReportedLinkState};
-use data_plane::shard::{RecordOutcome, ReplicationCounts};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use proto::id::RegionId;
-use raft::registry::{Catalog, Registry};
+use registry::{Catalog, Registry};
+use shards::shard::{RecordOutcome, ReplicationCounts};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// Encodes the metrics from the state that the admin handler has.

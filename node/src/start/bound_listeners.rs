@@ -4,25 +4,23 @@
 //! node belongs to a cluster.
 
 use crate::{
+    components::Components,
     config::NodeConfig,
     endpoints::tls::GatewayTls,
     start_error::{StartError, io},
+    storage::NodeStorage,
 };
-use data_plane::{listeners::SharedListener, workers::Workers};
 use gateway::{
     Readiness,
     access::AccessGuard,
     admission::{AdmissionController, RejectionMetrics},
+    listeners::SharedListener,
 };
-use net::connection_limits::MAX_CONNECTIONS;
+use net::{connection_limits::MAX_CONNECTIONS, network::Listener};
+use peer::{datagrams::Socket, security::GossipAuthentication};
+use runtime::workers::Workers;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
-use transport::{
-    components::{Components, Socket},
-    network::Listener,
-    security::GossipAuthentication,
-    storage::NodeStorage,
-};
 
 /// How long requests to the [`PreJoinServers`] may take once the real servers start.
 const PRE_JOIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

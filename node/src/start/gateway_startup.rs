@@ -8,46 +8,48 @@ use crate::{
         AdminHandler, debug_bundle::DebugBundle, lag_collector::LagCollector,
         registry_handler::RegistryHandler, row_explainer::RowExplainer, tokens::TokenHandler,
     },
+    components::Components,
     config::{FeastCompat, MemoryBudget, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{access_guard, catalog_feed::CatalogFeed},
     membership::gossip::liveness::Liveness,
     metrics,
     start_error::StartError,
+    storage::NodeStorage,
 };
-use data_plane::{
-    backup::restore::{RestoreHandler, RestoreWriter},
-    ingest::{
-        IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
-        SourceOperator, SourceProgressTable,
-    },
-    lookup::{
+use gateway::{
+    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, Readiness,
+    access::AccessGuard,
+    admission::CallMemory,
+    lookup::replicas::{
         CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, RemoteRowCacheCapacity,
         ReplicaFetcher,
     },
-    maintenance::consistency_check::ConsistencyChecker,
-    metadata::{
-        MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
-    },
-    scans::{BackupReader, ScanHandler, ShardScanner},
-    workers::Workers,
-    write::{
+    write::primaries::{
         confirmations::ConfirmationWaiter,
         forwarding::ForwardedWriteHandler,
         router::{CrossRegionWrites, WriteRouter},
         rpc::{WriteClient, WriteForwarder},
     },
 };
-use gateway::{
-    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, Readiness, access::AccessGuard,
-    admission::CallMemory,
+use ingest::{
+    IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
+    SourceOperator, SourceProgressTable,
+};
+use metadata::{
+    MetadataGroups, region_directory::RegionDirectory, registry_client::RegistryClient,
 };
 use proto::{id::ClusterId, limits::MESSAGE_BYTES};
 use raft::group::BlockingExecutor;
 use replication::PrimaryId;
+use runtime::workers::Workers;
+use shards::{
+    backup::restore::{RestoreHandler, RestoreWriter},
+    maintenance::consistency_check::ConsistencyChecker,
+    scans::{BackupReader, ScanHandler, ShardScanner},
+};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
-use transport::{components::Components, storage::NodeStorage};
 use wire::v1::admin_service_server::AdminServiceServer;
 
 /// Builds and serves the gateway.

@@ -7,30 +7,33 @@ mod cluster_membership;
 mod only_voter;
 
 use crate::{
+    components::Components,
     config::{ClusterConfig, NodeConfig, NodeRole},
     membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
     start_error::{MetadataError, io},
+    storage::NodeStorage,
 };
 use cluster_membership::GroupStartup;
-use data_plane::{
-    metadata::{
-        MetadataGroups,
-        group::{LastReportFile, MetadataGroup},
-        placement_policy,
-    },
-    peer::raft_groups::{LocalRaftGroups, MeshRaftNetwork},
-    workers::Workers,
-};
 use gateway::Readiness;
+use metadata::{
+    MetadataGroups,
+    group::{LastReportFile, MetadataGroup},
+    placement_policy,
+    raft_groups::{LocalRaftGroups, MeshRaftNetwork},
+};
 use only_voter::{OnlyVoterCheck, other_seeds};
-use proto::id::{NodeId, RegionId};
+use peer::{LocalNode, Mesh};
+use proto::{
+    id::{NodeId, RegionId},
+    state_machine::StateMachine,
+};
 use raft::{
     group::{PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming},
     placement::{Placement, PlacementCommand, PlacementOutcome},
-    registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest},
-    state_machine::StateMachine,
 };
+use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest};
 use replication::injected_bug::InjectedBug;
+use runtime::workers::Workers;
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
@@ -40,11 +43,6 @@ use store::disk::Disk;
 use tokio::{
     sync::{mpsc, watch},
     time::{sleep, timeout},
-};
-use transport::{
-    components::Components,
-    peer::{LocalNode, Mesh},
-    storage::NodeStorage,
 };
 
 /// How long each step waits for a group that is being initialized, which has one voter.

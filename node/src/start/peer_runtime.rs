@@ -6,6 +6,7 @@ use crate::{
     admin::replica_positions::PositionCollector,
     membership::{
         address_exchange::AddressExchange,
+        clock_offsets::{ClockHandler, ClockOffsets},
         cluster_init::{
             InitHandler, InitOptions, InitRequest, RepeatedInitHandler, {self},
         },
@@ -17,28 +18,24 @@ use crate::{
         node_removal::RemovalEnforcer,
     },
     start_error::StartError,
-};
-use data_plane::{
-    clock::offsets::{ClockHandler, ClockOffsets},
-    metadata::{
-        MetadataGroups,
-        group::MetadataStateHandler,
-        region_directory::{DirectoryHandler, RegionDirectory},
-    },
-    peer::raft_groups::LocalRaftGroups,
-    shard::{self, ShardDriverEvent},
-    snapshot_transfer::SnapshotProgressMap,
-    workers::Workers,
-};
-use proto::id::{ClusterId, ProcessRunId};
-use std::{sync::Arc, time::Duration};
-use tokio::sync::{mpsc, watch};
-use transport::{
-    network::Listener,
-    peer::{self, ClusterMembership, Dispatcher, LocalNode, Mesh, NonMember},
-    security::PeerSecurity,
     storage::NodeStorage,
 };
+use metadata::{
+    MetadataGroups,
+    group::MetadataStateHandler,
+    raft_groups::LocalRaftGroups,
+    region_directory::{DirectoryHandler, RegionDirectory},
+};
+use net::network::Listener;
+use peer::{ClusterMembership, Dispatcher, LocalNode, Mesh, NonMember, security::PeerSecurity};
+use proto::id::{ClusterId, ProcessRunId};
+use runtime::workers::Workers;
+use shards::{
+    shard::{self, ShardDriverEvent},
+    snapshot_transfer::SnapshotProgressMap,
+};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{mpsc, watch};
 
 /// The parts of a node that communicate with other nodes.
 pub(super) struct PeerRuntime {

@@ -1,21 +1,19 @@
 //! A running node, and how it stops.
 
-use crate::start_error::NodeRemovedError;
-use data_plane::{
-    metadata::MetadataGroups,
-    shard::ShardDriverEvent,
-    workers::{STOP_TIMEOUT, Workers},
-};
+use crate::{start_error::NodeRemovedError, storage::NodeStorage};
 use futures::future::join;
 use gateway::Readiness;
+use metadata::MetadataGroups;
+use peer::security::RemovedNodeSet;
 use proto::id::NodeId;
+use runtime::workers::{STOP_TIMEOUT, Workers};
+use shards::shard::ShardDriverEvent;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
     time::timeout,
 };
-use transport::{security::RemovedNodeSet, storage::NodeStorage};
 
 /// How long a stop waits until other nodes are primaries of this node's shards. This covers a few
 /// rounds of the controller and the group's log, including an election.

@@ -3,25 +3,39 @@
 use super::{JoinedCluster, NodeEnvironment, NodeFiles, peer_runtime::PeerRuntime};
 use crate::{
     admin::replica_positions::PositionCollector,
+    components::Components,
     config::NodeConfig,
     controllers::placement_driver::PlacementDriver,
     endpoints::readiness::{self, ReadinessSources},
+    membership::clock_offsets::ClockOffsets,
     start_error::{StartError, io},
 };
-use data_plane::{
-    clock::offsets::ClockOffsets,
-    lookup::{FetchHandler, local_shards::LocalShardReader},
+use gateway::{
+    Readiness,
+    lookup::replicas::FetchHandler,
+    routing::{other_regions::OtherRegions, region_view::RegionView},
+    write::primaries::{
+        confirmations::{ConfirmationHandler, Confirmations},
+        rpc::WriteHandler,
+    },
+};
+use metadata::registry_client::RegistryClient;
+use peer::{Dispatcher, LocalNode, Mesh, links::LinkEndpoint};
+use raft::{group::BlockingExecutor, placement::Placement};
+use registry::region::LinkTransport;
+use runtime::workers::Workers;
+use shards::{
+    local_reads::LocalShardReader,
     maintenance::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
         store_maintenance,
     },
-    metadata::{region_view::RegionView, registry_client::RegistryClient},
     region_link::{
         direct_transport::{DirectLogServer, DirectRegionLogs},
         kafka_region_logs::KafkaRegionLogs,
-        other_regions::OtherRegions,
         stream_status::StreamStatusCache,
     },
+    region_log::RegionLogs,
     scans::{RegionCopyFetcher, ScanHandler, SnapshotUploader},
     shard::{
         self, LocalShardWriter, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
@@ -29,24 +43,12 @@ use data_plane::{
         ShardDriverEvent, ShardProposal, ShardStatusTable, SnapshotRequest, WritePreparer,
     },
     snapshot_transfer::{self, SnapshotProgressMap},
-    workers::Workers,
-    write::{
-        confirmations::{ConfirmationHandler, Confirmations},
-        rpc::WriteHandler,
-    },
 };
-use gateway::Readiness;
-use raft::{group::BlockingExecutor, placement::Placement, registry::region::LinkTransport};
 use std::sync::Arc;
 use store::Store;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
-};
-use transport::{
-    components::{Components, LinkEndpoint},
-    peer::{Dispatcher, LocalNode, Mesh},
-    region_log::RegionLogs,
 };
 
 /// The limit on queued copies. A link repeats a command that does not fit.

@@ -10,7 +10,7 @@ pub use sled_state::SledState;
 pub(in crate::group) use sled_state::write_inventory;
 
 use super::types::{LogId, Membership};
-use crate::state_machine::{StateEntryChanges, StateEntryMap};
+use proto::state_machine::{StateEntryChanges, StateEntryMap};
 use serde::{Deserialize, Serialize};
 
 /// Identifies the log entry up to which the stored state entries are applied.

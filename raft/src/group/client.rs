@@ -9,8 +9,10 @@ use super::{
     outcome::{AppliedCommand, ProposeError},
     types::{EncodedCommand, PeerAddress, RaftGroupId},
 };
-use crate::state_machine::{StateMachine, VersionedCommand};
-use proto::id::NodeId;
+use proto::{
+    id::NodeId,
+    state_machine::{StateMachine, VersionedCommand},
+};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,

@@ -22,13 +22,15 @@ use super::{
     types::{EncodedCommand, PeerAddress, RaftGroupId, Types, to_node_id},
     validation::OnlyVoterState,
 };
-use crate::state_machine::{StateMachine, VersionedCommand};
 use openraft::{
     Raft, ServerState,
     error::{CheckIsLeaderError, ClientWriteError, Fatal, ForwardToLeader, RaftError},
     raft::AppendEntriesResponse,
 };
-use proto::id::NodeId;
+use proto::{
+    id::NodeId,
+    state_machine::{StateMachine, VersionedCommand},
+};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::segment::SegmentLogConfig;
 use tokio::{

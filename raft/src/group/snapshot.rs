@@ -9,7 +9,7 @@
 //! with their lengths.
 
 use super::types::{RaftGroupId, SnapshotMeta};
-use crate::state_machine::StateEntryMap;
+use proto::state_machine::StateEntryMap;
 use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
 use store::disk::Disk;

@@ -13,12 +13,12 @@ use super::{
         StorageIoError, Types,
     },
 };
-use crate::state_machine::{InvalidStateEntryError, StateEntryMap, StateMachine, VersionedCommand};
 use openraft::{
     AnyError, AsyncRuntime as _, EntryPayload, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig,
     Snapshot, storage::RaftStateMachine,
 };
 use parking_lot::Mutex;
+use proto::state_machine::{InvalidStateEntryError, StateEntryMap, StateMachine, VersionedCommand};
 use std::{
     collections::BTreeMap,
     io::{self, Cursor},

@@ -17,12 +17,9 @@ use super::{
     state_machine::StateMachineStore,
     types::{EncodedCommand, LogId, RaftEntry},
 };
-use crate::{
-    placement::{Placement, PlacementCommand, state::PlacementPolicy},
-    state_machine::VersionedCommand,
-};
+use crate::placement::{Placement, PlacementCommand, state::PlacementPolicy};
 use openraft::{CommittedLeaderId, EntryPayload};
-use proto::id::RegionId;
+use proto::{id::RegionId, state_machine::VersionedCommand};
 use std::sync::Arc;
 use store::{disk::Disk, segment::SegmentLogConfig};
 

@@ -8,10 +8,12 @@ use super::{
         OPERATOR_CHANGES, OperatorChange, Placement, PlacementPolicy, RegisteredNode, ShardConfig,
     },
 };
-use crate::state_machine::IdempotencyKey;
-use proto::id::{
-    Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
-    SourcePartition,
+use proto::{
+    id::{
+        Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
+        SourcePartition,
+    },
+    state_machine::IdempotencyKey,
 };
 use std::{collections::BTreeSet, sync::Arc};
 

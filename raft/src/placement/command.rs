@@ -1,16 +1,18 @@
 //! The commands of a regional Raft group, and their outcomes.
 //!
-//! The log stores commands for ever; [`crate::state_machine::VersionedCommand`] says how they may
+//! The log stores commands for ever; [`proto::state_machine::VersionedCommand`] says how they may
 //! evolve.
 
 use super::{
     source::{CheckpointUpdate, SourceCommand},
     state::{PlacementPolicy, RegisteredNode, ShardConfig, is_start},
 };
-use crate::state_machine::{self, IdempotencyKey};
-use proto::id::{
-    Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
-    StoreId,
+use proto::{
+    id::{
+        Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
+        StoreId,
+    },
+    state_machine::{self, IdempotencyKey},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -1,10 +1,12 @@
 //! The state that a regional Raft group agrees on: the nodes of the region and its shard map.
 
 use super::source::SourceState;
-use crate::state_machine::IdempotencyKey;
-use proto::id::{
-    Epoch, Incarnation, NodeId, Position, ProcessRunId, RegionId, ReplicaId, Revision, ShardId,
-    SourceId, SourcePartition, StoreId,
+use proto::{
+    id::{
+        Epoch, Incarnation, NodeId, Position, ProcessRunId, RegionId, ReplicaId, Revision, ShardId,
+        SourceId, SourcePartition, StoreId,
+    },
+    state_machine::IdempotencyKey,
 };
 use serde::{Deserialize, Serialize};
 use std::{

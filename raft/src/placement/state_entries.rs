@@ -5,11 +5,13 @@ use super::{
     source::SourceState,
     state::{OperatorChange, Placement, PlacementPolicy, RegisteredNode, ShardConfig},
 };
-use crate::state_machine::{
-    InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,
-    decode_entry, decode_family, encode_entry,
+use proto::{
+    id::{NodeId, Revision, ShardId, SourceId, StoreId},
+    state_machine::{
+        InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,
+        decode_entry, decode_family, encode_entry,
+    },
 };
-use proto::id::{NodeId, Revision, ShardId, SourceId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,6 +1,7 @@
 //! Checks that hold for any stored bytes: they are read or refused, and what is read can be stored
 //! again. The fuzz targets use them too.
 
+use proto::state_machine::{StateMachine, VersionedCommand as _};
 use raft::{
     group::{
         BlockingExecutor,
@@ -8,7 +9,6 @@ use raft::{
         snapshot,
     },
     placement::Placement,
-    state_machine::{StateMachine, VersionedCommand as _},
 };
 use std::sync::Arc;
 use store::{

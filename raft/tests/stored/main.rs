@@ -7,10 +7,9 @@ mod checks;
 
 use checks::{apply_commands, read_snapshot, replay_log};
 use proptest::{prelude::*, sample::Index};
-use proto::id::Revision;
-use raft::{
-    group::snapshot, placement::Placement, registry::Registry, state_machine::StateMachine,
-};
+use proto::{id::Revision, state_machine::StateMachine};
+use raft::{group::snapshot, placement::Placement};
+use registry::Registry;
 
 fn check_commands<S: StateMachine>(lines: &str) {
     assert!(apply_commands::<S>(lines).unwrap().revision() > Revision(1));

@@ -15,6 +15,7 @@ use crate::{
     workload::WorkloadSchema,
 };
 use hyper_util::rt::TokioIo;
+use net::network::Network;
 use proto::{id::ClusterId, request::RequestId, token::ConsistencyToken};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -23,7 +24,6 @@ use tonic::{
     transport::{Channel, Endpoint, Error, Uri},
 };
 use tower::service_fn;
-use transport::network::Network;
 use wire::v1::feature_service_client::FeatureServiceClient;
 
 /// How long a call waits for its response by default.

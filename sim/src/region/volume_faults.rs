@@ -15,10 +15,9 @@ use crate::{
         node::{NodeViolationError, advertise_host},
     },
 };
-use node::config::NodeConfig;
+use node::{components::Components, config::NodeConfig};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
-use transport::components::Components;
 
 /// The host of the second process, and its name.
 pub const COPY_HOST: (Host, &str) = (Host(NODES), "copy");

@@ -13,11 +13,11 @@ use crate::{
     shared_history,
 };
 use anyhow::Result;
+use ingest::topic::{MemoryTopics, TopicRecord};
 use parking_lot::Mutex;
 use proto::id::SourcePartition;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
-use transport::source_topic::{MemoryTopics, TopicRecord};
 use wire::v1::{OperateSourceRequest, admin_service_client::AdminServiceClient};
 
 /// The source and its view, in addition to the views of the workload.

@@ -4,6 +4,11 @@
 use super::datagrams::SimDatagrams;
 use crate::{random::Random, run::EPOCH};
 use async_trait::async_trait;
+use ingest::topic::MemoryTopics;
+use net::network::{Connection, Listener, Network};
+use node::{components::Components, storage::StorageProvider};
+use peer::links::PlainLinkNetwork;
+use proto::environment::{Clock, ClockReading, Entropy};
 use raft::group::BlockingExecutor;
 use replication::injected_bug::BugInjection;
 use std::{
@@ -13,12 +18,6 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicI64, Ordering},
     },
-};
-use transport::source_topic::MemoryTopics;
-use transport::{
-    components::{Clock, ClockReading, Components, Entropy, PlainLinkNetwork},
-    network::{Connection, Listener, Network},
-    storage::StorageProvider,
 };
 use turmoil::net::{TcpListener, TcpStream};
 

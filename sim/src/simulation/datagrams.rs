@@ -6,15 +6,15 @@
 
 use anyhow::Context as _;
 use async_trait::async_trait;
+use peer::{
+    datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket},
+    security::GossipAuthentication,
+};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-};
-use transport::{
-    components::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket},
-    security::GossipAuthentication,
 };
 use turmoil::net::UdpSocket;
 

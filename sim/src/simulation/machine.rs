@@ -6,6 +6,11 @@
 
 use super::unsynced_writes::{UnsyncedWriteMap, WriteTrackingDisk};
 use crate::{faults::PowerLoss, random::Random};
+use node::{
+    data_dir::DataDirError,
+    storage::{NodeStorage, StorageProvider},
+};
+use peer::security::SecretStore;
 use proto::id::{ClusterId, NodeId, StoreId};
 use raft::group::applied::{AppliedState, MemoryState};
 use std::{
@@ -22,11 +27,6 @@ use store::{
     disk::{Disk, DiskFault, FaultDisk},
 };
 use tokio::time::{Instant, sleep_until};
-use transport::{
-    data_dir::DataDirError,
-    security::SecretStore,
-    storage::{NodeStorage, StorageProvider},
-};
 
 /// Wraps the disk of a node.
 pub type DiskWrapper = Arc<dyn Fn(Arc<dyn Disk>) -> Arc<dyn Disk> + Send + Sync>;

@@ -4,12 +4,12 @@
 use super::machine::SimulatedMachine;
 use node::{
     RunningNode, StartError,
+    components::Components,
     config::{AdvertiseSection, ByteSize, ClusterConfig, Durability, NodeConfig, RegionSection},
     single,
 };
 use proto::name::Name;
 use std::{future::pending, path::Path, time::Duration};
-use transport::components::Components;
 
 /// The gRPC port of a node.
 pub const GRPC_PORT: u16 = 6570;

@@ -4,6 +4,7 @@
 use super::SimNetwork;
 use async_trait::async_trait;
 use memchr::memmem;
+use net::network::{Connection, Listener, Network};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
@@ -14,7 +15,6 @@ use std::{
     task::{Context, Poll},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use transport::network::{Connection, Listener, Network};
 
 /// A byte pattern to search for: a number in the encoding of messages.
 pub type SearchPattern = [u8; 8];

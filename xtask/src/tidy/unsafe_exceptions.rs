@@ -2,8 +2,7 @@
 //! needed is reported too.
 
 use super::scan::scan;
-use crate::finding::Finding;
-use crate::tree::RepositoryTree;
+use crate::{finding::Finding, tree::RepositoryTree};
 
 /// A file that may contain `unsafe`, and why it needs it.
 pub struct UnsafeException {
@@ -20,7 +19,7 @@ pub const UNSAFE: &[UnsafeException] = &[
                  Miri has both of its own and calls neither",
     },
     UnsafeException {
-        path: "transport/src/source_topic/native.rs",
+        path: "node/ingest/src/topic/native.rs",
         reason: "asks librdkafka for the id of a topic and the headers of a record; Miri cannot \
                  call C code, and the test with a real broker does",
     },

@@ -2,14 +2,13 @@
 
 use super::{RegionPartitions, RegionPath, connection::CrossRegionConnection};
 use async_trait::async_trait;
-use std::{io, net::SocketAddr, sync::Arc};
-use transport::{
-    components::{
-        DatagramNetwork, Envelope, LinkEndpoint, LinkNetwork, ReceiveOutcome, SendOutcome, Socket,
-    },
-    network::{Connection, Listener, Network},
+use net::network::{Connection, Listener, Network};
+use peer::{
+    datagrams::{DatagramNetwork, Envelope, ReceiveOutcome, SendOutcome, Socket},
+    links::{LinkEndpoint, LinkNetwork},
     security::{GossipAuthentication, PeerSecurity},
 };
+use std::{io, net::SocketAddr, sync::Arc};
 
 impl RegionPartitions {
     fn path_to_address(&self, address: &str) -> Option<RegionPath> {

@@ -2,13 +2,13 @@
 
 use super::RegionPath;
 use futures::future::BoxFuture;
+use net::network::Connection;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use transport::network::Connection;
 
 pub struct CrossRegionConnection {
     inner: Box<dyn Connection>,

@@ -54,7 +54,7 @@ fn types_are_converted_as_the_documented_table_says() {
 fn feast_registry_is_converted_to_valid_definitions() {
     let imported = convert(recorded_registry(), "shop");
     let yaml = serde_saphyr::to_string(&imported.definitions).unwrap();
-    let files = raft::registry::parse_yaml("defs.yaml", &yaml).unwrap();
+    let files = registry::parse_yaml("defs.yaml", &yaml).unwrap();
     assert_eq!(files.len(), 1, "{yaml}");
     let json = serde_json::to_value(&imported.definitions).unwrap();
     let find = |list: &str, name: &str| -> Value {
@@ -217,7 +217,7 @@ fn registry_with_unusual_objects_is_converted() {
     imported.notes.sort();
     assert_eq!(imported.notes, NOTES);
     let yaml = serde_saphyr::to_string(&imported.definitions).unwrap();
-    raft::registry::parse_yaml("defs.yaml", &yaml).unwrap();
+    registry::parse_yaml("defs.yaml", &yaml).unwrap();
     let json = serde_json::to_value(&imported.definitions).unwrap();
     let expected = json!([
         { "name": "moment", "keys": [{ "name": "at", "type": "timestamp" }] },

@@ -1,7 +1,7 @@
 //! Checks that hold for every body of a request. The fuzz targets use them too.
 
 // The fuzz targets cannot depend on `test-harness`, which would build a Kafka client for them.
-#[path = "../../../../test-harness/src/bytes_codec.rs"]
+#[path = "../../../../chaos/harness/src/bytes_codec.rs"]
 mod bytes_codec;
 
 use super::{GatewayHarness, catalog};

@@ -12,7 +12,7 @@ use proto::{
     types::FeatureType,
     value::TypedValue,
 };
-use raft::registry::quota::Quota;
+use registry::quota::Quota;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 pub fn name(text: &str) -> Name {

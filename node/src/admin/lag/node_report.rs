@@ -1,16 +1,16 @@
 //! One node's report on the staleness and the replication streams of its shards.
 
-use data_plane::{
-    lookup::replica_status::{ReplicaStatus, ReplicaStatusMap},
-    region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, StreamProblem},
-};
+use gateway::lookup::replicas::replica_status::{ReplicaStatus, ReplicaStatusMap};
 use proto::{
     id::{Incarnation, RegionId, ResidencyId, ShardId},
     token::StreamPosition,
 };
 use replication::link::LinkState;
 use serde::{Deserialize, Serialize};
+use shards::{
+    region_link::stream_status::ShardStreamReports,
+    shard::{LinkReport, OutboxReport, StreamProblem},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

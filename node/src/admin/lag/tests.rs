@@ -2,21 +2,20 @@
 
 use super::*;
 use crate::admin::test_fixtures::region;
-use data_plane::{
-    lookup::replica_status::ReplicaStatus,
-    region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, StreamProblem},
-};
-use gateway::cluster::lag_json;
+use gateway::{cluster::lag_json, lookup::replicas::replica_status::ReplicaStatus};
 use proto::{
     id::{ClusterId, Incarnation, Sequence},
     shard::{ShardHashAlgorithm, Sharding},
     token::StreamPosition,
 };
-use raft::registry::{RegistryCommand, RegistryRequest, region as regions};
+use registry::{RegistryCommand, RegistryRequest, region as regions};
 use replication::{
     MonotonicMicros, ReplicaRole,
     link::{BlockReason, LinkState},
+};
+use shards::{
+    region_link::stream_status::ShardStreamReports,
+    shard::{LinkReport, OutboxReport, StreamProblem},
 };
 
 const EU: RegionId = RegionId(1);

@@ -4,7 +4,7 @@ use proto::{
     id::{ProjectId, Revision},
     name::Name,
 };
-use raft::registry::{
+use registry::{
     Registry,
     definition::{EntityDefinition, ServiceDefinition, ViewDefinition},
     object::ObjectRevisions,

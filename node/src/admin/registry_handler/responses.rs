@@ -2,9 +2,11 @@
 //! definition file that it is about.
 
 use gateway::error::ApiError;
-use proto::name::Name;
-use proto::reason::{ErrorReason, RequestError};
-use raft::registry::{
+use proto::{
+    name::Name,
+    reason::{ErrorReason, RequestError},
+};
+use registry::{
     DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml_for,
     plan::DefinitionAction,
     source::{is_schema_file, is_schema_path, schema_file_name},

@@ -1,7 +1,6 @@
 //! Converts the replicas' records of a row to a readable report. Pure.
 
 use super::{ReplicaRowRequest, ReplicaRowResponse};
-use data_plane::maintenance::consistency_check::ReplicaNode;
 use proto::{
     conversion::value_json,
     id::RegionId,
@@ -11,7 +10,8 @@ use proto::{
     value::TypedValue,
     version::CellVersion,
 };
-use raft::registry::catalog::{Catalog, CatalogView};
+use registry::catalog::{Catalog, CatalogView};
+use shards::maintenance::consistency_check::ReplicaNode;
 use wire::v1;
 
 /// The definitions and the time that the report uses.

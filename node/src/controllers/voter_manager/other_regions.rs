@@ -2,9 +2,10 @@
 //! respond.
 
 use super::VoterManager;
-use data_plane::metadata::state_feed::MetadataStateRequest;
+use metadata::state_feed::MetadataStateRequest;
 use proto::id::{NodeId, Revision};
-use raft::{group::PeerAddress, placement::RegisteredNode, registry::region::Region};
+use raft::{group::PeerAddress, placement::RegisteredNode};
+use registry::region::Region;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

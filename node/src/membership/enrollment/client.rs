@@ -2,19 +2,19 @@
 //! with a join token.
 
 use super::EnrollmentRequest;
-use crate::{config::NodeConfig, start_error::StartError};
-use proto::id::NodeId;
-use std::{io, path::Path, sync::Arc, time::Duration};
-use tokio::time::sleep;
-use transport::{
-    components::{Clock, Components},
-    peer::{LocalNode, call_address},
+use crate::{
+    components::Components, config::NodeConfig, start_error::StartError, storage::NodeStorage,
+};
+use peer::{
+    LocalNode, call_address,
     security::{
         CertificateRequest, JoinToken, NodeCredentials, NodeIdentity, NodeKey, PeerSecurity,
         load_authority_certificate,
     },
-    storage::NodeStorage,
 };
+use proto::{environment::Clock, id::NodeId};
+use std::{io, path::Path, sync::Arc, time::Duration};
+use tokio::time::sleep;
 
 /// How long a seed may take. It may have to call another node and the global group.
 const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(10);

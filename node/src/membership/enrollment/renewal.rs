@@ -2,21 +2,18 @@
 //! authority's key once the node is a voter.
 
 use super::{CertificateIssuer, FetchAuthorityKey, RenewCertificate, certificate_request};
-use crate::config::NodeConfig;
-use data_plane::workers::record_error;
+use crate::{config::NodeConfig, storage::NodeStorage};
+use peer::security::{
+    CertificateAuthority, CertificateRequest, NodeCredentials, NodeIdentity, save_authority,
+};
 use proto::id::NodeId;
 use raft::group::PeerAddress;
+use runtime::workers::record_error;
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::time::sleep;
-use transport::{
-    security::{
-        CertificateAuthority, CertificateRequest, NodeCredentials, NodeIdentity, save_authority,
-    },
-    storage::NodeStorage,
-};
 
 /// How often the node checks whether it needs new credentials and whether it needs the
 /// authority's key.

@@ -1,8 +1,8 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
-use data_plane::shard::storage_quota::ProjectUsageMap;
 use proto::id::{NodeId, ProcessRunId, ProjectId};
 use raft::placement::RegisteredNode;
+use shards::shard::storage_quota::ProjectUsageMap;
 use std::{collections::BTreeSet, time::Duration};
 use store::{IndexSpace, StorageUsage};
 

@@ -1,14 +1,12 @@
 //! Tests three nodes that gossip over an in-memory network with simulated time.
 
 use super::*;
+use peer::datagrams::{Envelope, ReceiveOutcome, SendOutcome};
 use proto::id::{ProcessRunId, RegionId, StoreId};
 use raft::placement::{Placement, state::NodeAddresses};
+use runtime::clock::SystemClock;
 use std::io;
 use tokio::sync::mpsc;
-use transport::{
-    clock::SystemClock,
-    components::{Envelope, ReceiveOutcome, SendOutcome},
-};
 
 type Datagram = (SocketAddr, Envelope);
 type MemoryNetwork = Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Datagram>>>>;

@@ -2,16 +2,15 @@
 //! nearly full and which projects have reached a quota on stored data.
 
 use super::{liveness::Liveness, node_info::NodeUsage};
-use data_plane::{
-    clock::offsets::ClockOffsets,
-    metadata::region_view::RegionView,
-    shard::{
-        ShardDriverEvent, ShardStatusTable,
-        storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects},
-    },
+use crate::membership::clock_offsets::ClockOffsets;
+use gateway::routing::region_view::RegionView;
+use proto::{environment::Clock as _, id::NodeId};
+use raft::placement::Placement;
+use registry::Catalog;
+use shards::shard::{
+    ShardDriverEvent, ShardStatusTable,
+    storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects},
 };
-use proto::id::NodeId;
-use raft::{placement::Placement, registry::Catalog};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -22,7 +21,6 @@ use std::{
 };
 use store::Store;
 use tokio::sync::{mpsc, watch};
-use transport::components::Clock as _;
 
 /// The limit on unreachable nodes that a node publishes. A value of gossip must fit a datagram.
 const MAX_UNREACHABLE_NODES: usize = 256;

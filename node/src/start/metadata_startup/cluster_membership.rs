@@ -10,13 +10,12 @@ use crate::{
     },
     start_error::MetadataError,
 };
-use data_plane::{
-    metadata::group::MetadataGroup, peer::raft_groups::LocalRaftGroups, workers::Workers,
-};
+use metadata::{group::MetadataGroup, raft_groups::LocalRaftGroups};
+use peer::security::{self, FIRST_TOKEN, NodeIdentity};
 use proto::id::ClusterId;
-use raft::registry::{Registry, RegistryRequest, access::ClusterSecurity};
+use registry::{Registry, RegistryRequest, access::ClusterSecurity};
+use runtime::workers::Workers;
 use tokio::{sync::mpsc, time::sleep};
-use transport::security::{self, FIRST_TOKEN, NodeIdentity};
 
 /// The inputs for starting the global group.
 pub(super) struct GroupStartup<'a> {

@@ -3,14 +3,14 @@
 //! (`docs/decisions/0151-the-only-voter.md`).
 
 use super::CHECK_INTERVAL;
-use crate::{config::NodeConfig, membership::cluster_join::call_seed};
-use data_plane::metadata::group::MetadataGroup;
+use crate::{components::Components, config::NodeConfig, membership::cluster_join::call_seed};
 use futures::future::join_all;
-use proto::id::NodeId;
+use metadata::group::MetadataGroup;
+use peer::LocalNode;
+use proto::{id::NodeId, state_machine::StateMachine};
 use raft::{
     group::{PeerAddress, RaftGroupId},
     placement::Placement,
-    state_machine::StateMachine,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
-use transport::{components::Components, peer::LocalNode};
 
 /// How long a node that knows no other one waits for the messages of voters. They try to connect at
 /// least once a second.

@@ -15,7 +15,7 @@
 )]
 
 use super::{AppliedMarker, AppliedState};
-use crate::state_machine::{StateEntryChanges, StateEntryMap};
+use proto::state_machine::{StateEntryChanges, StateEntryMap};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

@@ -2,13 +2,11 @@
 //! volume is from before the group grew.
 
 use super::RaftGroup;
-use crate::{
-    group::{
-        network::MemberDescription, outcome::RaftGroupStatus, state_machine::encode_newer_state,
-        validation::OnlyVoterState,
-    },
-    state_machine::StateMachine,
+use crate::group::{
+    network::MemberDescription, outcome::RaftGroupStatus, state_machine::encode_newer_state,
+    validation::OnlyVoterState,
 };
+use proto::state_machine::StateMachine;
 use std::time::Duration;
 
 /// How long the only voter waits for its own election before it starts another one.

@@ -5,18 +5,16 @@
 //! half of a term counts these rebuilds, so that former voters who return are recognized.
 
 use super::RaftGroup;
-use crate::{
-    group::{
-        network::{MemberDescription, RaftMemberError, RaftRequest, RaftResponse},
-        outcome::RaftGroupStatus,
-        types::{EncodedCommand, EntryPayload, LogId, NO_NODE, PeerAddress, RaftEntry, Vote},
-    },
-    state_machine::StateMachine,
+use crate::group::{
+    network::{MemberDescription, RaftMemberError, RaftRequest, RaftResponse},
+    outcome::RaftGroupStatus,
+    types::{EncodedCommand, EntryPayload, LogId, NO_NODE, PeerAddress, RaftEntry, Vote},
 };
 use openraft::{
     CommittedLeaderId, LogIdOptionExt as _, Membership,
     raft::{AppendEntriesRequest, AppendEntriesResponse},
 };
+use proto::state_machine::StateMachine;
 use std::{collections::BTreeMap, iter};
 
 /// The number of low bits of a term that count elections.

@@ -1,15 +1,12 @@
 //! Changes the voters of a group and their addresses.
 
 use super::{RaftGroup, raft_error};
-use crate::{
-    group::{
-        outcome::RaftGroupError,
-        types::{PeerAddress, to_node_id},
-    },
-    state_machine::StateMachine,
+use crate::group::{
+    outcome::RaftGroupError,
+    types::{PeerAddress, to_node_id},
 };
 use openraft::ChangeMembers;
-use proto::id::NodeId;
+use proto::{id::NodeId, state_machine::StateMachine};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

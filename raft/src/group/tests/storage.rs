@@ -13,13 +13,13 @@ use crate::{
         types::{EncodedCommand, StorageError, Types},
     },
     placement::Placement,
-    state_machine::StateMachine,
 };
 use openraft::{
     AsyncRuntime, EntryPayload, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta, Vote,
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
     testing::{StoreBuilder, Suite},
 };
+use proto::state_machine::StateMachine;
 use rand::RngCore;
 use std::{sync::Arc, time::Duration};
 use store::{

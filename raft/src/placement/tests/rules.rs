@@ -1,16 +1,14 @@
 //! Tests of the single rules for changes of the placement.
 
 use super::{apply_successfully, policy, region, registered_node, replica};
-use crate::{
-    placement::{
-        Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardUpdate,
-        command::PlacementError, state::OPERATOR_CHANGES,
-    },
-    state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
+use crate::placement::{
+    Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardUpdate,
+    command::PlacementError, state::OPERATOR_CHANGES,
 };
 use proto::{
     id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, ShardId, StoreId},
     request::RequestId,
+    state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -224,7 +222,7 @@ fn node_is_removed_only_if_no_shard_needs_it() {
 
 #[test]
 fn removed_node_cannot_register_again_with_another_store_or_none() {
-    use crate::state_machine::StateMachine as _;
+    use proto::state_machine::StateMachine as _;
     let mut placement = placement_with_shard(2, 1);
     apply_successfully(&mut placement, PlacementCommand::Remove { node: NodeId(3) });
     let changes = Placement::default().changes_to(&placement).into_iter();
@@ -243,7 +241,7 @@ fn removed_node_cannot_register_again_with_another_store_or_none() {
 
 #[test]
 fn removal_in_the_log_of_an_earlier_version_has_its_earlier_effect() {
-    use crate::state_machine::VersionedCommand as _;
+    use proto::state_machine::VersionedCommand as _;
     let mut placement = placement_with_shard(2, 1);
     let node = serde_json::to_string(&NodeId(3)).unwrap();
     let stored = format!("\u{3}{{\"remove\":{{\"node\":{node}}}}}");

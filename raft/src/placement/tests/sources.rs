@@ -1,17 +1,16 @@
 //! Tests of the checkpoints and the state of sources.
 
 use super::{apply_successfully, policy, region, replica};
-use crate::{
-    placement::{
-        Placement, PlacementCommand, ShardChange,
-        source::{
-            CheckpointUpdate, SourceCheckpoint, SourceCommand, SourcePause, SourceState,
-            TopicIdentity,
-        },
+use crate::placement::{
+    Placement, PlacementCommand, ShardChange,
+    source::{
+        CheckpointUpdate, SourceCheckpoint, SourceCommand, SourcePause, SourceState, TopicIdentity,
     },
+};
+use proto::{
+    id::{Epoch, Incarnation, ProcessRunId, ShardId, SourceId, SourcePartition},
     state_machine::StateMachine,
 };
-use proto::id::{Epoch, Incarnation, ProcessRunId, ShardId, SourceId, SourcePartition};
 
 const SOURCE: SourceId = SourceId(2);
 const PARTITION: SourcePartition = SourcePartition(3);

@@ -1,0 +1,148 @@
+//! Converts the registry's catalog to the gateway's. This happens once for each revision, not for
+//! each request.
+
+use super::{
+    GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
+    GatewayServiceColumn, GatewayView,
+};
+use crate::error::ApiError;
+use proto::{
+    id::{EntityId, FeatureId, ViewId},
+    reason::ErrorReason,
+};
+use registry::{
+    catalog::{CatalogProject, CatalogView},
+    duration::HumanDuration,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+impl GatewayCatalog {
+    /// Converts one revision of the registry. Fails if the cluster is not initialized yet.
+    pub fn from_registry(catalog: &registry::Catalog) -> Result<Self, ApiError> {
+        let record = catalog.cluster_settings().ok_or_else(|| {
+            ApiError::new(
+                ErrorReason::NotReady,
+                "there is no cluster yet; create it with atoll init",
+            )
+        })?;
+        let registry = catalog.registry();
+        let entities: BTreeMap<EntityId, Arc<GatewayEntity>> = registry
+            .entities
+            .values()
+            .map(|source_entity| (source_entity.id, Arc::new(new_entity(source_entity))))
+            .collect();
+        let views: BTreeMap<ViewId, Arc<GatewayView>> = catalog
+            .views()
+            .map(|source_view| (source_view.view.id, Arc::new(new_view(source_view, &entities))))
+            .collect();
+        let regions =
+            registry.regions.values().map(|region| (region.settings.name.clone(), region.id));
+        let names = registry.projects.values();
+        let projects = names.map(|name| {
+            Ok((
+                name.clone(),
+                new_project(registry, &**catalog.project(name.as_str())?, &entities, &views),
+            ))
+        });
+        Ok(Self {
+            revision: catalog.revision(),
+            definitions_revision: catalog.definitions_revision(),
+            expiry_watermarks: registry
+                .views
+                .values()
+                .map(|view| (view.id, view.expiry_watermark))
+                .collect(),
+            sharding: record.sharding,
+            regions: regions.collect(),
+            projects: projects.collect::<Result<_, ApiError>>()?,
+            restore_message: registry.restore_progress.as_ref().map(|progress| progress.describe()),
+        })
+    }
+}
+
+fn new_entity(source_entity: &registry::state::Entity) -> GatewayEntity {
+    let keys =
+        source_entity.keys.iter().map(|key| GatewayJoinKey { name: key.name.clone(), ty: key.ty });
+    GatewayEntity {
+        id: source_entity.id,
+        name: source_entity.name.clone(),
+        keys: keys.collect(),
+        shard_by: source_entity.shard_by.iter().map(|index| usize::from(*index)).collect(),
+        distribution: source_entity.distribution,
+    }
+}
+
+fn new_view(
+    source_view: &CatalogView,
+    entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
+) -> GatewayView {
+    let view = &source_view.view;
+    let feature_ids = || (0..).map(FeatureId);
+    let features = view.features.iter().zip(feature_ids()).map(|(feature, id)| GatewayFeature {
+        name: feature.name.clone(),
+        default: source_view.default_of(id).map(|bytes| bytes.to_vec()),
+        has_default_for_null: feature.default_for_null,
+        is_deprecated: feature.deprecated,
+    });
+    GatewayView {
+        id: view.id,
+        name: view.name.clone(),
+        version: view.version.into(),
+        entity: Arc::clone(&entities[&view.entity]),
+        ttl: view.settings.ttl.span().map(HumanDuration::duration),
+        residency: view.residency,
+        schema: Arc::new(source_view.newest_schema().clone()),
+        features: features.collect(),
+        feature_ids_by_name: view
+            .features
+            .iter()
+            .zip(feature_ids())
+            .map(|(feature, id)| (feature.name.clone(), id))
+            .collect(),
+        feature_ids_by_former_name: (view.features.iter().zip(feature_ids()))
+            .flat_map(|(feature, id)| feature.former_names().map(move |name| (name.clone(), id)))
+            .collect(),
+    }
+}
+
+fn new_project(
+    registry: &registry::Registry,
+    source_project: &CatalogProject,
+    entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
+    views: &BTreeMap<ViewId, Arc<GatewayView>>,
+) -> GatewayProject {
+    let collect_versions = |versions: &BTreeMap<u16, ViewId>| {
+        let mut versions: Vec<_> = versions.values().map(|id| Arc::clone(&views[id])).collect();
+        versions.sort_by_key(|view| registry.views[&view.id].precedence());
+        versions
+    };
+    let new_columns = |service: &registry::catalog::CatalogService| {
+        let columns = service.columns.iter().map(|column| GatewayServiceColumn {
+            view: Arc::clone(&views[&column.source.view]),
+            feature: column.source.feature,
+            label: Arc::clone(&column.name),
+            ty: column.ty,
+        });
+        columns.collect()
+    };
+    GatewayProject {
+        id: source_project.id,
+        name: source_project.name.clone(),
+        quota: source_project.quota,
+        entities: source_project
+            .entities
+            .iter()
+            .map(|(name, id)| (name.clone(), Arc::clone(&entities[id])))
+            .collect(),
+        views: source_project
+            .views
+            .iter()
+            .map(|(name, versions)| (name.clone(), collect_versions(versions)))
+            .collect(),
+        services: source_project
+            .services
+            .iter()
+            .map(|(name, service)| (name.clone(), new_columns(service)))
+            .collect(),
+    }
+}

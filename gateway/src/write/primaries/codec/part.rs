@@ -1,0 +1,301 @@
+//! Encodes and decodes a part that is sent to a shard's primary.
+
+use super::VERSION;
+use crate::{
+    routing::message_header::{
+        begin_message, decode_trace, encode_trace, finish_message, read_message,
+    },
+    trace::TraceContext,
+    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
+};
+use bytes::Bytes;
+use proto::{
+    cell_list::CellList,
+    codec::{ByteReader, DecodeError},
+    hlc::Hlc,
+    id::{
+        Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId,
+        ViewId,
+    },
+    key::{EntityKey, KeyHash},
+    limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
+    reason::{ErrorReason, RequestError},
+    request::{RequestId, RequestPartNumber},
+    time::EventTime,
+    version::ChangelogPosition,
+};
+use replication::FencingToken;
+use std::time::Duration;
+
+/// The maximum size of an encoded part. A part becomes one log entry, in which its rows need more
+/// space than here.
+const MAX_PART_BYTES: usize = 2 * ENTRY_BYTES;
+
+// A row has one of these values instead of the number of cells if it sets no cells.
+const DELETE_ROW: u16 = u16::MAX;
+const RESTORE_RECORD: u16 = u16::MAX - 1;
+const ERASE_ROW: u16 = u16::MAX - 2;
+/// Precedes the number of cells if the row is deleted before they are set.
+const REPLACE_ROW: u16 = u16::MAX - 3;
+const NULL: u32 = u32::MAX;
+/// Stands for a row without an event time.
+const NO_EVENT_TIME: u64 = u64::MAX;
+const FORMAT: &str = "part of a write";
+const _: () = assert!(FEATURES_PER_VIEW < REPLACE_ROW as usize && CELL_BYTES < NULL as usize);
+
+/// A part of a write as it is sent between nodes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PartWriteMessage {
+    /// How long the sender waits for the response.
+    pub timeout: Duration,
+    /// The shard configuration that the sender knows.
+    pub fence: FencingToken,
+    /// The write gets an HLC timestamp later than this.
+    pub after_hlc: Hlc,
+    pub project: ProjectId,
+    /// The revision of the definitions that the write was planned with.
+    pub revision: Revision,
+    pub request: RequestId,
+    /// Which regions must have the part before the response.
+    pub ack: AckLevel,
+    /// The region whose regional value is written in features with `combine`.
+    pub value_region: RegionId,
+    /// The trace that the write belongs to.
+    pub trace: Option<TraceContext>,
+    /// Set if the rows come from a Kafka topic that the sender reads.
+    pub reader: Option<ReaderToken>,
+    /// The rows, their shard and their residency.
+    pub part: WritePart,
+}
+
+/// Encodes the part at `index`. Refuses it if it is too large for a log entry.
+pub fn encode_part(
+    batch: &WriteBatch,
+    index: usize,
+    fence: FencingToken,
+    after_hlc: Hlc,
+    timeout: Duration,
+) -> Result<Bytes, RequestError> {
+    let part = &batch.parts[index];
+    let mut out = begin_message(VERSION, 1 << 12);
+    out.extend(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX).to_le_bytes());
+    out.extend(fence.incarnation.0.to_le_bytes());
+    out.extend(fence.epoch.0.to_le_bytes());
+    out.extend(after_hlc.0.to_le_bytes());
+    out.extend(batch.project.0.to_le_bytes());
+    out.extend(batch.revision.0.to_le_bytes());
+    out.extend(batch.id.as_bytes());
+    out.push(match batch.ack {
+        AckLevel::Region => 0,
+        AckLevel::OneOther => 1,
+        AckLevel::All => 2,
+    });
+    out.extend(batch.value_region.0.to_le_bytes());
+    encode_trace(batch.trace, &mut out);
+    encode_reader(batch.reader, &mut out);
+    out.extend(part.shard.0.to_le_bytes());
+    out.extend(part.residency.0.to_le_bytes());
+    out.extend(part.number.0.to_le_bytes());
+    out.extend((part.rows.len() as u32).to_le_bytes());
+    for row in &part.rows {
+        encode_row(row, &mut out);
+        if out.len() > MAX_PART_BYTES {
+            let message = "the rows take more bytes than an entry holds; split the request";
+            return Err(RequestError::new(ErrorReason::TooLarge, message));
+        }
+    }
+    Ok(finish_message(out))
+}
+
+fn encode_reader(reader: Option<ReaderToken>, out: &mut Vec<u8>) {
+    out.push(u8::from(reader.is_some()));
+    if let Some(reader) = reader {
+        out.extend(reader.shard.0.to_le_bytes());
+        out.extend(reader.incarnation.0.to_le_bytes());
+        out.extend(reader.epoch.0.to_le_bytes());
+    }
+}
+
+fn decode_reader(reader: &mut ByteReader<'_>) -> Result<Option<ReaderToken>, DecodeError> {
+    match reader.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(ReaderToken {
+            shard: ShardId(reader.u16()?),
+            incarnation: Incarnation(reader.u32()?),
+            epoch: Epoch(reader.u32()?),
+        })),
+        _ => Err(reader.malformed("it neither has nor lacks a reader")),
+    }
+}
+
+fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
+    out.extend(row.write.to_le_bytes());
+    out.extend(row.row.to_le_bytes());
+    out.extend(row.view.0.to_le_bytes());
+    out.extend(row.schema.0.to_le_bytes());
+    out.extend(row.hash.0.to_le_bytes());
+    let event_micros = row.event_time.map_or(NO_EVENT_TIME, EventTime::micros);
+    out.extend(event_micros.to_le_bytes());
+    let key = row.key.as_bytes();
+    out.extend((key.len() as u16).to_le_bytes());
+    out.extend(key);
+    out.push(u8::from(row.position.is_some()));
+    if let Some(position) = row.position {
+        out.extend(position.changelog.to_le_bytes());
+        out.extend(position.offset.to_le_bytes());
+    }
+    let cells = match &row.change {
+        RowChange::Delete => return out.extend(DELETE_ROW.to_le_bytes()),
+        RowChange::Erase => return out.extend(ERASE_ROW.to_le_bytes()),
+        RowChange::Set(cells) => cells,
+        RowChange::Replace(cells) => {
+            out.extend(REPLACE_ROW.to_le_bytes());
+            cells
+        }
+        RowChange::Restore(record) => {
+            out.extend(RESTORE_RECORD.to_le_bytes());
+            out.extend((record.len() as u32).to_le_bytes());
+            return out.extend_from_slice(record);
+        }
+    };
+    out.extend(cells.count().to_le_bytes());
+    out.extend_from_slice(cells.as_bytes());
+}
+
+pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
+    if bytes.len() > MAX_PART_BYTES {
+        return Err(
+            ByteReader::new(bytes, FORMAT).malformed("it is larger than a log entry may be")
+        );
+    }
+    let mut reader = read_message(bytes, VERSION, FORMAT)?;
+    let timeout = Duration::from_micros(reader.u64()?);
+    let fence =
+        FencingToken { incarnation: Incarnation(reader.u32()?), epoch: Epoch(reader.u32()?) };
+    Ok(PartWriteMessage {
+        timeout,
+        fence,
+        after_hlc: Hlc(reader.u64()?),
+        project: ProjectId(reader.u32()?),
+        revision: Revision(reader.u64()?),
+        request: decode_request(&mut reader)?,
+        ack: decode_ack(&mut reader)?,
+        value_region: RegionId(reader.u16()?),
+        trace: decode_trace(&mut reader)?,
+        reader: decode_reader(&mut reader)?,
+        part: decode_write_part(reader, bytes)?,
+    })
+}
+
+fn decode_request(reader: &mut ByteReader<'_>) -> Result<RequestId, DecodeError> {
+    RequestId::from_bytes(&reader.array::<16>()?)
+        .map_err(|_| reader.malformed("its request id is not valid"))
+}
+
+fn decode_ack(reader: &mut ByteReader<'_>) -> Result<AckLevel, DecodeError> {
+    match reader.u8()? {
+        0 => Ok(AckLevel::Region),
+        1 => Ok(AckLevel::OneOther),
+        2 => Ok(AckLevel::All),
+        _ => {
+            Err(reader
+                .malformed("unknown acknowledgement level; run the same release on all nodes"))
+        }
+    }
+}
+
+fn decode_write_part(mut reader: ByteReader<'_>, bytes: &Bytes) -> Result<WritePart, DecodeError> {
+    let (shard, residency) = (ShardId(reader.u16()?), ResidencyId(reader.u16()?));
+    let part = RequestPartNumber(reader.u16()?);
+    let count = reader.u32()? as usize;
+    if !(1..=ROWS_PER_ENTRY).contains(&count) {
+        return Err(reader.malformed("it has more rows than a log entry may have, or none"));
+    }
+    let rows = (0..count).map(|_| decode_row(&mut reader, bytes)).collect::<Result<_, _>>()?;
+    reader.finish()?;
+    Ok(WritePart { shard, residency, number: part, rows })
+}
+
+fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, DecodeError> {
+    let (write, row) = (reader.u32()?, reader.u32()?);
+    let (view, schema) = (ViewId(reader.u32()?), SchemaVersion(reader.u16()?));
+    let hash = KeyHash(reader.u64()?);
+    let micros = reader.u64()?;
+    let event_time = (micros != NO_EVENT_TIME).then(|| EventTime::saturating(micros));
+    let length = usize::from(reader.u16()?);
+    if event_time.is_some_and(|time| time.micros() != micros) || length > KEY_BYTES {
+        return Err(reader.malformed("a row's time or key exceeds its limit"));
+    }
+    Ok(WriteRow {
+        write,
+        row,
+        view,
+        schema,
+        key: EntityKey::from_canonical(reader.take(length)?),
+        hash,
+        event_time,
+        position: decode_position(reader)?,
+        change: decode_change(reader, bytes)?,
+    })
+}
+
+fn decode_position(reader: &mut ByteReader<'_>) -> Result<Option<ChangelogPosition>, DecodeError> {
+    match reader.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(ChangelogPosition { changelog: reader.u64()?, offset: reader.u64()? })),
+        _ => Err(reader.malformed("a row neither has nor lacks a position")),
+    }
+}
+
+fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange, DecodeError> {
+    let count = reader.u16()?;
+    if count == DELETE_ROW {
+        return Ok(RowChange::Delete);
+    }
+    if count == RESTORE_RECORD {
+        let length = reader.u32()? as usize;
+        let record = reader.take(length)?;
+        return Ok(RowChange::Restore(bytes.slice_ref(record)));
+    }
+    if count == ERASE_ROW {
+        return Ok(RowChange::Erase);
+    }
+    if count == REPLACE_ROW {
+        let count = reader.u16()?;
+        return decode_cells(count, reader, bytes).map(RowChange::Replace);
+    }
+    decode_cells(count, reader, bytes).map(RowChange::Set)
+}
+
+fn decode_cells(
+    count: u16,
+    reader: &mut ByteReader<'_>,
+    bytes: &Bytes,
+) -> Result<CellList, DecodeError> {
+    if usize::from(count) > FEATURES_PER_VIEW {
+        return Err(reader.malformed("a row has more cells than a view has features"));
+    }
+    let cells = reader.rest();
+    let mut last_feature = None;
+    for _ in 0..count {
+        let feature = Some(reader.u16()?);
+        if last_feature >= feature {
+            return Err(reader.malformed("the cells of a row are not in ascending order"));
+        }
+        last_feature = feature;
+        skip_value(reader)?;
+    }
+    let cells = &cells[..cells.len() - reader.rest().len()];
+    Ok(CellList::from_checked_bytes(count, bytes.slice_ref(cells)))
+}
+
+fn skip_value(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
+    let length = reader.u32()?;
+    if length == NULL {
+        return Ok(());
+    }
+    if length as usize > CELL_BYTES {
+        return Err(reader.malformed("a cell exceeds its limit"));
+    }
+    reader.take(length as usize).map(drop)
+}

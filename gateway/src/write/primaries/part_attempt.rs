@@ -1,0 +1,109 @@
+//! Passes parts of writes to the shards of this process, and builds the responses of failed
+//! attempts.
+
+use crate::write::{primaries::attempts::MAX_BACKOFF, writer::WriteBatch};
+use async_trait::async_trait;
+use proto::{
+    hlc::Hlc,
+    id::ShardId,
+    reason::{ErrorReason, RequestError},
+};
+use replication::{FencingToken, deduplication::WriteReceipt};
+use std::{sync::Arc, time::Duration};
+
+/// The approximate memory that a row uses besides its key and values.
+const ROW_OVERHEAD_BYTES: usize = 128;
+
+/// One attempt to write a part of a batch.
+#[derive(Clone, Copy)]
+pub struct PartAttempt<'a> {
+    pub batch: &'a Arc<WriteBatch>,
+    /// The index of the part in the batch.
+    pub index: usize,
+    /// The shard's configuration that the sender knows. A replica with another one refuses the part.
+    pub fence: FencingToken,
+    /// The write gets an HLC timestamp later than this.
+    pub after_hlc: Hlc,
+}
+
+impl PartAttempt<'_> {
+    /// The shard of the part.
+    pub fn shard(&self) -> ShardId {
+        self.batch.parts[self.index].shard
+    }
+}
+
+/// The primary's response to a part of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PartWriteResponse {
+    /// The part is committed.
+    Written {
+        /// The receipt. A repeated request gets the same one.
+        receipt: WriteReceipt,
+        /// The number of replicas that hold the write.
+        copies: u32,
+    },
+    /// The part changed nothing.
+    Refused {
+        error: RequestError,
+        /// When to retry, if a retry can help.
+        retry_after: Option<Duration>,
+    },
+    /// The part may or may not have been written.
+    Unknown,
+}
+
+impl PartWriteResponse {
+    /// Whether the same part may be written later, if the client repeats the request.
+    pub fn can_be_repeated(&self) -> bool {
+        match self {
+            Self::Written { .. } => false,
+            Self::Refused { error, .. } => error.reason.is_temporary(),
+            Self::Unknown => true,
+        }
+    }
+}
+
+/// The primaries in this process.
+#[async_trait]
+pub trait LocalPrimaries: Send + Sync {
+    /// Passes a part to its shard, and waits for the outcome without a time limit.
+    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse;
+}
+
+impl dyn LocalPrimaries {
+    /// Passes a part to its shard. Without a response in time, the outcome is unknown.
+    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> PartWriteResponse {
+        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(PartWriteResponse::Unknown)
+    }
+}
+
+pub fn no_primary_response(shard: ShardId, reason: &str) -> PartWriteResponse {
+    let message = format!("shard {shard} has no reachable primary now: {reason}");
+    PartWriteResponse::Refused {
+        error: RequestError::new(ErrorReason::NoPrimary, message),
+        retry_after: Some(MAX_BACKOFF),
+    }
+}
+
+pub fn overloaded_response(message: &str) -> PartWriteResponse {
+    PartWriteResponse::Refused {
+        error: RequestError::new(ErrorReason::Overloaded, message),
+        retry_after: Some(MAX_BACKOFF),
+    }
+}
+
+pub fn refused_response(error: RequestError) -> PartWriteResponse {
+    PartWriteResponse::Refused { error, retry_after: None }
+}
+
+pub fn deadline_response() -> PartWriteResponse {
+    let message = "no time was left to send the rows; give the call a longer deadline";
+    refused_response(RequestError::new(ErrorReason::Deadline, message))
+}
+
+/// The approximate memory that the rows of a batch use.
+pub fn size_bytes(batch: &WriteBatch) -> usize {
+    let rows = batch.parts.iter().flat_map(|part| &part.rows);
+    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes()).sum()
+}

@@ -1,0 +1,305 @@
+//! Serves the connections that other nodes opened to this one.
+
+use super::{
+    context::{FrameHandler, LocalNode, NonMember},
+    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, TrafficClass},
+    frame_io::{
+        ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
+        write_queued_frames,
+    },
+};
+use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet};
+use futures::{FutureExt as _, future::BoxFuture};
+use net::{
+    connection_limits::ConnectionTasks,
+    network::{Connection, Listener, accept_next},
+};
+use proto::id::{ClusterId, NodeId};
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+
+/// The maximum number of concurrent calls per connection. Further ones are not read until one has
+/// ended.
+const CONCURRENT_CALLS: usize = 512;
+const QUEUED_RESPONSES: usize = 1_024;
+/// Of the short calls that arrive together, the task of the connection starts this many itself, and
+/// sends their responses together. The others use further threads.
+const MAX_INLINE_CALLS: usize = 4;
+/// The largest payload of such a call. It has a few hundred keys at most.
+const MAX_INLINE_BYTES: usize = 4 << 10;
+/// The maximum number of concurrent calls of a caller that is no member of the cluster. It needs
+/// only one.
+const CONCURRENT_NON_MEMBER_CALLS: usize = 2;
+/// The maximum size of a frame from a caller that is not known to be a member.
+const NON_MEMBER_FRAME_BYTES: usize = 256 << 10;
+/// How long a caller has for its handshake and its first frame.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The response to a connection without TLS in a secure cluster.
+pub(super) const TLS_REQUIRED: &str = "the node belongs to a secure cluster and requires TLS; a node joins with a token in cluster.join_token_file (`atoll token create --role join`)";
+
+/// The response to a process whose node is already connected with another process.
+pub(super) const SECOND_PROCESS: &str = "another process with this node's id is connected";
+
+/// The refusal by a node that is initializing a cluster.
+pub const INITIALIZING: &str = "another `atoll init` is in progress there";
+
+/// Accepts connections until the future is dropped. `max_handshakes` is the maximum number of
+/// connections whose caller is not known to be a member of the cluster.
+///
+/// The future is boxed, so that it is compiled and optimized in this crate.
+pub fn serve(
+    mut listener: Box<dyn Listener>,
+    local_node: LocalNode,
+    handler: Arc<dyn FrameHandler>,
+    max_handshakes: usize,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let handshakes = ConnectionTasks::new(max_handshakes);
+        loop {
+            let (connection, from) = accept_next(&mut *listener).await;
+            let Some(slot) = handshakes.reserve() else {
+                continue;
+            };
+            let (local_node, handler) = (local_node.clone(), Arc::clone(&handler));
+            slot.spawn(|_| async move {
+                let log_end = move |result: io::Result<()>| {
+                    if let Err(error) = result {
+                        tracing::debug!(%from, %error, "connection from a node ended");
+                    }
+                };
+                let handshake =
+                    timeout(HANDSHAKE_TIMEOUT, complete_handshake(connection, &local_node));
+                match handshake.await.unwrap_or_else(|late| Err(late.into())) {
+                    Ok(Some(session)) if matches!(session.peer, ConnectingPeer::Member) => {
+                        tokio::spawn(async move { log_end(session.serve(handler).await) });
+                    }
+                    Ok(Some(session)) => log_end(session.serve(handler).await),
+                    Ok(None) => {}
+                    Err(error) => log_end(Err(error)),
+                }
+            });
+        }
+    })
+}
+
+/// A connection whose first frame was answered.
+struct PeerSession {
+    reader: ConnectionReader,
+    writer: ConnectionWriter,
+    node: NodeId,
+    peer: ConnectingPeer,
+    removed_nodes: RemovedNodeSet,
+    /// Only for metadata, whose few frames show well enough that the caller runs.
+    run: Option<Arc<ConnectedRun>>,
+}
+
+/// Returns `None` if the connection was rejected.
+async fn complete_handshake(
+    connection: Box<dyn Connection>,
+    local_node: &LocalNode,
+) -> io::Result<Option<PeerSession>> {
+    let (connection, proof) = match local_node.security.accept(connection).await? {
+        AcceptedPeerConnection::Secured(connection, proof) => (connection, proof),
+        AcceptedPeerConnection::Plain(connection) => {
+            let (mut reader, mut writer) = split_connection(connection);
+            // Closing a connection with unread data would discard the response.
+            let _ = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await;
+            reject(&mut writer, TLS_REQUIRED.into()).await?;
+            return Ok(None);
+        }
+    };
+    let (mut reader, mut writer) = split_connection(connection);
+    let first = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await?;
+    let (hello, peer) = match admit(&first, local_node, &proof) {
+        Ok(admitted) => admitted,
+        Err(reason) => {
+            reject(&mut writer, reason).await?;
+            return Ok(None);
+        }
+    };
+    let removed_nodes = local_node.security.removed_nodes().clone();
+    // A caller that claims to be no member may name any node, but not with any certificate.
+    let is_removed = removed_nodes.contains(proof.certified_node().unwrap_or(hello.node));
+    let kind = if is_removed { FrameKind::Removed } else { FrameKind::Hello };
+    let is_watched =
+        hello.class == TrafficClass::Metadata && matches!(peer, ConnectingPeer::Member);
+    let process_runs = local_node.security.process_runs();
+    let run = is_watched.then(|| process_runs.add(hello.node, hello.process_run));
+    let mut frame = Frame::without_payload(kind);
+    frame.payload = local_node.hello(hello.node, hello.class).encode();
+    write_frame(&mut writer, &frame).await?;
+    Ok((!is_removed).then_some(PeerSession {
+        reader,
+        writer,
+        node: hello.node,
+        peer,
+        removed_nodes,
+        run,
+    }))
+}
+
+impl PeerSession {
+    async fn serve(mut self, handler: Arc<dyn FrameHandler>) -> io::Result<()> {
+        let (responses, mut queue) = mpsc::channel(QUEUED_RESPONSES);
+        tokio::select! {
+            written = write_queued_frames(self.writer, &mut queue) => written,
+            read = handle_frames(&mut self.reader, self.node, self.peer, self.run.as_deref(), &responses, &handler) => read,
+            () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
+        }
+    }
+}
+
+async fn reject(writer: &mut ConnectionWriter, reason: String) -> io::Result<()> {
+    let mut rejection = Frame::without_payload(FrameKind::Rejected);
+    rejection.payload = reason.into();
+    write_frame(writer, &rejection).await
+}
+
+#[derive(Clone, Copy)]
+enum ConnectingPeer {
+    Member,
+    NonMember(NonMember),
+}
+
+impl ConnectingPeer {
+    fn from_hello(hello: &Hello, proof: &PeerProof) -> Self {
+        match (hello.cluster, proof) {
+            (ClusterId(0), PeerProof::Missing) => Self::NonMember(NonMember::Unauthenticated),
+            (ClusterId(0), PeerProof::NotRequired | PeerProof::Certificate(..)) => {
+                Self::NonMember(NonMember::Authenticated)
+            }
+            (_, PeerProof::NotRequired | PeerProof::Missing | PeerProof::Certificate(..)) => {
+                Self::Member
+            }
+        }
+    }
+
+    fn limits(self) -> (usize, usize) {
+        match self {
+            Self::Member => (MAX_FRAME_BYTES, CONCURRENT_CALLS),
+            Self::NonMember(_) => (NON_MEMBER_FRAME_BYTES, CONCURRENT_NON_MEMBER_CALLS),
+        }
+    }
+}
+
+fn admit(
+    first: &Frame,
+    local_node: &LocalNode,
+    proof: &PeerProof,
+) -> Result<(Hello, ConnectingPeer), String> {
+    if first.kind != FrameKind::Hello {
+        return Err("the first frame is not a hello".into());
+    }
+    let hello = Hello::decode(&first.payload).map_err(|error| error.to_string())?;
+    // A node may be its own seed.
+    if local_node.cluster.is_initializing() && hello.node != local_node.node {
+        return Err(INITIALIZING.into());
+    }
+    let own_cluster_id = local_node.cluster.id_or_zero();
+    if hello.cluster != own_cluster_id && hello.cluster != ClusterId(0) {
+        return Err(match local_node.cluster.cluster() {
+            Some(own_cluster_id) => {
+                format!("this node belongs to cluster {own_cluster_id}, not to {}", hello.cluster)
+            }
+            None => "this node belongs to no cluster yet".into(),
+        });
+    }
+    let peer = ConnectingPeer::from_hello(&hello, proof);
+    if matches!(peer, ConnectingPeer::Member) && !proof.proves_node(hello.node) {
+        return Err(format!(
+            "node {} did not present its certificate; a node joins with a token in cluster.join_token_file",
+            hello.node
+        ));
+    }
+    if hello.target != local_node.node && hello.target != NodeId(0) {
+        return Err(format!("this is node {}, not {}", local_node.node, hello.target));
+    }
+    let process_runs = local_node.security.process_runs();
+    if matches!(peer, ConnectingPeer::Member)
+        && process_runs.hears_other_run(hello.node, hello.process_run)
+    {
+        return Err(SECOND_PROCESS.into());
+    }
+    Ok((hello, peer))
+}
+
+async fn handle_frames(
+    reader: &mut ConnectionReader,
+    from: NodeId,
+    peer: ConnectingPeer,
+    run: Option<&ConnectedRun>,
+    responses: &mpsc::Sender<Frame>,
+    handler: &Arc<dyn FrameHandler>,
+) -> io::Result<()> {
+    let (max_bytes, max_calls) = peer.limits();
+    let call_permits = Arc::new(Semaphore::new(max_calls));
+    let mut inline_count = 0;
+    loop {
+        if reader.buffer().is_empty() {
+            inline_count = 0;
+        }
+        let frame = read_frame_limited(reader, max_bytes).await?;
+        run.inspect(|run| run.record_frame());
+        let is_allowed = match peer {
+            ConnectingPeer::Member => true,
+            ConnectingPeer::NonMember(non_member) => {
+                handler.accepts_non_member(non_member, frame.method)
+            }
+        };
+        match frame.kind {
+            FrameKind::Message | FrameKind::Call if !is_allowed => {
+                return Err(io::Error::new(
+                    io::ErrorKind::PermissionDenied,
+                    "a caller that is no member of the cluster may only join it or initialize one",
+                ));
+            }
+            FrameKind::Message => handler.message(from, frame.method, frame.payload).await,
+            FrameKind::Call => {
+                let permit = Arc::clone(&call_permits)
+                    .acquire_owned()
+                    .await
+                    .expect("the semaphore is never closed");
+                let is_inline = inline_count < MAX_INLINE_CALLS
+                    && frame.payload.len() <= MAX_INLINE_BYTES
+                    && handler.is_short_call(frame.method);
+                inline_count += usize::from(is_inline);
+                let (response_sender, handler) = (responses.clone(), Arc::clone(handler));
+                let mut call = Box::pin(async move {
+                    let response = handle_call(&*handler, from, frame).await;
+                    // If the connection is closed, the caller notices that itself.
+                    let _ = response_sender.send(response).await;
+                    drop(permit);
+                });
+                // A call that has to wait continues on a task of its own.
+                if !is_inline || call.as_mut().now_or_never().is_none() {
+                    tokio::spawn(call);
+                }
+            }
+            FrameKind::Ping => {
+                let _ = responses.try_send(Frame::without_payload(FrameKind::Pong));
+            }
+            FrameKind::Pong => {}
+            FrameKind::Hello
+            | FrameKind::Rejected
+            | FrameKind::Removed
+            | FrameKind::Response
+            | FrameKind::Failure => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a message or call was expected",
+                ));
+            }
+        }
+    }
+}
+
+async fn handle_call(handler: &dyn FrameHandler, from: NodeId, frame: Frame) -> Frame {
+    let (kind, payload) = match handler.call(from, frame.method, frame.payload).await {
+        Ok(payload) => (FrameKind::Response, payload),
+        Err(failure) => (FrameKind::Failure, failure.0.into()),
+    };
+    Frame { kind, method: frame.method, call: frame.call, payload }
+}

@@ -1,0 +1,242 @@
+//! Decides which partitions of which topics this node reads, and where it starts. Pure.
+//!
+//! A partition belongs to a shard of the region, and the shard's primary reads it (decision 0120).
+
+use crate::{record::ViewFeature, topic::TopicDescription};
+use gateway::write::writer::ReaderToken;
+use proto::{
+    id::{RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
+    name::Name,
+    types::ScalarType,
+};
+use raft::placement::{
+    Placement,
+    source::{SourceCheckpoint, SourceState, TopicIdentity},
+};
+use registry::{
+    Catalog,
+    catalog::CatalogView,
+    source::{Source, ViewSourceDefinition},
+};
+use replication::PrimaryId;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// A source with the views that it feeds. If any of this changes, its readers start again.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SourceReadPlan {
+    pub source: Arc<Source>,
+    pub project: Name,
+    pub views: Vec<FedView>,
+}
+
+/// A view that a source feeds.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FedView {
+    pub id: ViewId,
+    /// `name@version`.
+    pub label: String,
+    pub schema: SchemaVersion,
+    pub keys: Vec<(String, ScalarType)>,
+    /// The features, in the order of their ids.
+    pub features: Vec<ViewFeature>,
+    pub mapping: ViewSourceDefinition,
+}
+
+impl FedView {
+    fn new(view: &CatalogView, mapping: &ViewSourceDefinition) -> Self {
+        let keys = view.entity.keys.iter();
+        let features = view.view.features.iter();
+        Self {
+            id: view.view.id,
+            label: view.view.label(),
+            schema: view.view.schema,
+            keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
+            features: features
+                .map(|feature| ViewFeature {
+                    name: feature.name.to_string(),
+                    ty: feature.ty(),
+                    former_names: feature.former_names().map(Name::to_string).collect(),
+                    is_deprecated: feature.deprecated,
+                })
+                .collect(),
+            mapping: mapping.clone(),
+        }
+    }
+}
+
+/// The sources that a region reads. There are none while a backup is restored. A source that feeds
+/// no view is not read, so that the first view gets all its records.
+#[must_use]
+pub fn plan_sources(catalog: &Catalog, region: RegionId) -> BTreeMap<SourceId, SourceReadPlan> {
+    let registry = catalog.registry();
+    let sources = registry.sources.values();
+    let own_sources =
+        sources.filter(|source| source.region == region && registry.restore_progress.is_none());
+    let plans = own_sources.map(|source| (source.id, plan_source(catalog, source)));
+    plans.filter(|(_, plan)| !plan.views.is_empty()).collect()
+}
+
+/// Finds the views that a source feeds.
+#[must_use]
+pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
+    let fed_view = |view: &Arc<CatalogView>| {
+        let view_source = view.view.settings.source.as_ref()?;
+        (view_source.id == source.id).then(|| FedView::new(view, &view_source.definition))
+    };
+    SourceReadPlan {
+        source: Arc::clone(source),
+        project: catalog.registry().projects[&source.project].clone(),
+        views: catalog.views().filter_map(fed_view).collect(),
+    }
+}
+
+/// A partition that this node reads. If any of this changes, a new reader starts at the checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionAssignment {
+    /// The right to read the partition.
+    pub token: ReaderToken,
+    pub topic: TopicIdentity,
+    /// The number of the newest replay that was requested; 0 for none.
+    pub replay: u32,
+}
+
+/// Lists the partitions that a primary reads, unless the source is paused.
+#[must_use]
+pub fn assign_partitions(
+    placement: &Placement,
+    own_id: PrimaryId,
+    source: SourceId,
+    topic: &TopicDescription,
+) -> BTreeMap<SourcePartition, PartitionAssignment> {
+    let state = placement.sources.get(&source);
+    let replay = state.and_then(|state| state.replay);
+    let assign = |partition| {
+        let (shard, config) = placement.reader_of_source(source, partition)?;
+        let is_own = (config.primary.node, config.process_run) == (own_id.node, own_id.process_run);
+        let assignment = PartitionAssignment {
+            token: ReaderToken { shard, incarnation: config.incarnation, epoch: config.epoch },
+            topic: topic.identity.clone(),
+            replay: replay.map_or(0, |replay| replay.number),
+        };
+        is_own.then_some((partition, assignment))
+    };
+    let partitions = (0..topic.partitions).map(SourcePartition);
+    partitions.filter_map(assign).collect()
+}
+
+/// Where the reader of a partition starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartPosition {
+    /// At the checkpoint.
+    Offset(u64),
+    /// At the first record that the topic still has.
+    Beginning,
+    /// At the first record of this time or later, but at this offset at the latest.
+    Time { millis: u64, latest_offset: Option<u64> },
+}
+
+/// Decides where the reader of a partition starts. `start_millis` is [`Source::start_millis`].
+///
+/// A topic that was deleted and created again has the same name and another id. Its records are all
+/// new, and an offset of the old topic would skip some of them without an error.
+#[must_use]
+pub fn start_position(
+    state: &SourceState,
+    partition: SourcePartition,
+    assignment: &PartitionAssignment,
+    start_millis: Option<u64>,
+) -> StartPosition {
+    let same_name = |checkpoint: &&SourceCheckpoint| checkpoint.topic.name == assignment.topic.name;
+    let checkpoint = state.checkpoints.get(&partition).filter(same_name);
+    let resumable = checkpoint.filter(|checkpoint| checkpoint.topic.id == assignment.topic.id);
+    let began_replay = |checkpoint: &SourceCheckpoint| checkpoint.replay == assignment.replay;
+    if let Some(replay) = state.replay
+        && let Some(checkpoint) = checkpoint.filter(|checkpoint| !began_replay(checkpoint))
+    {
+        return StartPosition::Time {
+            millis: replay.from_millis,
+            latest_offset: resumable.map(|_| checkpoint.next_offset),
+        };
+    }
+    if let Some(checkpoint) = resumable {
+        return StartPosition::Offset(checkpoint.next_offset);
+    }
+    let mut checkpoints = state.checkpoints.values().filter(same_name);
+    let was_added = checkpoints.any(|other| other.known_partitions <= partition.0);
+    match start_millis.filter(|_| checkpoint.is_none() && !was_added) {
+        None => StartPosition::Beginning,
+        Some(millis) => StartPosition::Time {
+            millis: state.replay.map_or(millis, |replay| replay.from_millis.min(millis)),
+            latest_offset: None,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Epoch, Incarnation, ShardId};
+    use raft::placement::source::SourceReplay;
+
+    fn topic(id: &str) -> TopicIdentity {
+        TopicIdentity { name: "activity".into(), id: id.into() }
+    }
+
+    /// Where partition 1 of topic `a` starts, after partition 0 and these checkpoints.
+    fn start(
+        checkpoints: &[(u32, SourceCheckpoint)],
+        replay: Option<SourceReplay>,
+    ) -> StartPosition {
+        let checkpoints = checkpoints.iter();
+        let state = SourceState {
+            replay,
+            checkpoints: checkpoints
+                .map(|(partition, checkpoint)| (SourcePartition(*partition), checkpoint.clone()))
+                .collect(),
+            ..SourceState::default()
+        };
+        let assignment = PartitionAssignment {
+            token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
+            topic: topic("a"),
+            replay: replay.map_or(0, |replay| replay.number),
+        };
+        start_position(&state, SourcePartition(1), &assignment, Some(9_000))
+    }
+
+    fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
+        SourceCheckpoint {
+            key_checks: Default::default(),
+            seen_features: Default::default(),
+            whole_rows: Default::default(),
+            topic: topic(topic_id),
+            next_offset: 70,
+            replay: 0,
+            known_partitions,
+        }
+    }
+
+    #[test]
+    fn reader_continues_at_the_checkpoint_and_reads_new_topics_and_partitions_completely() {
+        let configured = StartPosition::Time { millis: 9_000, latest_offset: None };
+        assert_eq!(start(&[], None), configured);
+        assert_eq!(start(&[(0, checkpoint("a", 2))], None), configured);
+        let resumed = start(&[(1, checkpoint("a", 2))], None);
+        assert_eq!(resumed, StartPosition::Offset(70));
+        let created_again = start(&[(1, checkpoint("b", 2))], None);
+        assert_eq!(created_again, StartPosition::Beginning);
+        let added_partition = start(&[(0, checkpoint("a", 1))], None);
+        assert_eq!(added_partition, StartPosition::Beginning);
+    }
+
+    #[test]
+    fn replay_begins_once_and_never_skips_records() {
+        let replay = Some(SourceReplay { number: 1, from_millis: 5_000 });
+        let expected = StartPosition::Time { millis: 5_000, latest_offset: Some(70) };
+        assert_eq!(start(&[(1, checkpoint("a", 2))], replay), expected);
+        let without_checkpoint = StartPosition::Time { millis: 5_000, latest_offset: None };
+        assert_eq!(start(&[], replay), without_checkpoint);
+        let mut replayed = checkpoint("a", 2);
+        replayed.replay = 1;
+        assert_eq!(start(&[(1, replayed)], replay), StartPosition::Offset(70));
+    }
+}

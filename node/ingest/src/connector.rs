@@ -1,0 +1,68 @@
+//! Connects to the topic and the schema registry of a source, with the settings of this node.
+
+use super::{assignment::SourceReadPlan, decoder::SourceDecoder};
+use crate::{
+    record::schema_registry::SchemaRegistryClient,
+    topic::{SourceTopic, SourceTopicConfig, TopicProvider},
+};
+use kafka::settings::KafkaSettings;
+use proto::{
+    environment::Clock,
+    id::RegionId,
+    reason::{ErrorReason, RequestError},
+};
+use registry::Catalog;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Connects to sources. Cheap to clone.
+#[derive(Clone)]
+pub struct SourceConnector {
+    /// This node's region.
+    pub region: RegionId,
+    pub settings: Arc<dyn KafkaSettings>,
+    pub topics: Arc<dyn TopicProvider>,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl SourceConnector {
+    /// Opens the topic of a source. Does not wait for the brokers.
+    pub fn open_topic(&self, plan: &SourceReadPlan) -> Result<Arc<dyn SourceTopic>, String> {
+        let catalog = self.catalogs.borrow();
+        let region = catalog.registry().regions.get(&self.region);
+        let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
+        let (name, options) = (&plan.source.name, &plan.source.settings);
+        let cluster = catalog.cluster_settings();
+        let cluster = cluster.map_or_else(String::new, |cluster| cluster.id.to_string());
+        let config = SourceTopicConfig {
+            name: options.topic.clone(),
+            brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
+            group: format!("atoll.{name}"),
+            dead_letter_topic: format!("atoll.dead.{name}"),
+            owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
+        };
+        self.topics.open(config).map_err(|error| error.0)
+    }
+
+    /// Creates the decoder of a source.
+    pub fn open_decoder(&self, plan: &SourceReadPlan) -> Result<SourceDecoder, RequestError> {
+        let registry = match &plan.source.settings.registry {
+            Some(name) => self.open_schema_registry(name),
+            None => Err(RequestError::new(
+                ErrorReason::InvalidRequest,
+                "the record names a schema, and the source has no schema registry; add registry: NAME to the source",
+            )),
+        };
+        SourceDecoder::new(plan, registry)
+    }
+
+    /// Finds a schema registry in this node's settings.
+    pub fn open_schema_registry(&self, name: &str) -> Result<SchemaRegistryClient, RequestError> {
+        let (url, client) = self
+            .settings
+            .schema_registry(name)
+            .map_err(|message| RequestError::new(ErrorReason::NotReady, message))?;
+        Ok(SchemaRegistryClient::new(&url, client))
+    }
+}

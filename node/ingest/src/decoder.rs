@@ -1,0 +1,512 @@
+//! Decodes the records of a source for all views that it feeds.
+
+use super::{
+    assignment::{FedView, SourceReadPlan},
+    batch::{RecordChange, RecordRefusal, RecordResult, RefusalMap},
+};
+use crate::{
+    record::{
+        EventTimeField, IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, RecordRow,
+        SchemaReference, SkipReason, SourceRecord, SourceSettings, ViewFields, ViewMapping,
+        schema_registry::{RegisteredSchema, SchemaRegistryClient, SchemaRegistryError},
+    },
+    topic::TopicRecord,
+};
+use gateway::write::{
+    event_time_limits::check_event_time,
+    primaries::rpc::shard_of,
+    rows::{RoutedRow, measure_row},
+    writer::{RowChange, WriteRow},
+};
+use parking_lot::RwLock;
+use proto::{
+    cell_list::CellListBuilder,
+    hlc::Hlc,
+    id::{SchemaVersion, ViewId},
+    key::EntityKey,
+    reason::{ErrorReason, RequestError},
+    schema::RowSchema,
+    time::EventTime,
+    version::{ChangelogPosition, OrderBy},
+};
+use raft::placement::source::SourceCheckpoint;
+use registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The number of cells of each record for which space is reserved.
+const USUAL_CELLS: usize = 8;
+
+/// Schemas that records name and that cannot be had, with the refusal of their records.
+pub type MissingSchemas = BTreeMap<SchemaReference, RequestError>;
+
+/// The decoders of a source. Its readers share them.
+pub struct SourceDecoder {
+    views: RwLock<Arc<[ViewDecoder]>>,
+    /// The schema registry, or why there is none.
+    registry: Result<SchemaRegistryClient, RequestError>,
+}
+
+#[derive(Clone)]
+struct ViewDecoder {
+    view: ViewId,
+    /// The schema whose types the cells have. The view may have a newer one by now.
+    schema: SchemaVersion,
+    label: String,
+    /// Identifies the view with the settings that decide whether the Kafka key is its join key.
+    key_check_id: String,
+    decoder: RecordDecoder,
+}
+
+/// The decoded records of a batch.
+#[derive(Debug, Default)]
+pub struct DecodedBatch {
+    pub changes: Vec<RecordChange>,
+    pub refusals: RefusalMap,
+    /// The refused records that another view takes. They do not stop the source.
+    pub partly_refused: BTreeSet<usize>,
+    /// What becomes of each record if all its rows are written.
+    pub results: Vec<RecordResult>,
+}
+
+impl SourceDecoder {
+    /// Fails if the definitions contradict themselves.
+    pub fn new(
+        plan: &SourceReadPlan,
+        registry: Result<SchemaRegistryClient, RequestError>,
+    ) -> Result<Self, RequestError> {
+        let views = plan.views.iter().map(|view| {
+            let decoder = new_record_decoder(plan, view)?;
+            Ok(ViewDecoder {
+                view: view.id,
+                schema: view.schema,
+                label: view.label.clone(),
+                key_check_id: key_check_id(plan, view),
+                decoder,
+            })
+        });
+        let views = views.collect::<Result<Vec<_>, RequestError>>()?;
+        Ok(Self { views: RwLock::new(views.into()), registry })
+    }
+
+    /// What the records so far have shown about their Kafka keys, for a checkpoint.
+    #[must_use]
+    pub fn key_checks(&self) -> BTreeMap<String, bool> {
+        let views = self.views.read();
+        let checks = views.iter().map(|view| (view, view.decoder.key_check()));
+        let known = checks.filter(|(_, check)| *check != KeyCheck::Unknown);
+        known.map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same)).collect()
+    }
+
+    /// See [`SourceCheckpoint::whole_rows`].
+    #[must_use]
+    pub fn whole_rows(&self) -> BTreeSet<ViewId> {
+        self.views
+            .read()
+            .iter()
+            .filter(|view| view.decoder.has_whole_rows())
+            .map(|view| view.view)
+            .collect()
+    }
+
+    /// What the records so far have shown about their Kafka keys, for one view.
+    #[must_use]
+    pub fn key_check(&self, view: ViewId) -> KeyCheck {
+        let views = self.views.read();
+        let found = views.iter().find(|decoder| decoder.view == view);
+        found.map_or(KeyCheck::Unknown, |found| found.decoder.key_check())
+    }
+
+    /// See [`SourceCheckpoint::seen_features`].
+    #[must_use]
+    pub fn seen_features(&self) -> BTreeMap<ViewId, Vec<u64>> {
+        let views = self.views.read();
+        let seen = views.iter().map(|view| (view.view, view.decoder.seen_features()));
+        seen.filter(|(_, words)| words.iter().any(|word| *word != 0)).collect()
+    }
+
+    /// Adds what the records before a checkpoint have shown.
+    pub fn record_checkpoint(&self, checkpoint: &SourceCheckpoint) {
+        for view in self.views.read().iter() {
+            if let Some(words) = checkpoint.seen_features.get(&view.view) {
+                view.decoder.record_seen_features(words);
+            }
+            if checkpoint.whole_rows.contains(&view.view) {
+                view.decoder.record_whole_rows();
+            }
+            match checkpoint.key_checks.get(&view.key_check_id) {
+                Some(true) => view.decoder.record_key_check(KeyCheck::Same),
+                Some(false) => view.decoder.record_key_check(KeyCheck::Different),
+                None => {}
+            }
+        }
+    }
+
+    /// What the views miss of the records so far, although none of them was refused.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let views = self.views.read();
+        let warnings = views.iter().flat_map(|view| {
+            let warnings = view.decoder.warnings().into_iter();
+            warnings.map(|warning| format!("view {}: {warning}", view.label))
+        });
+        warnings.collect()
+    }
+
+    /// Decodes records of the partition that `changelog` identifies. Fails with the first schema that a
+    /// decoder needs and that is not in `missing`.
+    pub fn decode(
+        &self,
+        records: &[TopicRecord],
+        changelog: u64,
+        catalog: &Catalog,
+        now: EventTime,
+        missing: &MissingSchemas,
+    ) -> Result<DecodedBatch, SchemaReference> {
+        let views = Arc::clone(&self.views.read());
+        let key_checks = || Vec::from_iter(views.iter().map(|view| view.decoder.key_check()));
+        loop {
+            let checks_before = key_checks();
+            let mut batch = DecodedBatch {
+                changes: Vec::with_capacity(records.len() * views.len()),
+                results: Vec::with_capacity(records.len()),
+                ..DecodedBatch::default()
+            };
+            let mut cells = CellListBuilder::new(records.len(), USUAL_CELLS);
+            for record in records {
+                let headers = borrow_headers(record);
+                let source_record = to_source_record(record, &headers);
+                let position = ChangelogPosition { changelog, offset: record.offset };
+                let mut unrelated = None;
+                batch.results.push(RecordResult::Skipped);
+                for view in views.iter() {
+                    match view.decoder.decode(&source_record, now, &mut cells) {
+                        IngestOutcome::SchemaNeeded(schema) => {
+                            batch.refuse(view, missing.get(&schema).ok_or(schema)?.clone());
+                        }
+                        IngestOutcome::Unrelated(error) => {
+                            unrelated.get_or_insert((view, error));
+                        }
+                        outcome => {
+                            if let Err(error) = batch.add_outcome(outcome, view, position, catalog)
+                            {
+                                batch.refuse(view, error);
+                            }
+                        }
+                    }
+                }
+                batch.finish_record(unrelated);
+            }
+            // A tombstone depends on what the records after it show too. A check changes at most twice.
+            if key_checks() == checks_before || records.iter().all(|record| record.value.is_some())
+            {
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Explains what each view makes of each record, with the checks of the reader and of the shards,
+    /// and fetches schemas for that. Fails if the schema registry does not answer.
+    pub async fn explain(
+        &self,
+        records: &[&TopicRecord],
+        catalog: &Catalog,
+        now: EventTime,
+    ) -> Result<Vec<Vec<(String, RecordExplanation)>>, String> {
+        let mut missing = MissingSchemas::new();
+        loop {
+            let checks_before = self.key_checks();
+            let explain =
+                |record: &&TopicRecord| self.explain_record(record, catalog, now, &missing);
+            let explained: Result<Vec<_>, _> = records.iter().map(explain).collect();
+            let schema = match explained {
+                Ok(explanations) if self.key_checks() == checks_before => return Ok(explanations),
+                Ok(_) => continue,
+                Err(schema) => schema,
+            };
+            match self.fetch_schema(schema).await {
+                Ok(()) => {}
+                Err(
+                    MissingSchemaError::Absent(refusal) | MissingSchemaError::NoRegistry(refusal),
+                ) => drop(missing.insert(schema, refusal)),
+                Err(MissingSchemaError::Unavailable(message)) => return Err(message),
+            }
+        }
+    }
+
+    /// Fails with the first schema that a decoder needs and that is not in `missing`.
+    fn explain_record(
+        &self,
+        record: &TopicRecord,
+        catalog: &Catalog,
+        now: EventTime,
+        missing: &MissingSchemas,
+    ) -> Result<Vec<(String, RecordExplanation)>, SchemaReference> {
+        let views = Arc::clone(&self.views.read());
+        let headers = borrow_headers(record);
+        let source_record = to_source_record(record, &headers);
+        let mut explanations = Vec::from_iter(
+            views
+                .iter()
+                .map(|view| (view.label.clone(), view.decoder.explain(&source_record, now))),
+        );
+        let is_taken = explanations.iter().any(|(_, explanation)| {
+            matches!(explanation.outcome, IngestOutcome::Write(_) | IngestOutcome::Delete { .. })
+        });
+        for (view, (_, explanation)) in views.iter().zip(&mut explanations) {
+            match explanation.outcome.clone() {
+                IngestOutcome::SchemaNeeded(schema) => {
+                    explanation.refuse(missing.get(&schema).ok_or(schema)?.clone());
+                }
+                IngestOutcome::Unrelated(_) if is_taken => explanation.skip(SkipReason::OtherView),
+                IngestOutcome::Unrelated(error) => explanation.refuse(error),
+                IngestOutcome::Write(row) => match check_row(row, view, catalog, now) {
+                    Ok(()) => {}
+                    Err(error) if error.reason == ErrorReason::EventTimeTooOld => {
+                        explanation.skip(SkipReason::TooLate);
+                    }
+                    Err(error) => explanation.refuse(error),
+                },
+                IngestOutcome::Delete { .. }
+                | IngestOutcome::Skip(_)
+                | IngestOutcome::Refuse(_) => {}
+            }
+        }
+        Ok(explanations)
+    }
+
+    /// Fetches a schema and gives it to the decoders.
+    pub async fn fetch_schema(&self, reference: SchemaReference) -> Result<(), MissingSchemaError> {
+        let registry = self.registry.as_ref();
+        let registry = registry.map_err(|error| match error.reason {
+            // The settings of this node are wrong, and nothing is wrong with the record.
+            ErrorReason::NotReady => MissingSchemaError::Unavailable(error.message.clone()),
+            _ => MissingSchemaError::NoRegistry(error.clone()),
+        })?;
+        match registry.fetch(reference).await {
+            Ok(schema) => {
+                self.add_schema(reference, &schema);
+                Ok(())
+            }
+            Err(error @ SchemaRegistryError::NotFound(..)) => {
+                Err(MissingSchemaError::Absent(error.refusal()))
+            }
+            Err(error @ SchemaRegistryError::Unavailable(..)) => {
+                Err(MissingSchemaError::Unavailable(error.refusal().message))
+            }
+        }
+    }
+
+    fn add_schema(&self, reference: SchemaReference, schema: &RegisteredSchema) {
+        let mut views = self.views.write();
+        let mut next = views.to_vec();
+        for view in &mut next {
+            view.decoder.add_schema(reference, schema);
+        }
+        *views = next.into();
+    }
+}
+
+/// A schema cannot be had.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MissingSchemaError {
+    /// The source has no registry. Contains the refusal of the schema's records.
+    NoRegistry(RequestError),
+    /// The registry does not have it. Contains the refusal of its records.
+    Absent(RequestError),
+    /// The registry does not answer.
+    Unavailable(String),
+}
+
+/// Creates the decoder of one view. An error names the field of the definition.
+pub fn new_record_decoder(
+    plan: &SourceReadPlan,
+    view: &FedView,
+) -> Result<RecordDecoder, RequestError> {
+    let options = &plan.source.settings;
+    let settings = SourceSettings {
+        topic: options.topic.clone(),
+        format: options.format,
+        schema: options.schema.clone(),
+        key_format: options.key_format,
+        key_schema: options.key_schema.clone(),
+        time_zone: options.time_zone.clone(),
+    };
+    let fields = ViewFields {
+        view: view.label.clone(),
+        keys: view.keys.clone(),
+        features: view.features.clone(),
+    };
+    RecordDecoder::new(&settings, fields, &view_mapping(&view.mapping))
+}
+
+fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
+    let fields = |fields: &BTreeMap<proto::name::Name, String>| {
+        let fields = fields.iter();
+        fields.map(|(name, field)| (name.to_string(), field.clone())).collect()
+    };
+    ViewMapping {
+        event_time: definition
+            .event_time
+            .as_ref()
+            .map(|time| EventTimeField { field: time.field.clone(), unit: time.unit }),
+        keys: fields(&definition.keys),
+        features: fields(&definition.features),
+        filters: definition.filters.clone(),
+        missing: definition.missing,
+        nulls: definition.nulls,
+        tombstones: definition.tombstones,
+    }
+}
+
+fn borrow_headers(record: &TopicRecord) -> Vec<(&str, Option<&[u8]>)> {
+    let headers = record.headers.iter();
+    headers.map(|(name, value)| (name.as_str(), value.as_deref())).collect()
+}
+
+fn to_source_record<'a>(
+    record: &'a TopicRecord,
+    headers: &'a [(&'a str, Option<&'a [u8]>)],
+) -> SourceRecord<'a> {
+    SourceRecord {
+        key: record.key.as_deref(),
+        value: record.value.as_deref(),
+        headers,
+        timestamp_ms: record.timestamp_millis,
+    }
+}
+
+/// What records have shown about their keys is forgotten if one of these settings changes.
+fn key_check_id(plan: &SourceReadPlan, view: &FedView) -> String {
+    let (source, mapping) = (&plan.source.settings, &view.mapping);
+    let settings = (
+        view.id,
+        &mapping.keys,
+        &mapping.filters,
+        source.key_format,
+        &source.key_schema,
+        &source.registry,
+    );
+    let settings = serde_json::to_vec(&settings).expect("settings are plain data");
+    format!("{:016x}", xxh3_64(&settings))
+}
+
+impl DecodedBatch {
+    /// Lets a view refuse the last record.
+    fn refuse(&mut self, view: &ViewDecoder, error: RequestError) {
+        let refusal = RecordRefusal { view: view.view, error };
+        self.refusals.entry(self.results.len() - 1).or_insert(refusal);
+    }
+
+    /// Adds what the last record does in a view.
+    fn add_outcome(
+        &mut self,
+        outcome: IngestOutcome,
+        decoder: &ViewDecoder,
+        position: ChangelogPosition,
+        catalog: &Catalog,
+    ) -> Result<(), RequestError> {
+        // A removed view needs no rows.
+        let Some(view) = catalog.view(decoder.view) else {
+            return Ok(());
+        };
+        let schema = view.schema(decoder.schema);
+        let schema = schema.expect("a view keeps all its schemas");
+        let record = self.results.len() - 1;
+        let mut add = |key, event_time, change, result| {
+            let mut row = route_row(view, schema, catalog, key, event_time, change)?;
+            row.row.position = Some(position);
+            let order = view.view.order_by;
+            self.changes.push(RecordChange { record, order, row });
+            self.results[record] = self.results[record].max(result);
+            Ok(())
+        };
+        match outcome {
+            IngestOutcome::Write(row) => {
+                add(row.key, row.event_time, RowChange::Set(row.cells), RecordResult::Written)?;
+                row.previous_key.map_or(Ok(()), |key| {
+                    add(*key, row.event_time, RowChange::Delete, RecordResult::Deleted)
+                })
+            }
+            IngestOutcome::Delete { key, event_time } => {
+                add(key, event_time, RowChange::Delete, RecordResult::Deleted)
+            }
+            IngestOutcome::Skip(_) | IngestOutcome::SchemaNeeded(_) => Ok(()),
+            IngestOutcome::Refuse(error) | IngestOutcome::Unrelated(error) => Err(error),
+        }
+    }
+
+    /// Ends the last record. `unrelated` is a view for which it has nothing, with the reason.
+    fn finish_record(&mut self, unrelated: Option<(&ViewDecoder, RequestError)>) {
+        let record = self.results.len() - 1;
+        if self.results[record] == RecordResult::Skipped {
+            if let Some((view, error)) = unrelated {
+                self.refuse(view, error);
+            }
+        } else if self.refusals.contains_key(&record) {
+            self.partly_refused.insert(record);
+        }
+    }
+}
+
+/// Applies the checks that a row passes on its way to its shard, and there.
+fn check_row(
+    row: RecordRow,
+    decoder: &ViewDecoder,
+    catalog: &Catalog,
+    now: EventTime,
+) -> Result<(), RequestError> {
+    let Some(view) = catalog.view(decoder.view) else {
+        return Ok(());
+    };
+    let schema = view.schema(decoder.schema);
+    let schema = schema.expect("a view keeps all its schemas");
+    route_row(view, schema, catalog, row.key, row.event_time, RowChange::Set(row.cells))?;
+    match row.event_time.filter(|_| view.view.order_by == OrderBy::EventTime) {
+        Some(time) => {
+            check_event_time(time, view, catalog, Hlc::from_millis(now.micros() / 1_000)).map(drop)
+        }
+        None => Ok(()),
+    }
+}
+
+fn route_row(
+    view: &CatalogView,
+    schema: &RowSchema,
+    catalog: &Catalog,
+    key: EntityKey,
+    event_time: Option<EventTime>,
+    change: RowChange,
+) -> Result<RoutedRow, RequestError> {
+    let cluster = catalog.cluster_settings();
+    let (project, entity) = (view.view.project, &view.entity);
+    let shard_by = entity.shard_by.iter().map(|index| usize::from(*index));
+    let is_sharded_by_whole_key = shard_by.eq(0..entity.keys.len());
+    let shard = cluster.and_then(|cluster| match is_sharded_by_whole_key {
+        true => Some(cluster.sharding.shard_of(project, &key, entity.distribution)),
+        false => shard_of(view, &key, &cluster.sharding),
+    });
+    let shard = shard.ok_or_else(|| {
+        let message = "the key does not match the types of the view's join keys";
+        RequestError::new(ErrorReason::WrongType, message)
+    })?;
+    Ok(RoutedRow {
+        shard,
+        residency: view.view.residency,
+        entry_bytes: measure_row(key.as_bytes().len(), &change, schema)?,
+        row: WriteRow {
+            write: 0,
+            row: 0,
+            view: view.view.id,
+            schema: schema.version(),
+            hash: key.hash(project, view.view.entity),
+            key,
+            event_time,
+            position: None,
+            change,
+        },
+    })
+}

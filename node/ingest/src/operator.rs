@@ -1,0 +1,426 @@
+//! Answers `atoll ingest …`: shows the sources of a region, pauses, resumes and replays them, and
+//! decodes their next records without writing them.
+
+use super::{
+    assignment::plan_source,
+    batch::RecordResult,
+    connector::SourceConnector,
+    progress::{PartitionProblem, SourceProgressTable, SourceReport},
+    sample::read_sample,
+};
+use crate::{record::RecordExplanation, topic::TopicRecord};
+use futures::future::join_all;
+use gateway::{
+    access::{Caller, Permission},
+    error::ApiError,
+    routing::region_view::RegionView,
+};
+use metadata::{
+    group::MetadataGroup,
+    registry_client::{RegistryClient, idempotency_key},
+};
+use peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
+use proto::{
+    id::{NodeId, SourceId, SourcePartition},
+    reason::ErrorReason,
+    suggestion,
+    time::EventTime,
+    version::OrderBy,
+};
+use raft::placement::{
+    Placement, PlacementCommand, PlacementOutcome,
+    source::{SourceCommand, SourcePause, SourceState},
+};
+use registry::{Catalog, source::Source};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::timeout;
+use wire::v1;
+
+/// How long a node may take to report its progress.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command waits for a quorum.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_PEEK_RECORDS: usize = 10;
+const MAX_PEEK_RECORDS: usize = 100;
+
+type NodeReports = BTreeMap<NodeId, BTreeMap<SourceId, SourceReport>>;
+
+/// Carries out operators' commands for sources.
+pub struct SourceOperator {
+    pub global: Arc<RegistryClient>,
+    pub regional: MetadataGroup<Placement>,
+    pub region: RegionView,
+    pub connector: SourceConnector,
+    pub table: SourceProgressTable,
+    pub mesh: Arc<Mesh>,
+}
+
+impl SourceOperator {
+    /// Lists the sources of the projects that the caller may see.
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        request: &v1::ListSourcesRequest,
+    ) -> Result<v1::ListSourcesResponse, ApiError> {
+        if !request.project.is_empty() {
+            caller.require_in_project(Permission::See, &request.project)?;
+        }
+        let catalog = self.global.catalog();
+        let reports = self.collect_reports().await;
+        let registry = catalog.registry();
+        let sources = registry.sources.values().filter(|source| {
+            let project = registry.projects[&source.project].as_str();
+            caller.can_see(project) && (request.project.is_empty() || request.project == project)
+        });
+        Ok(v1::ListSourcesResponse {
+            region: self.region.name(),
+            sources: sources
+                .map(|source| self.describe(caller, source, &catalog, &reports))
+                .collect(),
+        })
+    }
+
+    /// Pauses, resumes or replays a source.
+    pub async fn operate(
+        &self,
+        caller: &Caller,
+        request: &v1::OperateSourceRequest,
+    ) -> Result<v1::SourceStatus, ApiError> {
+        let key = idempotency_key(&request.request_id, request)?;
+        let catalog = self.global.catalog();
+        let source = self.find_own_source(
+            &catalog,
+            caller,
+            Permission::Define,
+            &request.project,
+            &request.source,
+        )?;
+        let command = match request.operation.as_str() {
+            "pause" => SourceCommand::Pause,
+            "resume" => SourceCommand::Resume {
+                accepted_refusals: match request.skip_invalid {
+                    true => self.find_end_offsets(&catalog, source).await?,
+                    false => BTreeMap::new(),
+                },
+            },
+            "replay" => {
+                check_replay(&catalog, source, request)?;
+                SourceCommand::Replay {
+                    from_millis: u64::try_from(request.from_us / 1_000).unwrap_or(0),
+                }
+            }
+            other => {
+                let message = format!("operation is pause, resume or replay, not {other:?}");
+                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "operation", message));
+            }
+        };
+        let command = PlacementCommand::ChangeSource { source: source.id, command }.with_key(key);
+        let proposed = self.regional.propose(&command, PROPOSE_TIMEOUT);
+        let applied = proposed
+            .await
+            .map_err(|error| ApiError::new(ErrorReason::NotReady, error.to_string()))?;
+        let (PlacementOutcome::Done { revision, .. } | PlacementOutcome::Refused { revision, .. }) =
+            applied.outcome;
+        let mut placements = self.regional.watch();
+        let is_applied = placements.wait_for(|placement| placement.revision >= revision);
+        // The change is committed in any case. Without it, the response shows the previous state.
+        let _ = timeout(PROPOSE_TIMEOUT, is_applied).await;
+        Ok(self.describe(caller, source, &catalog, &self.collect_reports().await))
+    }
+
+    /// The offset after the last record of each partition.
+    async fn find_end_offsets(
+        &self,
+        catalog: &Catalog,
+        source: &Arc<Source>,
+    ) -> Result<BTreeMap<SourcePartition, u64>, ApiError> {
+        let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
+        let topic = self.connector.open_topic(&plan_source(catalog, source));
+        let topic = topic.map_err(unavailable)?;
+        let description = topic.describe().await;
+        let description = description.map_err(|error| unavailable(error.0))?;
+        let mut end_offsets = BTreeMap::new();
+        for partition in (0..description.partitions).map(SourcePartition) {
+            let offsets = topic.offsets(partition).await;
+            let offsets = offsets.map_err(|error| unavailable(error.0))?;
+            end_offsets.insert(partition, offsets.end);
+        }
+        Ok(end_offsets)
+    }
+
+    /// Decodes the next records of a source, and says what they would change.
+    pub async fn peek(
+        &self,
+        caller: &Caller,
+        request: &v1::PeekSourceRequest,
+    ) -> Result<v1::PeekSourceResponse, ApiError> {
+        let catalog = self.global.catalog();
+        let source = self.find_own_source(
+            &catalog,
+            caller,
+            Permission::Read,
+            &request.project,
+            &request.source,
+        )?;
+        let plan = plan_source(&catalog, source);
+        let limit = match request.limit as usize {
+            0 => DEFAULT_PEEK_RECORDS,
+            limit => limit.min(MAX_PEEK_RECORDS),
+        };
+        let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
+        let topic = self.connector.open_topic(&plan).map_err(unavailable)?;
+        let decoder = self.connector.open_decoder(&plan)?;
+        let state = self.regional.latest().sources.get(&source.id).cloned();
+        let state = state.unwrap_or_default();
+        for checkpoint in state.checkpoints.values() {
+            decoder.record_checkpoint(checkpoint);
+        }
+        let records = read_sample(&*topic, Some(&state), limit).await;
+        let records = records.map_err(|error| unavailable(error.0))?;
+        let now = EventTime::saturating(self.connector.clock.now().wall_micros);
+        let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
+        let explanations = decoder.explain(&contents, &catalog, now).await;
+        let records = records.iter().zip(explanations.map_err(unavailable)?);
+        let records =
+            records.map(|((partition, record), views)| describe_record(*partition, record, views));
+        Ok(v1::PeekSourceResponse { records: records.collect() })
+    }
+
+    /// Finds a source that this region reads, and for whose project the caller has `permission`. No
+    /// error reveals a source that the caller may not see.
+    fn find_own_source<'a>(
+        &self,
+        catalog: &'a Catalog,
+        caller: &Caller,
+        permission: Permission,
+        project: &str,
+        name: &str,
+    ) -> Result<&'a Arc<Source>, ApiError> {
+        if !project.is_empty() {
+            caller.require_in_project(permission, project)?;
+        }
+        let registry = catalog.registry();
+        let is_in_project = |source: &&Arc<Source>| {
+            let owner = registry.projects[&source.project].as_str();
+            caller.can_see(owner) && (project.is_empty() || owner == project)
+        };
+        let sources = registry.sources.values().filter(is_in_project);
+        let mut named = sources.clone().filter(|source| source.name.as_str() == name);
+        let invalid =
+            |message: String| ApiError::for_field(ErrorReason::InvalidRequest, "source", message);
+        let Some(source) = named.next() else {
+            let names = sources.map(|source| source.name.as_str());
+            let hint = suggestion::suggest_names(name, names, "sources");
+            return Err(invalid(format!("there is no source {name:?}; {hint}")));
+        };
+        if named.next().is_some() {
+            return Err(invalid(format!(
+                "several projects have a source {name}; name the project with --project"
+            )));
+        }
+        caller.require_in_project(permission, registry.projects[&source.project].as_str())?;
+        if source.region != self.region.id() {
+            let region = &registry.regions[&source.region].settings.name;
+            return Err(ApiError::for_field(
+                ErrorReason::NotHeldHere,
+                "source",
+                format!(
+                    "region {region} reads source {name}; send the command to one of its gateways (`atoll region list`)"
+                ),
+            ));
+        }
+        Ok(source)
+    }
+
+    fn describe(
+        &self,
+        caller: &Caller,
+        source: &Source,
+        catalog: &Catalog,
+        reports: &NodeReports,
+    ) -> v1::SourceStatus {
+        let registry = catalog.registry();
+        let placement = self.regional.latest();
+        let views = registry.views_of_source(source.id);
+        let mut status = v1::SourceStatus {
+            project: registry.projects[&source.project].to_string(),
+            name: source.name.to_string(),
+            topic: source.settings.topic.clone(),
+            region: registry.regions[&source.region].settings.name.to_string(),
+            views: views.map(|view| view.label()).collect(),
+            lag_records: Some(0),
+            ..Default::default()
+        };
+        let state = placement.sources.get(&source.id);
+        let is_remote = source.region != self.region.id();
+        let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
+        state.clone_into(&mut status.state);
+        // The reasons of refusals may quote values of records.
+        let permission = caller.require_in_project(Permission::Read, &status.project);
+        let redact = |reason: String| match permission.is_ok() || reason.is_empty() {
+            true => reason,
+            false => "the reason needs a token with the role reader".to_owned(),
+        };
+        status.reason = redact(reason);
+        let of_source = reports.iter().filter_map(|(node, sources)| {
+            let name = placement.nodes.get(node).map(|member| member.name.clone());
+            Some((name.unwrap_or_else(|| node.to_string()), sources.get(&source.id)?))
+        });
+        for (node, report) in of_source.clone() {
+            add_report(&mut status, &node, report);
+        }
+        let refusals =
+            of_source.filter_map(|(node, report)| Some((node, report.last_refusal.as_ref()?)));
+        if let Some((node, last)) = refusals.max_by_key(|(_, last)| last.refused_at_millis) {
+            let mut refusal = describe_problem(&node, &last.record);
+            refusal.message = redact(refusal.message);
+            status.last_refusal = Some(refusal);
+        }
+        if is_remote {
+            status.lag_records = None;
+        }
+        status
+    }
+
+    /// Asks all nodes of the region for their progress. Nodes that do not answer are omitted.
+    async fn collect_reports(&self) -> NodeReports {
+        let placement = self.regional.latest();
+        let nodes = placement.nodes.keys().copied();
+        let requests = nodes.map(|node| async move {
+            if node == self.mesh.local_node().node {
+                return Some((node, self.local_reports()));
+            }
+            Some((node, self.mesh.call(node, &ReportSources, REPORT_TIMEOUT).await.ok()?))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// How far this node has read its sources.
+    #[must_use]
+    pub fn local_reports(&self) -> BTreeMap<SourceId, SourceReport> {
+        let now = self.connector.clock.now().wall_millis();
+        let sources = self.table.sources().into_iter();
+        sources.map(|(id, progress)| (id, progress.report(now))).collect()
+    }
+}
+
+/// Asks how far the callee has read the sources of its region.
+#[derive(Serialize, Deserialize)]
+pub struct ReportSources;
+
+impl Call for ReportSources {
+    const NUMBER: u8 = 25;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = BTreeMap<SourceId, SourceReport>;
+    type Encoding = Json;
+}
+
+impl Handler<ReportSources> for SourceOperator {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportSources,
+    ) -> Result<BTreeMap<SourceId, SourceReport>, PeerHandlerError> {
+        Ok(self.local_reports())
+    }
+}
+
+fn describe_record(
+    partition: SourcePartition,
+    record: &TopicRecord,
+    explanations: Vec<(String, RecordExplanation)>,
+) -> v1::PeekedRecord {
+    let first = explanations.first();
+    v1::PeekedRecord {
+        partition: partition.0,
+        offset: record.offset,
+        timestamp_us: record.timestamp_millis.map(|millis| millis * 1_000),
+        format: first.map_or_else(String::new, |(_, first)| first.format.clone()),
+        value: first.map_or_else(String::new, |(_, first)| first.value.to_string()),
+        rows: explanations
+            .into_iter()
+            .map(|(view, explanation)| v1::PeekedRow {
+                view,
+                result: explanation.result.to_string(),
+            })
+            .collect(),
+    }
+}
+
+/// Refuses a replay that would bring old values back for a while.
+fn check_replay(
+    catalog: &Catalog,
+    source: &Source,
+    request: &v1::OperateSourceRequest,
+) -> Result<(), ApiError> {
+    let mut views = catalog.registry().views_of_source(source.id);
+    let by_write_time = views.find(|view| view.order_by == OrderBy::WriteTime);
+    match by_write_time.filter(|_| !request.accept_old_values) {
+        None => Ok(()),
+        Some(view) => Err(ApiError::for_field(
+            ErrorReason::IncompatibleChange,
+            "operation",
+            format!(
+                "view {} is ordered by write time, so it returns old values until the replay is complete; add \
+                 --accept-old-values if that is acceptable",
+                view.label()
+            ),
+        )),
+    }
+}
+
+/// The state of a source, and the reason if it is stopped.
+fn describe_state(
+    state: Option<&Arc<SourceState>>,
+    is_remote: bool,
+    is_unused: bool,
+) -> (&'static str, String) {
+    let pause = state.and_then(|state| state.pause.as_ref());
+    match pause {
+        _ if is_remote => ("remote", String::new()),
+        Some(SourcePause::Requested) => ("paused", String::new()),
+        Some(SourcePause::Refused { reason }) => ("stopped", reason.clone()),
+        None if is_unused => ("unused", String::new()),
+        None => ("reading", String::new()),
+    }
+}
+
+/// Adds one node's report to the state of a source.
+fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) {
+    status.partitions += report.partitions;
+    status.lag_records = status.lag_records.zip(report.lag_records).map(|(one, other)| one + other);
+    status.lag_seconds = status.lag_seconds.max(report.lag_seconds);
+    status.records_per_second += report.records_per_second;
+    for (result, count) in &report.records {
+        let total = match result {
+            RecordResult::Written => &mut status.written,
+            RecordResult::Deleted => &mut status.deleted,
+            RecordResult::Skipped => &mut status.skipped,
+            RecordResult::Refused => &mut status.refused,
+        };
+        *total += count;
+    }
+    status.superseded += report.unserved.superseded;
+    status.expired += report.unserved.expired;
+    let ages = status.newest_event_age_seconds.into_iter().chain(report.newest_event_age_seconds);
+    status.newest_event_age_seconds = ages.reduce(f64::min);
+    let of_topic = report.error.iter().chain(&report.warnings).map(|message| v1::SourceProblem {
+        node: node.to_owned(),
+        message: message.clone(),
+        ..Default::default()
+    });
+    status.problems.extend(of_topic);
+    let of_partitions = report.problems.iter();
+    let of_partitions = of_partitions.map(|problem| describe_problem(node, problem));
+    status.problems.extend(of_partitions);
+}
+
+fn describe_problem(node: &str, problem: &PartitionProblem) -> v1::SourceProblem {
+    v1::SourceProblem {
+        node: node.to_owned(),
+        partition: Some(problem.partition.0),
+        offset: Some(problem.offset),
+        message: problem.message.clone(),
+    }
+}

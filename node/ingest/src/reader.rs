@@ -1,0 +1,563 @@
+//! Reads one partition of a source's topic: decodes its records, writes their rows, and advances the
+//! checkpoint when the outcome of every record is durable.
+//!
+//! A reader handles one batch at a time, so that the rows of a key are written in the order of their
+//! records. It retries transient failures indefinitely, and never skips a record.
+
+use super::{
+    assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
+    batch::{
+        AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
+        RecordRefusal, RecordResult, UnservedRows,
+    },
+    decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
+    delayed_deletions::{DelayedDeletions, DeletionExchange},
+    progress::{LastRefusal, PartitionProblem, SourceProgress},
+};
+use crate::topic::{
+    DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicPass, TopicRecord,
+};
+use bytes::Bytes;
+use gateway::{
+    admission::{AdmissionController, AdmissionPermit, RequestClass},
+    deadline::Deadline,
+    write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
+};
+use proto::{
+    environment::{Clock, Entropy},
+    id::{Revision, SourcePartition},
+    reason::{ErrorReason, RequestError},
+    request::RequestId,
+    time::EventTime,
+};
+use raft::group::BlockingExecutor;
+use registry::Catalog;
+use replication::injected_bug::{BugInjection, InjectedBug};
+use std::{pin::pin, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{sleep, timeout},
+};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The maximum size, in KiB, of the records that a node writes at the same time.
+pub const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
+/// How long one attempt to write may take. It covers the failover of a shard.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a batch may wait to be admitted until the reader tries again.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a failure.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Records that are older than this are written as a bulk load, which yields to lookups and to other
+/// writes.
+const CATCH_UP_AGE: Duration = Duration::from_secs(10);
+/// How many times an unknown schema is requested, since the schema registry's replicas may lag.
+/// Further unknown schemas of the batch are requested once.
+const SCHEMA_ATTEMPTS: usize = 5;
+
+/// What all readers of a node share.
+pub struct ReaderEnvironment {
+    pub writer: Arc<dyn ShardWriter>,
+    pub admission: Arc<AdmissionController>,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    pub clock: Arc<dyn Clock>,
+    /// Creates request ids.
+    pub entropy: Arc<dyn Entropy>,
+    /// Runs the decoders.
+    pub executor: BlockingExecutor,
+    /// Has a permit for each KiB of records that may be in progress.
+    pub in_flight_kib: Semaphore,
+    pub injected_bug: BugInjection,
+}
+
+/// Reads one partition.
+pub struct PartitionReader {
+    pub environment: Arc<ReaderEnvironment>,
+    pub plan: Arc<SourceReadPlan>,
+    pub topic: Arc<dyn SourceTopic>,
+    pub decoder: Arc<SourceDecoder>,
+    pub progress: Arc<SourceProgress>,
+    pub partition: SourcePartition,
+    pub assignment: PartitionAssignment,
+    pub start: StartPosition,
+    /// Rejected records before this offset do not count towards the limit.
+    pub error_limit_start_offset: u64,
+}
+
+/// Why a reader ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReaderExit {
+    /// It was asked to stop, or its plan is outdated.
+    Stopped,
+    /// Another node reads the partition now.
+    Fenced,
+    /// Too many successive records cannot be used. The source must stop.
+    TooManyRejections { reason: String },
+}
+
+/// The next record to read.
+struct ReadPosition {
+    offset: StartPosition,
+    /// `None` after a failure.
+    stream: Option<Box<dyn PartitionStream>>,
+    /// Whether the stream has reported the end of the partition, and no record since.
+    is_at_end: bool,
+    delayed: DelayedDeletions,
+}
+
+/// Records that are decoded and not written yet.
+struct PendingBatch {
+    /// Empty if only delayed deletions are written.
+    records: Arc<Vec<TopicRecord>>,
+    decoded: DecodedBatch,
+    deletions: DeletionExchange,
+    /// The offset of the first record, for messages.
+    offset: u64,
+    unserved: UnservedRows,
+    newest_event: Option<EventTime>,
+}
+
+impl ReadPosition {
+    fn next_offset(&self) -> u64 {
+        match self.offset {
+            StartPosition::Offset(offset) => offset,
+            StartPosition::Beginning | StartPosition::Time { .. } => 0,
+        }
+    }
+}
+
+impl PartitionReader {
+    /// Reads until `stop` becomes true, until another node takes over, or until the source must stop.
+    ///
+    /// Never stops while rows may still be written: they could reach their shards after those of the
+    /// next reader.
+    pub async fn run(self, stop: watch::Receiver<bool>) -> ReaderExit {
+        let mut stop_requests = stop.clone();
+        let mut stopped = pin!(async move {
+            // Without a sender, nobody needs the reader.
+            let _ = stop_requests.wait_for(|is_stopped| *is_stopped).await;
+        });
+        let mut position = ReadPosition {
+            offset: self.start,
+            stream: None,
+            is_at_end: false,
+            delayed: DelayedDeletions::default(),
+        };
+        let mut rejections = ConsecutiveRejections::default();
+        let mut checked_revision = None;
+        loop {
+            let mut batch = tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderExit::Stopped,
+                batch = self.read_batch(&mut position) => batch,
+            };
+            if !self.is_plan_current(&mut checked_revision) {
+                // Until the supervisor has the new plan, it would start this reader again.
+                let _ = timeout(RETRY_BACKOFF, &mut stopped).await;
+                return ReaderExit::Stopped;
+            }
+            if let Err(end) = self.write(&mut batch, &stop).await {
+                return end;
+            }
+            let completed = tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderExit::Stopped,
+                completed = self.complete(batch, &mut position, &mut rejections) => completed,
+            };
+            if let Err(end) = completed {
+                return end;
+            }
+        }
+    }
+
+    /// Whether the newest definitions still lead to this reader's plan. The supervisor may be
+    /// waiting for a broker when they change, and the records that follow may need the new ones.
+    fn is_plan_current(&self, checked_revision: &mut Option<Revision>) -> bool {
+        let catalog = Arc::clone(&self.environment.catalogs.borrow());
+        let revision = catalog.definitions_revision();
+        if checked_revision.replace(revision) == Some(revision) {
+            return true;
+        }
+        let source = catalog.registry().sources.get(&self.plan.source.id);
+        source.is_some_and(|source| plan_source(&catalog, source) == *self.plan)
+    }
+
+    /// Reads and decodes the next records, or waits until a delayed deletion is due. Repeats what fails.
+    async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
+        let now = || self.environment.clock.now().monotonic_micros();
+        let records = loop {
+            let deadline = position.delayed.deadline_micros();
+            if position.is_at_end && deadline.is_none() {
+                self.progress.reach_end(self.partition, &self.assignment);
+            }
+            // Opening a stream must not be interrupted.
+            let read = match deadline.filter(|_| position.stream.is_some()) {
+                Some(deadline) => {
+                    let rest = Duration::from_micros(deadline.saturating_sub(now()));
+                    timeout(rest, self.read(position)).await
+                }
+                None => Ok(self.read(position).await),
+            };
+            match read {
+                Ok(Ok(records)) => {
+                    position.is_at_end = records.is_empty();
+                    if !position.is_at_end {
+                        break records;
+                    }
+                }
+                Ok(Err(error)) => {
+                    (position.stream, position.is_at_end) = (None, false);
+                    self.report_and_back_off(position.next_offset(), &error.0).await;
+                }
+                Err(_) => break Vec::new(),
+            }
+        };
+        let records = Arc::new(records);
+        self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
+        let offset = records.first().map_or(position.next_offset(), |first| first.offset);
+        let mut decoded = self.decode(&records, offset).await;
+        let rows = decoded.changes.iter().map(|change| &change.row.row);
+        let rows = rows.filter(|row| row.change.cells().is_some());
+        PendingBatch {
+            newest_event: rows.filter_map(|row| row.event_time).max(),
+            deletions: if self.environment.injected_bug.has(InjectedBug::DeletionNotDelayed) {
+                DeletionExchange::default()
+            } else {
+                position.delayed.exchange(&records, &mut decoded, now())
+            },
+            unserved: UnservedRows::default(),
+            offset,
+            decoded,
+            records,
+        }
+    }
+
+    async fn read(
+        &self,
+        position: &mut ReadPosition,
+    ) -> Result<Vec<TopicRecord>, SourceTopicError> {
+        if position.stream.is_none() {
+            let offset = self.find_offset(position.offset).await?;
+            position.offset = StartPosition::Offset(offset);
+            self.advance(position, &[]);
+            position.stream = Some(self.topic.read(self.partition, offset).await?);
+        }
+        let stream = position.stream.as_mut();
+        stream.expect("the stream was just opened").next().await
+    }
+
+    /// Finds the offset at which to start. Kafka may have deleted records before they were read.
+    async fn find_offset(&self, start: StartPosition) -> Result<u64, SourceTopicError> {
+        let offsets = self.topic.offsets(self.partition).await?;
+        Ok(match start {
+            StartPosition::Offset(offset) if (offsets.start..=offsets.end).contains(&offset) => {
+                offset
+            }
+            // Beyond the end, other records have taken the place of those that were read.
+            StartPosition::Offset(offset) => {
+                if self.topic.describe().await?.identity != self.assignment.topic {
+                    // Nothing is missing: the next reader starts at the beginning of the new topic.
+                    let message = "the topic was deleted and created again";
+                    return Err(SourceTopicError(message.into()));
+                }
+                let message = format!(
+                    "the topic no longer has this offset, because its retention is too short or it lost data; \
+                     reading continued at offset {}; load the missing rows with `atoll load`",
+                    offsets.start
+                );
+                tracing::error!(source = %self.plan.source.name, partition = %self.partition, offset, "{message}");
+                self.progress.report_gap(PartitionProblem {
+                    partition: self.partition,
+                    offset,
+                    message,
+                });
+                offsets.start
+            }
+            StartPosition::Beginning => offsets.start,
+            StartPosition::Time { millis, latest_offset } => {
+                let offset = self.topic.offset_at(self.partition, millis).await?;
+                offset.min(latest_offset.unwrap_or(u64::MAX))
+            }
+        })
+    }
+
+    /// Sends the dead letters of a batch whose rows are written, and advances the checkpoint.
+    async fn complete(
+        &self,
+        batch: PendingBatch,
+        position: &mut ReadPosition,
+        rejections: &mut ConsecutiveRejections,
+    ) -> Result<(), ReaderExit> {
+        let PendingBatch { records, mut decoded, deletions, .. } = batch;
+        let mut results = std::mem::take(&mut decoded.results);
+        results.resize(records.len() + deletions.released.len(), RecordResult::Deleted);
+        let refused = || decoded.refusals.keys();
+        for index in refused().filter(|index| !decoded.partly_refused.contains(index)) {
+            results[*index] = RecordResult::Refused;
+        }
+        let exempt_count =
+            records.partition_point(|record| record.offset < self.error_limit_start_offset);
+        let stop_before = rejections.continue_with(&results[..records.len()], exempt_count);
+        refused().for_each(|index| results[*index] = RecordResult::Refused);
+        let processed_count = stop_before.unwrap_or(records.len());
+        let is_processed = |index: usize| {
+            !(processed_count..records.len()).contains(&index)
+                && !deletions.delayed.contains(&index)
+        };
+        let letters = decoded.refusals.iter().filter(|(index, _)| is_processed(**index));
+        let letters = letters.map(|(index, refusal)| {
+            let released = || &deletions.released[index - records.len()];
+            (records.get(*index).unwrap_or_else(released), refusal)
+        });
+        self.send_dead_letters(letters.collect()).await;
+        let next_offset =
+            records[..processed_count].last().map_or(batch.offset, |last| last.offset + 1);
+        position.offset = StartPosition::Offset(next_offset);
+        self.progress.observe(&self.decoder, batch.unserved, batch.newest_event);
+        let results = results.into_iter().enumerate().filter(|(index, _)| is_processed(*index));
+        self.advance(position, &Vec::from_iter(results.map(|(_, result)| result)));
+        if stop_before.is_none() {
+            return Ok(());
+        }
+        let last_refusal = decoded.refusals.values().next_back();
+        let cause = last_refusal.map_or("", |refusal| &refusal.error.message);
+        Err(ReaderExit::TooManyRejections {
+            reason: format!(
+                "{MAX_CONSECUTIVE_REJECTIONS} successive records of partition {} cannot be used, up to offset {}: {cause}",
+                self.partition,
+                records[records.len() - 1].offset
+            ),
+        })
+    }
+
+    /// Decodes records, and fetches the schemas that they need.
+    async fn decode(&self, records: &Arc<Vec<TopicRecord>>, first_offset: u64) -> DecodedBatch {
+        let topic = &self.assignment.topic;
+        let topic = format!("{} {}", topic.name, topic.id);
+        let changelog = xxh3_64_with_seed(topic.as_bytes(), self.partition.0.into());
+        let mut missing = MissingSchemas::new();
+        let mut attempts = 0;
+        loop {
+            let (decoder, records) = (Arc::clone(&self.decoder), Arc::clone(records));
+            let catalog = Arc::clone(&self.environment.catalogs.borrow());
+            let now = EventTime::saturating(self.environment.clock.now().wall_micros);
+            let known_missing = missing.clone();
+            let work = move || decoder.decode(&records, changelog, &catalog, now, &known_missing);
+            let schema = match self.environment.executor.run(work).await {
+                Ok(batch) => return batch,
+                Err(schema) => schema,
+            };
+            match self.decoder.fetch_schema(schema).await {
+                Ok(()) => {}
+                Err(MissingSchemaError::NoRegistry(refusal)) => {
+                    missing.insert(schema, refusal);
+                }
+                Err(MissingSchemaError::Unavailable(error)) => {
+                    self.report_and_back_off(first_offset, &error).await;
+                }
+                Err(MissingSchemaError::Absent(refusal)) => {
+                    attempts += 1;
+                    if attempts >= SCHEMA_ATTEMPTS {
+                        missing.insert(schema, refusal);
+                    } else {
+                        self.report_and_back_off(first_offset, &refusal.message).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes the rows of a batch until the outcome of each is known.
+    async fn write(
+        &self,
+        batch: &mut PendingBatch,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(), ReaderExit> {
+        let now = self.environment.clock.now().wall_millis();
+        let (offset, class) = (batch.offset, request_class(&batch.records, now));
+        // A reader that waits for a registry or for its dead letters holds no permits.
+        let kib = batch.records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
+        let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");
+        let permits = self.environment.in_flight_kib.acquire_many(kib).await;
+        let _permits = permits.expect("the semaphore is never closed");
+        let changes = std::mem::take(&mut batch.decoded.changes);
+        let mut next = (!changes.is_empty()).then(|| PendingWrite::new(changes));
+        while let Some(mut pending) = next {
+            let mut id = self.new_request_id();
+            loop {
+                let request = Arc::new(self.new_write_batch(id, pending.take_parts()));
+                let permit = self.admit(class, offset).await;
+                let outcome = self.environment.writer.write(Arc::clone(&request)).await;
+                drop(permit);
+                let refusals = &mut batch.decoded.refusals;
+                match pending.record_outcomes(&request.parts, outcome.parts, refusals) {
+                    AttemptOutcome::Complete => break,
+                    AttemptOutcome::Retry { error, .. }
+                        if *stop.borrow() && self.can_abandon(&pending, &error) =>
+                    {
+                        return Err(ReaderExit::Stopped);
+                    }
+                    AttemptOutcome::Retry { after, error } => {
+                        self.report(offset, &error.message);
+                        sleep(after).await;
+                    }
+                    AttemptOutcome::RetryWithNewId => id = self.new_request_id(),
+                    AttemptOutcome::Fenced => return Err(ReaderExit::Fenced),
+                }
+            }
+            for record in pending.late_records() {
+                // Released deletions follow the records of the batch.
+                let results = &mut batch.decoded.results;
+                results.resize(results.len().max(record + 1), RecordResult::Deleted);
+                results[*record] = RecordResult::Skipped;
+            }
+            batch.unserved += pending.unserved;
+            next = pending.superseded_rows_to_resend();
+        }
+        Ok(())
+    }
+
+    /// Whether no earlier attempt can still write rows. Primaries refuse the rows of a removed view
+    /// for ever, also those that are still on their way.
+    fn can_abandon(&self, pending: &PendingWrite, last_error: &RequestError) -> bool {
+        let catalog = self.environment.catalogs.borrow();
+        let has_removed_view =
+            |part: &WritePart| part.rows.iter().any(|row| catalog.view(row.view).is_none());
+        !pending.may_be_written()
+            || last_error.reason == ErrorReason::NotReady
+                && pending.parts().iter().all(has_removed_view)
+    }
+
+    async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
+        loop {
+            match self.environment.admission.admit(class, ADMISSION_TIMEOUT).await {
+                Ok(permit) => return permit,
+                Err(error) => {
+                    self.report(offset, &error.message);
+                    sleep(error.retry_after.unwrap_or(RETRY_BACKOFF)).await;
+                }
+            }
+        }
+    }
+
+    fn new_request_id(&self) -> RequestId {
+        let now = self.environment.clock.now().wall_millis();
+        RequestId::from_parts(now, self.environment.entropy.bits())
+    }
+
+    fn new_write_batch(&self, id: RequestId, parts: Vec<WritePart>) -> WriteBatch {
+        let source = &self.plan.source;
+        let timeout = WRITE_TIMEOUT.as_micros() as u64;
+        WriteBatch {
+            project: source.project,
+            revision: self.environment.catalogs.borrow().definitions_revision(),
+            id,
+            ack: AckLevel::Region,
+            token: Bytes::new(),
+            value_region: source.value_region,
+            deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
+            trace: None,
+            reader: Some(self.assignment.token),
+            parts,
+        }
+    }
+
+    /// Sends refused records to the dead-letter topic.
+    async fn send_dead_letters(&self, mut refused: Vec<(&TopicRecord, &RecordRefusal)>) {
+        refused.sort_by_key(|(record, _)| record.offset);
+        let letters = refused.into_iter().map(|(record, refusal)| {
+            let view = self.plan.views.iter().find(|view| view.id == refusal.view);
+            let label = view.map_or("", |view| &view.label);
+            DeadLetter {
+                partition: self.partition,
+                record: record.clone(),
+                view: format!("{}/{label}", self.plan.project),
+                error: refusal.error.clone(),
+            }
+        });
+        let letters: Vec<DeadLetter> = letters.collect();
+        while let Some(first) = letters.first() {
+            let pass = TopicPass {
+                topic_id: self.assignment.topic.id.clone(),
+                replay: self.assignment.replay,
+            };
+            match self.topic.send_dead_letters(pass, letters.clone()).await {
+                Ok(()) => break,
+                Err(error) => {
+                    self.report_and_back_off(first.record.offset, &error.0).await;
+                }
+            }
+        }
+        if let Some(last) = letters.last() {
+            self.progress.report_refusal(LastRefusal {
+                refused_at_millis: self.environment.clock.now().wall_millis(),
+                record: PartitionProblem {
+                    partition: self.partition,
+                    offset: last.record.offset,
+                    message: last.error.message.clone(),
+                },
+            });
+        }
+    }
+
+    /// Moves the checkpoint to the first record that is not written.
+    fn advance(&self, position: &ReadPosition, results: &[RecordResult]) {
+        let next_offset =
+            position.next_offset().min(position.delayed.first_offset().unwrap_or(u64::MAX));
+        self.progress.advance(self.partition, &self.assignment, next_offset, results);
+    }
+
+    /// Reports why the partition makes no progress, and waits.
+    async fn report_and_back_off(&self, offset: u64, message: &str) {
+        self.report(offset, message);
+        sleep(RETRY_BACKOFF).await;
+    }
+
+    fn report(&self, offset: u64, message: &str) {
+        let problem =
+            PartitionProblem { partition: self.partition, offset, message: message.to_owned() };
+        if self.progress.report_problem(&self.assignment, problem) {
+            tracing::warn!(
+                source = %self.plan.source.name,
+                partition = %self.partition,
+                offset,
+                error = message,
+                "a partition of a source makes no progress; trying again"
+            );
+        }
+    }
+}
+
+/// Records older than `CATCH_UP_AGE` are written as a bulk load.
+fn request_class(records: &[TopicRecord], now_millis: u64) -> RequestClass {
+    let age = first_timestamp(records).map_or(0, |timestamp| now_millis.saturating_sub(timestamp));
+    match u128::from(age) > CATCH_UP_AGE.as_millis() {
+        true => RequestClass::Bulk,
+        false => RequestClass::Write,
+    }
+}
+
+/// The timestamp of the first record in milliseconds since 1970, if it has one.
+fn first_timestamp(records: &[TopicRecord]) -> Option<u64> {
+    let timestamp = records.first()?.timestamp_millis?;
+    u64::try_from(timestamp).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_that_catches_up_writes_a_bulk_load() {
+        for (timestamp_millis, class) in [
+            (Some(49_999), RequestClass::Bulk),
+            (Some(50_000), RequestClass::Write),
+            (Some(70_000), RequestClass::Write),
+            (None, RequestClass::Write),
+        ] {
+            let records = [timestamp_millis, Some(60_000)]
+                .map(|timestamp_millis| TopicRecord { timestamp_millis, ..TopicRecord::default() });
+            assert_eq!(request_class(&records, 60_000), class, "{records:?}");
+        }
+    }
+}

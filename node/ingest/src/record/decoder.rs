@@ -1,0 +1,511 @@
+//! Decodes the records of one source for one view.
+
+use crate::record::{
+    IngestOutcome, RecordRow, SchemaReference, SkipReason, SourceRecord, SourceSettings,
+    ViewFields, ViewMapping,
+    contents::{ContentsReader, RecordError},
+    debezium::{self, ChangeEvent},
+    field_value::FieldValue,
+    hopsworks, invalid,
+    mapping::{CompiledMapping, RecordFields, read_timestamp},
+    observations::{KeyCheck, TopicObservations},
+    record_schema::{ContentsFormat, DecodedContents, RecordSchema},
+    schema_registry::RegisteredSchema,
+};
+use proto::{
+    cell_list::CellListBuilder,
+    key::EntityKey,
+    panic_guard::catch_decoder_panic,
+    reason::{ErrorReason, RequestError},
+    source::{RecordFormat, TombstoneHandling},
+    time::EventTime,
+};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+/// The number of schemas that a decoder keeps. A topic has a few. If a fault causes more, the
+/// decoder forgets them and asks again. The limit is above what one batch of records can name.
+const MAX_SCHEMAS: usize = 20_000;
+
+/// How much of its start and of its end a long message keeps.
+const MESSAGE_END_BYTES: usize = 500;
+
+pub(crate) const OTHER_KEY_WARNING: &str = "the Kafka key is not the join key, so tombstones delete nothing; if the key has \
+     another format, set key_format or key_schema in the source, and otherwise from.tombstones: ignore";
+
+pub(crate) const PREVIOUS_ROW_WARNING: &str = "the Kafka key is not the join key, and updates lack the previous row, so a row \
+     stays in the view if its join key changes or it no longer matches from.where; set REPLICA IDENTITY FULL on the table, and do \
+     not flatten its events";
+
+const FILLED_KEY_ERROR: &str = "the join key of the deleted row is not in the Kafka key, so it may be only the default of \
+     its column; set REPLICA IDENTITY FULL on the table, and update any row, which shows that it is set";
+
+/// Decodes the records of one source for one view.
+///
+/// It is pure, except that it remembers what earlier records have shown about the topic. Clones are
+/// cheap and share that.
+#[derive(Debug, Clone)]
+pub struct RecordDecoder {
+    pub(crate) reader: ContentsReader,
+    pub(crate) mapping: Arc<CompiledMapping>,
+    pub(crate) tombstones: TombstoneHandling,
+    /// The zone that the source names.
+    pub(crate) time_zone: Option<Arc<str>>,
+    /// Whether a field is taken from the record's key.
+    needs_record_key: bool,
+    observations: Arc<TopicObservations>,
+}
+
+/// The row that a record is about.
+pub(crate) struct DescribedRow<'v, 'a> {
+    pub row: &'v FieldValue<'a>,
+    /// The change event around the row.
+    event: Option<&'v FieldValue<'a>>,
+    /// The row that an update replaced.
+    before: Option<&'v FieldValue<'a>>,
+    pub is_deleted: bool,
+}
+
+impl DescribedRow<'_, '_> {
+    /// Whether it may update a row of a table, and does not say what that row was before.
+    pub fn lacks_previous_row(&self) -> bool {
+        match self.event {
+            Some(_) => self.before == Some(&FieldValue::Null),
+            None => debezium::may_be_flat_update(self.row),
+        }
+    }
+
+    /// Whether it is from a table whose deleted rows may have defaults in place of their values.
+    pub fn may_lack_columns(&self) -> bool {
+        self.event.map_or_else(|| debezium::is_flat_event(self.row), debezium::may_lack_columns)
+    }
+}
+
+impl RecordDecoder {
+    /// Creates a decoder. Fails if the mapping names join keys or features that the view does not
+    /// have, or if the source's schema is invalid. The error names the setting, such as
+    /// `from.features.orders_30d`.
+    pub fn new(
+        settings: &SourceSettings,
+        view: ViewFields,
+        mapping: &ViewMapping,
+    ) -> Result<Self, RequestError> {
+        let parse = |setting: &str, text: &Option<String>| {
+            let schema = text.as_deref().map(RecordSchema::parse_fixed).transpose();
+            schema.map(|schema| schema.map(Arc::new)).map_err(|error| {
+                let message =
+                    format!("the {setting} for topic {} is invalid: {error}", settings.topic);
+                RequestError::for_field(ErrorReason::InvalidDefinition, setting, message)
+            })
+        };
+        let reader = ContentsReader {
+            format: settings.format,
+            fixed_schema: parse("schema", &settings.schema)?,
+            key_format: settings.key_format,
+            key_schema: parse("key_schema", &settings.key_schema)?,
+            schemas: BTreeMap::new(),
+        };
+        let compiled = CompiledMapping::new(&view, mapping, settings)?;
+        let needs_record_key = compiled.needs_record_key();
+        if needs_record_key && reader.are_keys_ambiguous() {
+            let message = "the values are Avro without a prefix, and a key in that form cannot be told from a text; \
+                 set key_format: string or a key_schema in the source";
+            return Err(RequestError::for_field(
+                ErrorReason::InvalidDefinition,
+                "key_format",
+                message,
+            ));
+        }
+        Ok(Self {
+            reader,
+            observations: Arc::new(TopicObservations::new(&compiled)),
+            mapping: Arc::new(compiled),
+            tombstones: mapping.tombstones,
+            time_zone: settings.time_zone.as_deref().map(Arc::from),
+            needs_record_key,
+        })
+    }
+
+    /// What the records so far have shown about their Kafka keys.
+    #[must_use]
+    pub fn key_check(&self) -> KeyCheck {
+        self.observations.key_check()
+    }
+
+    /// Adds what records have shown to another decoder of the same definitions.
+    pub fn record_key_check(&self, check: KeyCheck) {
+        self.observations.record_key_check(check);
+    }
+
+    /// Whether the change events so far have shown that their table logs all columns of a deleted row.
+    #[must_use]
+    pub fn has_whole_rows(&self) -> bool {
+        self.observations.deleted_keys.has_whole_rows()
+    }
+
+    /// Records that an earlier decoder of the view found [`Self::has_whole_rows`], unless this one knows better.
+    pub fn record_whole_rows(&self) {
+        if !self.observations.has_update_without_previous_row.load(Ordering::Relaxed) {
+            self.observations.deleted_keys.record_whole_row();
+        }
+    }
+
+    /// The features whose fields the schemas so far had: feature *i* is bit *i* % 64 of word *i* / 64.
+    #[must_use]
+    pub fn seen_features(&self) -> Vec<u64> {
+        self.observations.seen_features()
+    }
+
+    /// Adds the [`Self::seen_features`] of an earlier decoder of the view.
+    pub fn record_seen_features(&self, words: &[u64]) {
+        self.observations.record_seen_features(words);
+    }
+
+    /// What the view misses of the records so far, although none of them was refused.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let lost = self.observations.lost_features(&self.mapping).map(|feature| {
+            format!(
+                "the schema of the newest record has no field {}, so feature {name} is not updated; correct from.features.{name}, \
+                 or deprecate the feature",
+                feature.path.text,
+                name = feature.name
+            )
+        });
+        let flags = [
+            (&self.observations.has_skipped_tombstone, OTHER_KEY_WARNING),
+            (&self.observations.has_update_without_previous_row, PREVIOUS_ROW_WARNING),
+        ];
+        let raised = flags.into_iter().filter(|(flag, _)| flag.load(Ordering::Relaxed));
+        lost.chain(raised.map(|(_, warning)| warning.to_owned())).collect()
+    }
+
+    /// Adds a schema that [`IngestOutcome::SchemaNeeded`] asked for. If it is invalid, its records are
+    /// refused with the reason.
+    pub fn add_schema(&mut self, reference: SchemaReference, schema: &RegisteredSchema) {
+        let schemas = &mut self.reader.schemas;
+        if schemas.len() >= MAX_SCHEMAS {
+            schemas.clear();
+        }
+        schemas.insert(reference, Arc::new(RecordSchema::from_registered(schema)));
+    }
+
+    /// Decodes a record. `now` only serves to refuse event times that are in the wrong unit. The
+    /// cells of its row share the buffer of `cells` with those of other records.
+    #[must_use]
+    pub fn decode(
+        &self,
+        record: &SourceRecord<'_>,
+        now: EventTime,
+        cells: &mut CellListBuilder,
+    ) -> IngestOutcome {
+        // The next record discards the cells that a panic leaves in the builder.
+        let outcome = catch_decoder_panic(|| match record.value {
+            None => self.apply_tombstone(record, now),
+            Some(value) => self
+                .reader
+                .read_value(record, value)
+                .and_then(|contents| self.apply_contents(record, &contents, now, cells)),
+        });
+        let outcome = outcome.unwrap_or_else(|panic| Err(invalid(panic.to_string()).into()));
+        outcome.unwrap_or_else(|error| match error {
+            RecordError::Refused(error) => IngestOutcome::Refuse(shorten_message(error)),
+            RecordError::Unrelated(error) => IngestOutcome::Unrelated(error),
+            RecordError::SchemaNeeded(reference) => IngestOutcome::SchemaNeeded(reference),
+            RecordError::Skipped(reason) => IngestOutcome::Skip(reason),
+        })
+    }
+
+    fn apply_tombstone(
+        &self,
+        record: &SourceRecord<'_>,
+        now: EventTime,
+    ) -> Result<IngestOutcome, RecordError> {
+        // Debezium sends a change event for the deletion first, which has the whole row.
+        let follows_event = self.reader.format == RecordFormat::Debezium
+            || self.observations.has_change_events.load(Ordering::Relaxed);
+        if follows_event {
+            return Err(SkipReason::AfterDeletion.into());
+        }
+        if self.tombstones == TombstoneHandling::Ignore {
+            return Err(SkipReason::Tombstone.into());
+        }
+        let check = self.key_check();
+        if check == KeyCheck::Different {
+            self.observations.has_skipped_tombstone.store(true, Ordering::Relaxed);
+            return Err(SkipReason::OtherKey.into());
+        }
+        let key = self.reader.read_key(record)?;
+        if self.mapping.is_key_filtered(&key) {
+            return Err(SkipReason::Filtered.into());
+        }
+        let is_join_key = check == KeyCheck::Same
+            || self.mapping.is_keyed_by_record_key()
+            || self.mapping.names_join_keys(&key);
+        if !is_join_key {
+            let message = "no record with a value has shown yet that the Kafka key is the join key, so the tombstone \
+                 deletes nothing; if it is, take the join key from $key in from.keys";
+            return Err(RecordError::Unrelated(invalid(message)));
+        }
+        Ok(IngestOutcome::Delete {
+            key: self.mapping.read_key_of_tombstone(&key)?,
+            event_time: read_timestamp(record.timestamp_ms, now)?,
+        })
+    }
+
+    /// Compares the row that a tombstone with this record's Kafka key would delete with the record's own
+    /// row. A record without the view's join keys counts if its Kafka key could be taken for them.
+    fn check_kafka_key(
+        &self,
+        record: &SourceRecord<'_>,
+        row_key: Option<&EntityKey>,
+    ) -> Result<(), RecordError> {
+        if record.key.is_none() || self.key_check() == KeyCheck::Different {
+            return Ok(());
+        }
+        // Each record passes here, and most keys are the digits of an id.
+        if let (Some(number), Some(row_key)) = (self.reader.read_digits_of_key(record), row_key)
+            && self.mapping.is_key_of_number(row_key, number)
+        {
+            self.record_key_check(KeyCheck::Same);
+            return Ok(());
+        }
+        let kafka_key = match self.reader.read_key(record) {
+            Ok(key) => self.mapping.read_key_of_tombstone(&key).ok(),
+            Err(error @ RecordError::SchemaNeeded(_))
+                if self.tombstones == TombstoneHandling::Delete =>
+            {
+                return Err(error);
+            }
+            Err(_) => None,
+        };
+        if kafka_key.as_ref() != row_key {
+            self.record_key_check(KeyCheck::Different);
+        } else if row_key.is_some() {
+            self.record_key_check(KeyCheck::Same);
+        }
+        Ok(())
+    }
+
+    fn apply_contents(
+        &self,
+        record: &SourceRecord<'_>,
+        contents: &DecodedContents<'_>,
+        now: EventTime,
+        cells: &mut CellListBuilder,
+    ) -> Result<IngestOutcome, RecordError> {
+        let described = self.find_row(record, &contents.value)?;
+        let record_key = self.needs_record_key.then(|| self.reader.read_key(record));
+        let record_key = record_key.transpose()?;
+        let fields = RecordFields { value: described.row, key: record_key.as_ref() };
+        if described.is_deleted {
+            return self.apply_deletion(record, fields, &described, now);
+        }
+        // The row that an update replaced, if the view had taken it.
+        let before = described.before.map(|value| RecordFields { value, ..fields });
+        let before = before.filter(|before| self.mapping.matches_filters(*before) == Some(true));
+        let previous_key = before.and_then(|before| self.mapping.read_key(before).ok());
+        let key = self.mapping.read_key(fields);
+        if self.mapping.matches_filters(fields) != Some(true) {
+            self.check_kafka_key(record, key.as_ref().ok())?;
+            // The row of the table may have matched before. If the view never had it, nothing is lost.
+            let may_have_left = || self.is_update_of_own_row(record, &described);
+            let key = previous_key.or_else(|| key.ok().filter(|_| may_have_left()));
+            let key = key.ok_or(SkipReason::Filtered)?;
+            let event_time = self.read_deletion_time(record, fields, described.event, now)?;
+            return Ok(IngestOutcome::Delete { key, event_time });
+        }
+        // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
+        let may_have_base64_decimals = contents.format == ContentsFormat::Json
+            && described.event.map_or_else(
+                || debezium::is_flat_event(described.row),
+                |event| event.field("source").is_some(),
+            );
+        let cells =
+            self.mapping.read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
+                debezium::is_left_out(feature, value, described.before)
+            });
+        let key = key.map_err(|error| {
+            let is_absent = self.mapping.keys.iter().any(|key| fields.find(&key.path).is_none());
+            if is_absent { RecordError::Unrelated(error) } else { error.into() }
+        })?;
+        self.check_kafka_key(record, Some(&key))?;
+        if self.key_check() == KeyCheck::Different {
+            self.observe_table_row(record, &key, &described);
+        }
+        let cells = cells?;
+        if matches!(contents.format, ContentsFormat::Avro | ContentsFormat::Protobuf) {
+            self.observations.record_fields(&self.mapping, fields, cells.count().into());
+        }
+        if cells.count() == 0 {
+            return Err(SkipReason::NoValue.into());
+        }
+        let timestamp = record.timestamp_ms;
+        let event_time = self.mapping.read_event_time(fields, described.event, timestamp, now)?;
+        Ok(IngestOutcome::Write(RecordRow {
+            previous_key: previous_key.filter(|previous| *previous != key).map(Box::new),
+            key,
+            event_time,
+            cells,
+        }))
+    }
+
+    /// Records what a written row shows about its table, whose primary key is not the join key.
+    fn observe_table_row(
+        &self,
+        record: &SourceRecord<'_>,
+        key: &EntityKey,
+        described: &DescribedRow<'_, '_>,
+    ) {
+        let TopicObservations { deleted_keys, has_update_without_previous_row, .. } =
+            &*self.observations;
+        if let Some(record_key) = record.key.filter(|_| described.may_lack_columns()) {
+            deleted_keys.record_write(record_key, key.as_bytes());
+        }
+        // The last update counts, so that the warning ends when the table is changed.
+        if described.lacks_previous_row() {
+            has_update_without_previous_row.store(true, Ordering::Relaxed);
+            deleted_keys.record_missing_row();
+        } else if described.before.is_some() {
+            has_update_without_previous_row.store(false, Ordering::Relaxed);
+            deleted_keys.record_whole_row();
+        }
+    }
+
+    /// Whether a record updates a table's row without its previous values, and that row is the only one
+    /// with its join keys that the view can take.
+    fn is_update_of_own_row(
+        &self,
+        record: &SourceRecord<'_>,
+        described: &DescribedRow<'_, '_>,
+    ) -> bool {
+        described.lacks_previous_row()
+            && self.key_check() == KeyCheck::Same
+            && (self.reader.read_key(record)).is_ok_and(|key| !self.mapping.is_key_filtered(&key))
+    }
+
+    /// Applies a record that has the row which it deletes.
+    fn apply_deletion(
+        &self,
+        record: &SourceRecord<'_>,
+        fields: RecordFields<'_, '_>,
+        described: &DescribedRow<'_, '_>,
+        now: EventTime,
+    ) -> Result<IngestOutcome, RecordError> {
+        let key = self.mapping.read_key(fields)?;
+        let is_zero = |path| fields.find(path).is_some_and(debezium::is_zero);
+        let has_zero = self.mapping.keys.iter().any(|key| is_zero(&key.path));
+        let may_be_filled = has_zero || described.may_lack_columns();
+        let needs_kafka_key = may_be_filled || self.tombstones == TombstoneHandling::Delete;
+        let kafka_key = match self.reader.read_key(record) {
+            Err(error @ RecordError::SchemaNeeded(_)) if needs_kafka_key => return Err(error),
+            kafka_key => kafka_key.ok(),
+        };
+        let kafka_key = kafka_key.as_ref();
+        if kafka_key.is_some_and(|key| self.mapping.is_key_filtered(key)) {
+            return Err(SkipReason::Filtered.into());
+        }
+        let is_in_kafka_key =
+            kafka_key.is_some_and(|it| self.mapping.find_join_keys(it).is_ok_and(|it| it == key));
+        let is_only_row = self.key_check() != KeyCheck::Different
+            && kafka_key
+                .is_some_and(|it| self.mapping.read_key_of_tombstone(it).is_ok_and(|it| it == key));
+        if let Some(record_key) = record.key
+            && may_be_filled
+            && !is_in_kafka_key
+            && !(is_only_row && self.key_check() == KeyCheck::Same)
+            && !self.observations.deleted_keys.was_written(record_key, key.as_bytes())
+            && (has_zero || !self.differs_from_default(&key))
+        {
+            return Err(invalid(FILLED_KEY_ERROR).into());
+        }
+        // The fields of `where` may be filled in too. So they count only if other rows can have the join key.
+        if !is_only_row && self.is_deleted_row_filtered(fields) {
+            return Err(SkipReason::Filtered.into());
+        }
+        let event_time = self.read_deletion_time(record, fields, described.event, now)?;
+        Ok(IngestOutcome::Delete { key, event_time })
+    }
+
+    fn differs_from_default(&self, deleted_key: &EntityKey) -> bool {
+        // Keys of several columns can differ in one that the primary key has, although another is filled in.
+        match self.mapping.keys.len() {
+            1 => self.observations.deleted_keys.differs_from_default(deleted_key.as_bytes()),
+            _ => self.has_whole_rows(),
+        }
+    }
+
+    /// Whether a field of a deleted row contradicts `from.where`. Null and zero may stand for any value.
+    fn is_deleted_row_filtered(&self, fields: RecordFields<'_, '_>) -> bool {
+        self.mapping.filters.iter().any(|filter| {
+            let field = fields.find(&filter.path).filter(|field| **field != FieldValue::Null);
+            field.is_some_and(|field| !debezium::is_zero(field) && !filter.matches(field))
+        })
+    }
+
+    /// Finds the row in a record's value.
+    pub(crate) fn find_row<'v, 'a>(
+        &self,
+        record: &SourceRecord<'_>,
+        value: &'v FieldValue<'a>,
+    ) -> Result<DescribedRow<'v, 'a>, RecordError> {
+        if hopsworks::is_only_offline(record) {
+            return Err(SkipReason::OfflineOnly.into());
+        }
+        if !debezium::is_change_event(value) {
+            if self.reader.format == RecordFormat::Debezium {
+                let message = "the record is not a change event with op and before or after; if the connector flattens its events, set the format to json or avro";
+                return Err(invalid(message).into());
+            }
+            return Ok(DescribedRow {
+                row: value,
+                event: None,
+                before: None,
+                is_deleted: hopsworks::is_deletion(record)
+                    || debezium::is_flat_deletion(record, value),
+            });
+        }
+        self.observations.has_change_events.store(true, Ordering::Relaxed);
+        let (row, before, is_deleted) = match ChangeEvent::read(value)? {
+            ChangeEvent::Write { row, before } => (row, before, false),
+            ChangeEvent::Delete { row } => (row, None, true),
+            ChangeEvent::Message => return Err(SkipReason::LogMessage.into()),
+        };
+        Ok(DescribedRow { row, event: Some(value), before, is_deleted })
+    }
+
+    /// Finds the event time of a deletion. The deleted row has that of its last update, or none. The
+    /// deletion came later: when the database committed it, or when the record was sent.
+    fn read_deletion_time(
+        &self,
+        record: &SourceRecord<'_>,
+        fields: RecordFields<'_, '_>,
+        event: Option<&FieldValue<'_>>,
+        now: EventTime,
+    ) -> Result<Option<EventTime>, RequestError> {
+        let timestamp = record.timestamp_ms;
+        if self.mapping.event_time.is_none() {
+            return read_timestamp(timestamp, now);
+        }
+        let row_time = self.mapping.read_event_time(fields, event, timestamp, now);
+        let commit_time = event.and_then(debezium::read_commit_time);
+        match row_time.ok().flatten().max(commit_time) {
+            None => read_timestamp(timestamp, now),
+            event_time => Ok(event_time),
+        }
+    }
+}
+
+/// Leaves out the middle of a long message. A message may quote a value of megabytes, and it goes to
+/// the headers of a dead letter, to the log and to the region's metadata.
+fn shorten_message(mut error: RequestError) -> RequestError {
+    let message = &mut error.message;
+    if message.len() > 2 * MESSAGE_END_BYTES {
+        let start = message.floor_char_boundary(MESSAGE_END_BYTES);
+        let end = message.ceil_char_boundary(message.len() - MESSAGE_END_BYTES);
+        message.replace_range(start..end, "…");
+    }
+    error
+}

@@ -1,0 +1,338 @@
+//! Reads one source: opens its topic, and starts and stops the readers of the partitions that belong
+//! to this node.
+
+use super::{
+    IngestService,
+    assignment::{
+        PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_position,
+    },
+    batch::UnservedRows,
+    decoder::SourceDecoder,
+    progress::SourceProgress,
+    reader::{PartitionReader, ReaderExit},
+};
+use crate::topic::{SourceTopic, TopicDescription};
+use proto::id::{SourceId, SourcePartition};
+use raft::placement::{
+    Placement, PlacementCommand,
+    source::{SourceCommand, SourceState},
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+/// How often to check whether the topic was recreated, and to fetch its end offsets.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a failure.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The plan of a source; `None` while the region does not read it.
+pub type SourcePlanReceiver = watch::Receiver<Option<Arc<SourceReadPlan>>>;
+
+/// Reads a source as long as it has a plan.
+pub async fn supervise_source(service: Arc<IngestService>, mut plans: SourcePlanReceiver) {
+    loop {
+        let Some(plan) = plans.borrow_and_update().clone() else {
+            match plans.changed().await {
+                Ok(()) => continue,
+                Err(_) => return,
+            }
+        };
+        let progress = service.table.source(plan.source.id);
+        match SourceSupervisor::open(&service, plan, &progress) {
+            Ok(supervisor) => supervisor.run(&mut plans).await,
+            Err(error) => {
+                service.report_error(&progress, &error);
+                tokio::select! {
+                    _ = plans.changed() => {}
+                    () = sleep(TOPIC_CHECK_INTERVAL) => {}
+                }
+            }
+        }
+    }
+}
+
+impl IngestService {
+    fn report_error(&self, progress: &SourceProgress, error: &str) {
+        let now = self.environment.clock.now().wall_millis();
+        if progress.set_error(error, now) {
+            tracing::warn!(error, "a source cannot be read; trying again");
+        }
+    }
+}
+
+struct SourceSupervisor {
+    service: Arc<IngestService>,
+    plan: Arc<SourceReadPlan>,
+    progress: Arc<SourceProgress>,
+    topic: Arc<dyn SourceTopic>,
+    decoder: Arc<SourceDecoder>,
+    /// The topic as last seen; `None` before the first response.
+    description: Option<TopicDescription>,
+    readers: BTreeMap<SourcePartition, RunningReader>,
+    tasks: JoinSet<(SourcePartition, ReaderExit)>,
+}
+
+#[derive(PartialEq, Eq)]
+enum TopicCheck {
+    Unchanged,
+    Recreated,
+}
+
+struct RunningReader {
+    assignment: PartitionAssignment,
+    stop: watch::Sender<bool>,
+    task: AbortHandle,
+    /// Another node reads the partition, although this node's placement does not show it yet.
+    is_fenced: bool,
+}
+
+impl SourceSupervisor {
+    fn open(
+        service: &Arc<IngestService>,
+        plan: Arc<SourceReadPlan>,
+        progress: &Arc<SourceProgress>,
+    ) -> Result<Self, String> {
+        let connector = &service.connector;
+        let decoder = connector.open_decoder(&plan);
+        Ok(Self {
+            service: Arc::clone(service),
+            progress: Arc::clone(progress),
+            topic: connector.open_topic(&plan)?,
+            decoder: Arc::new(decoder.map_err(|error| error.message)?),
+            description: None,
+            readers: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            plan,
+        })
+    }
+
+    /// Reads until the plan changes or the topic is recreated. Then all readers have ended.
+    async fn run(mut self, plans: &mut SourcePlanReceiver) {
+        let mut placements = self.service.placements.clone();
+        let mut next_check = Instant::now();
+        loop {
+            tokio::select! {
+                _ = plans.changed() => break,
+                _ = placements.changed() => {}
+                () = sleep_until(next_check) => {
+                    // A new consumer has no records and no positions of the old topic.
+                    if self.check_topic().await == TopicCheck::Recreated {
+                        break;
+                    }
+                    next_check = Instant::now() + TOPIC_CHECK_INTERVAL;
+                }
+                Some(ended) = self.tasks.join_next() => {
+                    // A reader that was aborted has no result. `update_readers` removes it once its
+                    // task has finished.
+                    if let Ok((partition, end)) = ended {
+                        self.handle_end(partition, end).await;
+                    }
+                }
+            }
+            self.update_readers();
+        }
+        self.stop_readers(&mut placements).await;
+        self.service.save_checkpoints().await;
+    }
+
+    /// Waits until all readers have ended.
+    async fn stop_readers(&mut self, placements: &mut watch::Receiver<Arc<Placement>>) {
+        loop {
+            let placement = Arc::clone(&placements.borrow_and_update());
+            for (partition, reader) in &self.readers {
+                reader.end(*partition, self.plan.source.id, &placement);
+            }
+            tokio::select! {
+                ended = self.tasks.join_next() => if ended.is_none() {
+                    return;
+                },
+                _ = placements.changed() => {}
+            }
+        }
+    }
+
+    /// Checks the topic's id, measures the lag of the readers, and commits the consumer group's
+    /// offsets.
+    async fn check_topic(&mut self) -> TopicCheck {
+        match self.topic.describe().await {
+            Ok(description) => {
+                let previous = self.description.replace(description.clone());
+                if previous.is_some_and(|previous| previous.identity != description.identity) {
+                    tracing::warn!(
+                        source = %self.plan.source.name,
+                        topic = description.identity.name,
+                        "the topic was deleted and created again; it is read from its beginning"
+                    );
+                    return TopicCheck::Recreated;
+                }
+                self.progress.clear_error();
+            }
+            Err(error) => {
+                self.service.report_error(&self.progress, &error.0);
+                return TopicCheck::Unchanged;
+            }
+        }
+        let now = self.service.environment.clock.now().wall_millis();
+        self.progress.measure_rate(now);
+        for partition in self.progress.partitions() {
+            // In this order, records that arrive in between are not taken for those of a transaction.
+            let high_watermark = self.topic.high_watermark(partition);
+            let offsets = self.topic.offsets(partition).await.ok();
+            let end_offset = offsets.map(|offsets| offsets.end);
+            self.progress.set_end_offset(partition, end_offset, high_watermark, now);
+        }
+        let offsets = self.progress.consumer_offsets();
+        if !offsets.is_empty() {
+            self.topic.commit(&offsets);
+        }
+        TopicCheck::Unchanged
+    }
+
+    /// Starts and stops readers as the placement says.
+    fn update_readers(&mut self) {
+        let Some(description) = &self.description else {
+            return;
+        };
+        let placement = self.service.placement();
+        let source = self.plan.source.id;
+        let own_id = self.service.own_id;
+        let assignments = assign_partitions(&placement, own_id, source, description);
+        let state = placement.sources.get(&source).cloned().unwrap_or_default();
+        let partitions = description.partitions;
+        self.progress.set_assignments(&assignments, |partition| {
+            let checkpoint = state.checkpoints.get(&partition);
+            let resumed = checkpoint.filter(|it| it.topic == description.identity);
+            resumed.map_or(partitions, |checkpoint| checkpoint.known_partitions)
+        });
+        let is_paused = state.pause.is_some();
+        self.readers.retain(|partition, reader| {
+            let is_wanted = !is_paused && assignments.get(partition) == Some(&reader.assignment);
+            if !is_wanted {
+                reader.end(*partition, source, &placement);
+            }
+            // A reader that was replaced stays until the placement shows it.
+            !reader.task.is_finished() || (is_wanted && reader.is_fenced)
+        });
+        if is_paused {
+            self.progress.pause();
+            return;
+        }
+        for (partition, assignment) in assignments {
+            if !self.readers.contains_key(&partition) {
+                self.start_reader(partition, assignment, &state);
+            }
+        }
+    }
+
+    fn start_reader(
+        &mut self,
+        partition: SourcePartition,
+        assignment: PartitionAssignment,
+        state: &SourceState,
+    ) {
+        let (stop, stop_requests) = watch::channel(false);
+        // An earlier reader of this node may have written more than the last checkpoint says.
+        let written = self.progress.next_offsets().get(&partition).copied();
+        let start_millis = self.plan.source.start_millis();
+        let start = match written {
+            Some(offset) => StartPosition::Offset(offset),
+            None => start_position(state, partition, &assignment, start_millis),
+        };
+        let checkpoints = state.checkpoints.values();
+        for checkpoint in checkpoints.filter(|it| it.topic == assignment.topic) {
+            self.decoder.record_checkpoint(checkpoint);
+        }
+        // The reader saves a checkpoint before its first batch.
+        self.progress.observe(&self.decoder, UnservedRows::default(), None);
+        let reader = PartitionReader {
+            environment: Arc::clone(&self.service.environment),
+            plan: Arc::clone(&self.plan),
+            topic: Arc::clone(&self.topic),
+            decoder: Arc::clone(&self.decoder),
+            progress: Arc::clone(&self.progress),
+            partition,
+            assignment: assignment.clone(),
+            start,
+            error_limit_start_offset: state.accepted_refusals.get(&partition).copied().unwrap_or(0),
+        };
+        let task = self.tasks.spawn(async move { (partition, reader.run(stop_requests).await) });
+        let running = RunningReader { assignment, stop, task, is_fenced: false };
+        self.readers.insert(partition, running);
+    }
+
+    async fn handle_end(&mut self, partition: SourcePartition, end: ReaderExit) {
+        let Some(reader) = self.readers.get_mut(&partition) else {
+            return;
+        };
+        match end {
+            ReaderExit::Stopped => {}
+            ReaderExit::Fenced => reader.is_fenced = true,
+            ReaderExit::TooManyRejections { reason } => {
+                tracing::error!(source = %self.plan.source.name, reason, "the source stops");
+                let assignment = reader.assignment.clone();
+                self.stop_source(partition, &assignment, reason).await;
+            }
+        }
+    }
+
+    /// Stops the source in the whole region. Then waits a few seconds at most until the placement
+    /// shows the source as stopped, or the partition as reassigned.
+    async fn stop_source(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        reason: String,
+    ) {
+        let source = self.plan.source.id;
+        let fence = (assignment.token.incarnation, assignment.token.epoch);
+        let command = PlacementCommand::ChangeSource {
+            source,
+            command: SourceCommand::Stop { partition, fence, reason },
+        };
+        self.service.save_checkpoints().await;
+        let has_ended = |placement: &Arc<Placement>| {
+            let state = placement.sources.get(&source);
+            state.is_some_and(|state| state.pause.is_some())
+                || !is_current(placement, source, partition, assignment)
+        };
+        let mut placements = self.service.placements.clone();
+        // Repeating a successful proposal could undo an operator's `resume`.
+        while let Err(error) = self.service.proposer.propose(&command).await {
+            let has_ended = placements.wait_for(has_ended);
+            if timeout(RETRY_BACKOFF, has_ended).await.is_ok() {
+                return;
+            }
+            self.service.report_error(&self.progress, &error);
+        }
+        let _ = timeout(TOPIC_CHECK_INTERVAL, placements.wait_for(has_ended)).await;
+    }
+}
+
+impl RunningReader {
+    /// Ends the reader. One that was replaced is aborted, because shards refuse its rows. Any other
+    /// one completes the rows that it has sent.
+    fn end(&self, partition: SourcePartition, source: SourceId, placement: &Placement) {
+        if is_current(placement, source, partition, &self.assignment) {
+            self.stop.send_replace(true);
+        } else {
+            self.task.abort();
+        }
+    }
+}
+
+/// Whether the assignment's fencing token is still current.
+fn is_current(
+    placement: &Placement,
+    source: SourceId,
+    partition: SourcePartition,
+    assignment: &PartitionAssignment,
+) -> bool {
+    let token = assignment.token;
+    placement.reader_of_source(source, partition).is_some_and(|(_, config)| {
+        (config.incarnation, config.epoch) == (token.incarnation, token.epoch)
+    })
+}

@@ -1,0 +1,346 @@
+//! Writes each dead letter to Kafka exactly once (decision 0122).
+//!
+//! Each partition of a source has a transactional id. A transaction contains letters and a mark: the
+//! offset before which all letters of the partition are sent. A producer reads the mark after it has
+//! fenced all earlier producers, and leaves out the letters before it.
+
+use super::{DeadLetter, TopicPass};
+use kafka::BrokerConfig;
+use parking_lot::Mutex;
+use proto::{environment::Clock as _, id::SourcePartition};
+use rdkafka::{
+    ClientContext, Offset, TopicPartitionList,
+    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
+    client::DefaultClientContext,
+    consumer::{BaseConsumer, Consumer as _},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    message::{Header, OwnedHeaders},
+    producer::{BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext},
+};
+use runtime::clock::SystemClock;
+use serde::{Deserialize, Serialize};
+use std::{collections::VecDeque, thread, time::Duration};
+
+/// The timeout of requests to a broker.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A record that was compressed in its topic may be much larger than the brokers' default limit.
+const MAX_LETTER_BYTES: &str = "16000000";
+/// How many producers stay open while they are not in use. Each has several threads.
+const MAX_IDLE_PRODUCERS: usize = 16;
+/// The timeout of each step of a transaction. The first one may have to create an internal topic.
+const TRANSACTION_STEP_TIMEOUT: Duration = Duration::from_secs(15);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
+const DELIVERY_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const TOO_LARGE: KafkaError = KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge);
+
+/// Writes the dead letters of one source. Its methods block their thread.
+pub(super) struct DeadLetterWriter {
+    brokers: BrokerConfig,
+    source_topic: String,
+    /// The topic for the letters.
+    topic: String,
+    /// The consumer group that stores the marks. The transactional ids begin with it too.
+    group_id: String,
+    /// Reads marks. It never joins the group.
+    group: BaseConsumer,
+    /// The producers that are not in use, the most recently used one last.
+    idle_producers: Mutex<VecDeque<PartitionProducer>>,
+}
+
+struct PartitionProducer {
+    partition: SourcePartition,
+    producer: BaseProducer<FailedDeliveries>,
+    /// The partition's mark. No other producer can change it without fencing this one.
+    mark: Option<SentMark>,
+}
+
+/// How far the letters of a partition are sent. It is the metadata of the group's offset.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct SentMark {
+    pass: TopicPass,
+    next_offset: u64,
+    /// The latest timestamp of the letters' records. If Kafka loses the end of a partition, other
+    /// records get the same offsets, and only their timestamps show that they are new. It is never
+    /// in the future, so that one wrong timestamp does not hide all of them.
+    timestamp_millis: Option<i64>,
+}
+
+/// Collects the indexes of the letters that were not delivered, with the reasons.
+#[derive(Default)]
+struct FailedDeliveries(Mutex<Vec<(usize, KafkaError)>>);
+
+impl ClientContext for FailedDeliveries {}
+
+impl ProducerContext for FailedDeliveries {
+    type DeliveryOpaque = usize;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, index: usize) {
+        if let Err((error, _)) = result {
+            self.0.lock().push((index, error.clone()));
+        }
+    }
+}
+
+impl SentMark {
+    /// Whether a letter need not be sent. A later replay reads the records of an earlier one again.
+    fn covers(&self, pass: &TopicPass, letter: &DeadLetter) -> bool {
+        let is_sent = letter.record.offset < self.next_offset
+            && letter.record.timestamp_millis <= self.timestamp_millis;
+        self.pass.topic_id == pass.topic_id
+            && (self.pass.replay > pass.replay || self.pass.replay == pass.replay && is_sent)
+    }
+
+    /// The mark after `letters`, which must not be empty.
+    fn after(
+        earlier: Option<&Self>,
+        pass: &TopicPass,
+        letters: &[DeadLetter],
+        now_millis: i64,
+    ) -> Self {
+        let earlier = earlier.filter(|mark| mark.pass == *pass);
+        let earlier = earlier.and_then(|mark| mark.timestamp_millis);
+        let timestamps = letters.iter().map(|letter| letter.record.timestamp_millis);
+        Self {
+            pass: pass.clone(),
+            next_offset: letters.last().map_or(0, |last| last.record.offset + 1),
+            timestamp_millis: timestamps.fold(earlier, Option::max).min(Some(now_millis)),
+        }
+    }
+}
+
+impl DeadLetterWriter {
+    /// Creates the topic `name` if it does not exist. Each `owner` has its own marks.
+    pub(super) async fn open(
+        brokers: &BrokerConfig,
+        source_topic: &str,
+        name: &str,
+        owner: &str,
+    ) -> KafkaResult<Self> {
+        let mut config = brokers.config();
+        let admin: AdminClient<DefaultClientContext> = config.create()?;
+        // -1 means the default of the brokers.
+        let topic = NewTopic::new(name, 1, TopicReplication::Fixed(-1))
+            .set("max.message.bytes", MAX_LETTER_BYTES);
+        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+        // If the topic can neither be found nor created, the first letter fails.
+        admin.create_topics(&[topic], &options).await?;
+        let group_id = format!("{name}.{owner}");
+        config
+            .set("group.id", &group_id)
+            .set("enable.auto.commit", "false")
+            // With this, reading a mark waits for a transaction that is being committed.
+            .set("isolation.level", "read_committed");
+        Ok(Self {
+            brokers: brokers.clone(),
+            source_topic: source_topic.to_owned(),
+            topic: name.to_owned(),
+            group_id,
+            group: config.create()?,
+            idle_producers: Mutex::default(),
+        })
+    }
+
+    /// Sends those letters of one partition that were not sent before in this pass.
+    pub(super) fn send(&self, pass: &TopicPass, mut letters: Vec<DeadLetter>) -> KafkaResult<()> {
+        let Some(partition) = letters.first().map(|letter| letter.partition) else {
+            return Ok(());
+        };
+        // Another node may have fenced an idle producer. A producer is not used after a failure.
+        if let Some(producer) = self.take_idle_producer(partition)
+            && self.send_with(producer, pass, &mut letters).is_ok()
+        {
+            return Ok(());
+        }
+        loop {
+            let before = letters.clone();
+            match self.send_with(self.open_producer(partition)?, pass, &mut letters) {
+                // At least one more letter was truncated, so this loop ends.
+                Err(_) if letters != before => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn take_idle_producer(&self, partition: SourcePartition) -> Option<PartitionProducer> {
+        let mut idle = self.idle_producers.lock();
+        let index = idle.iter().rposition(|open| open.partition == partition)?;
+        idle.remove(index)
+    }
+
+    fn open_producer(&self, partition: SourcePartition) -> KafkaResult<PartitionProducer> {
+        let id = format!("{}.{partition}", self.group_id);
+        let mut config = self.brokers.config();
+        config
+            .set("transactional.id", id)
+            .set("transaction.timeout.ms", "30000")
+            .set("linger.ms", "1")
+            // A broker refuses a whole batch as too large, so a large letter must be alone in it.
+            .set("batch.size", "16384")
+            .set("compression.type", "lz4")
+            .set("message.max.bytes", MAX_LETTER_BYTES);
+        let producer: BaseProducer<_> = config.create_with_context(FailedDeliveries::default())?;
+        producer.init_transactions(TRANSACTION_STEP_TIMEOUT)?;
+        Ok(PartitionProducer { partition, producer, mark: self.read_mark(partition)? })
+    }
+
+    fn read_mark(&self, partition: SourcePartition) -> KafkaResult<Option<SentMark>> {
+        // The consumer's queue has only errors, and would grow if nothing emptied it.
+        while self.group.poll(Duration::ZERO).is_some() {}
+        let mut list = TopicPartitionList::new();
+        list.add_partition(&self.source_topic, partition_number(partition));
+        let list = self.group.committed_offsets(list, REQUEST_TIMEOUT)?;
+        let Some(committed) = list.elements().pop() else {
+            return Ok(None);
+        };
+        committed.error()?;
+        Ok(serde_json::from_str(committed.metadata()).ok())
+    }
+
+    /// Runs one transaction. If it fails because letters are too large, these are truncated: they
+    /// would block their partition for ever.
+    fn send_with(
+        &self,
+        mut open: PartitionProducer,
+        pass: &TopicPass,
+        letters: &mut Vec<DeadLetter>,
+    ) -> KafkaResult<()> {
+        let (mark, count) = (open.mark.as_ref(), letters.len());
+        letters.retain(|letter| !mark.is_some_and(|mark| mark.covers(pass, letter)));
+        if letters.len() < count {
+            tracing::info!(
+                topic = self.topic,
+                partition = %open.partition,
+                count = count - letters.len(),
+                "dead letters were left out, because an earlier reader has sent them"
+            );
+        }
+        if !letters.is_empty() {
+            let now_millis = SystemClock.now().wall_millis().cast_signed();
+            let mark = SentMark::after(mark, pass, letters, now_millis);
+            open.producer.begin_transaction()?;
+            let delivered = self.deliver(&open.producer, letters);
+            if let Err(error) = delivered.and_then(|()| self.commit(&open, &mark)) {
+                // Otherwise consumers wait for the transaction until the next producer aborts it.
+                let _ = open.producer.abort_transaction(ABORT_TIMEOUT);
+                return Err(error);
+            }
+            open.mark = Some(mark);
+        }
+        let mut idle = self.idle_producers.lock();
+        idle.push_back(open);
+        let oldest = (idle.len() > MAX_IDLE_PRODUCERS).then(|| idle.pop_front());
+        // Closing a producer waits for its threads, so the lock is released first.
+        drop((idle, oldest));
+        Ok(())
+    }
+
+    fn deliver(
+        &self,
+        producer: &BaseProducer<FailedDeliveries>,
+        letters: &mut [DeadLetter],
+    ) -> KafkaResult<()> {
+        let mut failures = Vec::new();
+        for (index, letter) in letters.iter().enumerate() {
+            if let Err((error, _)) = producer.send(self.to_record(index, letter)) {
+                failures.push((index, error));
+            }
+        }
+        // The library's own flush would take 100 ms. Each letter is delivered or fails within the
+        // timeout of the transaction.
+        while producer.in_flight_count() > 0 {
+            thread::sleep(DELIVERY_POLL_INTERVAL);
+            producer.poll(Duration::ZERO);
+        }
+        failures.append(&mut producer.context().0.lock());
+        for (index, _) in failures.iter().filter(|(_, error)| *error == TOO_LARGE) {
+            letters[*index] = letters[*index].without_contents();
+        }
+        let first = failures.into_iter().next();
+        first.map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    fn to_record<'a>(
+        &'a self,
+        index: usize,
+        letter: &'a DeadLetter,
+    ) -> BaseRecord<'a, [u8], [u8], usize> {
+        let mut headers = OwnedHeaders::new();
+        for (key, value) in &letter.record.headers {
+            let value = value.as_deref();
+            headers = headers.insert(Header { key, value });
+        }
+        for (key, value) in &letter.headers() {
+            let value = Some(value);
+            headers = headers.insert(Header { key, value });
+        }
+        let mut record = BaseRecord::with_opaque_to(&self.topic, index).headers(headers);
+        record.key = letter.record.key.as_deref();
+        record.payload = letter.record.value.as_deref();
+        record
+    }
+
+    fn commit(&self, open: &PartitionProducer, mark: &SentMark) -> KafkaResult<()> {
+        let mut list = TopicPartitionList::new();
+        let mut entry = list.add_partition(&self.source_topic, partition_number(open.partition));
+        entry.set_offset(Offset::Offset(mark.next_offset.cast_signed()))?;
+        entry.set_metadata(serde_json::to_string(mark).expect("a mark is plain data"));
+        let group = self.group.group_metadata();
+        let group = group.expect("the consumer has a group id");
+        let producer = &open.producer;
+        producer.send_offsets_to_transaction(&list, &group, TRANSACTION_STEP_TIMEOUT)?;
+        producer.commit_transaction(TRANSACTION_STEP_TIMEOUT)
+    }
+}
+
+pub(super) fn partition_number(partition: SourcePartition) -> i32 {
+    i32::try_from(partition.0).unwrap_or(i32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topic::TopicRecord;
+    use proto::reason::{ErrorReason, RequestError};
+
+    fn letter(offset: u64, timestamp_millis: i64) -> DeadLetter {
+        DeadLetter {
+            partition: SourcePartition(0),
+            record: TopicRecord {
+                offset,
+                timestamp_millis: Some(timestamp_millis),
+                ..TopicRecord::default()
+            },
+            view: String::new(),
+            error: RequestError::new(ErrorReason::WrongType, ""),
+        }
+    }
+
+    fn pass(topic_id: &str, replay: u32) -> TopicPass {
+        let topic_id = topic_id.to_owned();
+        TopicPass { topic_id, replay }
+    }
+
+    #[test]
+    fn mark_covers_only_letters_that_were_sent_or_that_a_later_replay_sends() {
+        let first = SentMark::after(None, &pass("a", 1), &[letter(3, 700)], 1_000);
+        let mark = SentMark::after(Some(&first), &pass("a", 1), &[letter(5, 600)], 1_000);
+        for (pass, letter, is_covered) in [
+            (pass("a", 1), letter(3, 700), true),
+            (pass("a", 1), letter(5, 600), true),
+            (pass("a", 1), letter(6, 600), false),
+            (pass("a", 1), letter(4, 701), false),
+            (pass("a", 2), letter(3, 700), false),
+            (pass("b", 1), letter(3, 700), false),
+            (pass("a", 0), letter(9, 900), true),
+        ] {
+            assert_eq!(mark.covers(&pass, &letter), is_covered, "{pass:?} {letter:?}");
+        }
+    }
+
+    #[test]
+    fn timestamp_in_the_future_does_not_hide_records_that_replace_lost_ones() {
+        let mark = SentMark::after(None, &pass("a", 0), &[letter(5, i64::MAX)], 1_000);
+        assert!(!mark.covers(&pass("a", 0), &letter(4, 1_001)));
+    }
+}

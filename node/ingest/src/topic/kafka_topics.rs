@@ -1,0 +1,349 @@
+//! A source's topic in Kafka.
+//!
+//! Each partition has a queue of its own, so that one that waits for a shard delays no other. The
+//! library stops fetching for a queue that is full. Offsets are stored in the region's metadata; the
+//! consumer group only shows them to people.
+
+use super::{
+    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
+    SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
+    dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
+    native::{describe_topic, read_headers, read_high_watermark},
+};
+use async_trait::async_trait;
+use bytes::BytesMut;
+use futures::{FutureExt as _, StreamExt as _};
+use kafka::{BrokerConfig, LastError};
+use proto::id::SourcePartition;
+use rdkafka::{
+    Message, Offset, TopicPartitionList,
+    consumer::{CommitMode, Consumer, StreamConsumer, stream_consumer::StreamPartitionQueue},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    message::BorrowedMessage,
+};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, thread};
+use tokio::sync::{OnceCell, oneshot};
+
+/// The size of a buffer for the keys and values of several records.
+const SHARED_BUFFER_BYTES: usize = 16 << 10;
+/// How many log messages of the library are taken from its queue after each description of a topic.
+const MAX_LOG_MESSAGES: usize = 16;
+
+/// Opens topics in Kafka.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KafkaTopics;
+
+impl TopicProvider for KafkaTopics {
+    fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
+        let SourceTopicConfig { name, brokers, group, dead_letter_topic, owner } = config;
+        let brokers = brokers.map_err(SourceTopicError)?;
+        let consumer = open_consumer(&brokers, &group).map_err(to_topic_error)?;
+        Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
+            name,
+            dead_letter_topic,
+            owner,
+            brokers,
+            consumer: Some(Arc::new(consumer)),
+            dead_letters: OnceCell::new(),
+        }))))
+    }
+}
+
+struct KafkaTopic(Arc<TopicClients>);
+
+/// The clients for one topic.
+struct TopicClients {
+    name: String,
+    dead_letter_topic: String,
+    owner: String,
+    brokers: BrokerConfig,
+    /// `None` only while the clients are dropped.
+    consumer: Option<Arc<StreamConsumer<LastError>>>,
+    /// Opened for the first dead letter.
+    dead_letters: OnceCell<DeadLetterWriter>,
+}
+
+fn open_consumer(brokers: &BrokerConfig, group: &str) -> KafkaResult<StreamConsumer<LastError>> {
+    let mut config = brokers.config();
+    config
+        .set("group.id", group)
+        .set("enable.auto.commit", "false")
+        .set("enable.auto.offset.store", "false")
+        .set("auto.offset.reset", "error")
+        .set("enable.partition.eof", "true")
+        // These two limits apply to each partition.
+        .set("queued.min.messages", "5000")
+        .set("queued.max.messages.kbytes", "1024")
+        // A full queue would otherwise delay the next request by a second.
+        .set("fetch.queue.backoff.ms", "20");
+    config.create_with_context(LastError::default())
+}
+
+impl TopicClients {
+    fn consumer(&self) -> &Arc<StreamConsumer<LastError>> {
+        let consumer = self.consumer.as_ref();
+        consumer.expect("the consumer exists until the clients are dropped")
+    }
+
+    fn partition_list(
+        &self,
+        partition: SourcePartition,
+        offset: Offset,
+    ) -> KafkaResult<TopicPartitionList> {
+        let mut list = TopicPartitionList::new();
+        let number = partition_number(partition);
+        list.add_partition_offset(&self.name, number, offset)?;
+        Ok(list)
+    }
+
+    fn watermarks(&self, partition: SourcePartition) -> KafkaResult<Range<u64>> {
+        let number = partition_number(partition);
+        let consumer = self.consumer();
+        let (low, high) = consumer.fetch_watermarks(&self.name, number, REQUEST_TIMEOUT)?;
+        Ok(to_offset(low)..to_offset(high))
+    }
+
+    /// The end is fetched first, so that records that arrive between the two requests are not
+    /// skipped.
+    fn offset_at(&self, partition: SourcePartition, millis: u64) -> KafkaResult<u64> {
+        let end = self.watermarks(partition)?.end;
+        let time = Offset::Offset(i64::try_from(millis).unwrap_or(i64::MAX));
+        let list = self.partition_list(partition, time)?;
+        let offsets = self.consumer().offsets_for_times(list, REQUEST_TIMEOUT)?;
+        let found = offsets.elements().into_iter().next();
+        let found = found.ok_or(KafkaError::OffsetFetch(RDKafkaErrorCode::UnknownPartition))?;
+        // A failed response has the requested time in the field of the offset.
+        found.error()?;
+        Ok(match found.offset() {
+            Offset::Offset(offset) => to_offset(offset),
+            _ => end,
+        })
+    }
+
+    /// Describes an error with the last message of the library, which says more than the code.
+    fn describe_error(&self, error: KafkaError) -> SourceTopicError {
+        let message = self.consumer().context().message();
+        match message.is_empty() {
+            true => to_topic_error(error),
+            false => SourceTopicError(format!("topic {}: {error} ({message})", self.name)),
+        }
+    }
+}
+
+/// In tests the library sometimes hung while it closed a consumer. So a thread of its own closes it,
+/// and nothing waits for that thread.
+impl Drop for TopicClients {
+    fn drop(&mut self) {
+        let clients = (self.consumer.take(), self.dead_letters.take());
+        let end = thread::Builder::new().name("source-end".to_owned());
+        // If no thread can be started, the clients are closed here.
+        drop(end.spawn(move || drop(clients)));
+    }
+}
+
+impl KafkaTopic {
+    /// Runs a request that blocks its thread.
+    async fn run<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&TopicClients) -> KafkaResult<T> + Send + 'static,
+    ) -> Result<T, SourceTopicError> {
+        let clients = Arc::clone(&self.0);
+        let request = move || request(&clients).map_err(|error| clients.describe_error(error));
+        let response = tokio::task::spawn_blocking(request).await;
+        response.map_err(|error| SourceTopicError(error.to_string()))?
+    }
+}
+
+#[async_trait]
+impl SourceTopic for KafkaTopic {
+    async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
+        let clients = Arc::clone(&self.0);
+        let request = move || describe_topic(clients.consumer().client(), &clients.name);
+        let described = tokio::task::spawn_blocking(request).await;
+        let described = described.map_err(|error| SourceTopicError(error.to_string()))?;
+        // The consumer's own queue has only errors and log messages. A log message ends a round.
+        let consumer = self.0.consumer();
+        for _ in 0..MAX_LOG_MESSAGES {
+            while consumer.recv().now_or_never().is_some() {}
+        }
+        // With a wrong password or certificate, the request itself only times out.
+        described.map_err(|error| match consumer.context().message().as_str() {
+            "" => error,
+            cause => SourceTopicError(format!("{error} (last error of the connection: {cause})")),
+        })
+    }
+
+    async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
+        self.run(move |clients| clients.watermarks(partition)).await
+    }
+
+    fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
+        read_high_watermark(self.0.consumer().client(), &self.0.name, partition_number(partition))
+    }
+
+    async fn offset_at(
+        &self,
+        partition: SourcePartition,
+        millis: u64,
+    ) -> Result<u64, SourceTopicError> {
+        self.run(move |clients| clients.offset_at(partition, millis)).await
+    }
+
+    async fn read(
+        &self,
+        partition: SourcePartition,
+        offset: u64,
+    ) -> Result<Box<dyn PartitionStream>, SourceTopicError> {
+        let (clients, consumer) = (&self.0, self.0.consumer());
+        let number = partition_number(partition);
+        // The queue is separated first. Otherwise the first records would go to the common queue.
+        let queue = consumer.split_partition_queue(&clients.name, number);
+        let queue = queue.ok_or_else(|| {
+            SourceTopicError(format!("topic {} has no partition {number}", clients.name))
+        })?;
+        let start = Offset::Offset(i64::try_from(offset).unwrap_or(i64::MAX));
+        let assigned = clients
+            .partition_list(partition, start)
+            .and_then(|list| consumer.incremental_assign(&list));
+        assigned.map_err(|error| clients.describe_error(error))?;
+        Ok(Box::new(KafkaRecords {
+            queue,
+            next_offset: offset,
+            last_batch_records: 0,
+            partition,
+            failure: None,
+            clients: Arc::clone(clients),
+        }))
+    }
+
+    async fn send_dead_letters(
+        &self,
+        pass: TopicPass,
+        letters: Vec<DeadLetter>,
+    ) -> Result<(), SourceTopicError> {
+        let (clients, name) = (&self.0, &self.0.dead_letter_topic);
+        let open = || DeadLetterWriter::open(&clients.brokers, &clients.name, name, &clients.owner);
+        let opened = clients.dead_letters.get_or_try_init(open).await;
+        opened.map_err(to_topic_error)?;
+        // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
+        let (clients, (reply, result)) = (Arc::clone(clients), oneshot::channel());
+        let send = move || {
+            let writer = clients.dead_letters.get().expect("it was just opened");
+            // The reader may have stopped.
+            let _ = reply.send(writer.send(&pass, letters));
+        };
+        let sender = thread::Builder::new().name("dead-letters".to_owned());
+        sender.spawn(send).map_err(|error| SourceTopicError(error.to_string()))?;
+        let result = result.await.unwrap_or(Err(KafkaError::Canceled));
+        result.map_err(|error| {
+            SourceTopicError(format!(
+                "records that cannot be used must go to topic {name} in a transaction, and that fails: {error}; create \
+                 the topic, and permit Atoll to use the topic, the consumer groups and the transactional ids that begin \
+                 with {name}; with fewer than 3 brokers, lower their transaction.state.log.replication.factor and \
+                 transaction.state.log.min.isr"
+            ))
+        })
+    }
+
+    fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>) {
+        let mut list = TopicPartitionList::new();
+        for (partition, offset) in offsets {
+            let number = partition_number(*partition);
+            let offset = Offset::Offset(i64::try_from(*offset).unwrap_or(i64::MAX));
+            if list.add_partition_offset(&self.0.name, number, offset).is_err() {
+                return;
+            }
+        }
+        if let Err(error) = self.0.consumer().commit(&list, CommitMode::Async) {
+            tracing::debug!(topic = self.0.name, %error, "the offsets for monitoring tools were not committed");
+        }
+    }
+}
+
+/// The records of one partition. The fields are dropped in this order, so the clients close the
+/// consumer.
+struct KafkaRecords {
+    queue: StreamPartitionQueue<LastError>,
+    next_offset: u64,
+    /// The size of the last batch. The next one is usually as large.
+    last_batch_records: usize,
+    partition: SourcePartition,
+    /// An error that arrived behind records. The end of the partition is reported as an error too.
+    failure: Option<KafkaError>,
+    clients: Arc<TopicClients>,
+}
+
+#[async_trait]
+impl PartitionStream for KafkaRecords {
+    async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
+        let mut records = Vec::new();
+        let (mut bytes, mut buffer) = (0, BytesMut::new());
+        let mut messages = self.queue.stream();
+        while self.failure.is_none() && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES
+        {
+            let message = match records.is_empty() {
+                true => messages.next().await,
+                false => messages.next().now_or_never().flatten(),
+            };
+            let Some(message) = message else { break };
+            match message {
+                Ok(message) => {
+                    let record = to_record(&message, &mut buffer);
+                    // The queue may still have records that were fetched for an earlier reader.
+                    if record.offset >= self.next_offset {
+                        self.next_offset = record.offset + 1;
+                        bytes += record.bytes();
+                        if records.is_empty() {
+                            records.reserve(self.last_batch_records);
+                        }
+                        records.push(record);
+                    }
+                }
+                Err(error) => self.failure = Some(error),
+            }
+        }
+        self.last_batch_records = records.len();
+        match self.failure.take_if(|_| records.is_empty()) {
+            None | Some(KafkaError::PartitionEOF(_)) => Ok(records),
+            Some(error) => Err(self.clients.describe_error(error)),
+        }
+    }
+}
+
+impl Drop for KafkaRecords {
+    fn drop(&mut self) {
+        let list = self.clients.partition_list(self.partition, Offset::Invalid);
+        let unassigned = list.and_then(|list| self.clients.consumer().incremental_unassign(&list));
+        if let Err(error) = unassigned {
+            tracing::debug!(topic = self.clients.name, %error, "a partition could not be unassigned");
+        }
+    }
+}
+
+/// Copies a record. Its key and value go to `buffer`, which many records share.
+fn to_record(message: &BorrowedMessage<'_>, buffer: &mut BytesMut) -> TopicRecord {
+    let mut copy = |bytes: Option<&[u8]>| {
+        let bytes = bytes?;
+        if buffer.capacity() < bytes.len() {
+            *buffer = BytesMut::with_capacity(bytes.len().max(SHARED_BUFFER_BYTES));
+        }
+        buffer.extend_from_slice(bytes);
+        Some(buffer.split().freeze())
+    };
+    TopicRecord {
+        offset: to_offset(message.offset()),
+        timestamp_millis: message.timestamp().to_millis(),
+        key: copy(message.key()),
+        value: copy(message.payload()),
+        headers: read_headers(message),
+    }
+}
+
+fn to_topic_error(error: KafkaError) -> SourceTopicError {
+    SourceTopicError(error.to_string())
+}
+
+/// Offsets in Kafka are never negative.
+fn to_offset(offset: i64) -> u64 {
+    u64::try_from(offset).unwrap_or(0)
+}

@@ -1,0 +1,12 @@
+//! What all parts of a node run on: the clock, the async runtime and its supervised workers.
+
+pub mod clock;
+mod executor;
+mod memory;
+pub mod monitored_clock;
+mod recent_log;
+pub mod workers;
+
+pub use executor::{runtime_builder, wait_for_next_period};
+pub use memory::detect_memory_limit;
+pub use recent_log::RecentLog;

@@ -1,0 +1,323 @@
+//! Reads rows of this node's shards from the store, for its own gateway and for other nodes. A
+//! response has the applied positions and the staleness of each shard.
+
+mod sink;
+
+use crate::shard::{self, ShardStatusTable};
+use async_trait::async_trait;
+use gateway::lookup::{
+    fetch::{FetchRequest, NodeRows},
+    replicas::{
+        node_fetch::{
+            KeySelection, LocalReplicas, NodeFetchRequest, NodeFetchResponse, ShardReadStatus,
+        },
+        replica_status::ReplicaStatusMap,
+    },
+};
+use proto::{
+    environment::Clock,
+    hlc::Hlc,
+    id::{ShardId, StreamId, StreamKey, ViewId},
+    token::{ConsistencyToken, StreamPosition},
+};
+use raft::group::BlockingExecutor;
+use registry::Catalog;
+use replication::{
+    streams::StreamHead,
+    token::{TokenCoverage, check_coverage},
+};
+use sink::LookupSink;
+use std::{sync::Arc, time::Duration};
+use store::{ReadRequest, Store, StoredWatermark};
+use tokio::{sync::watch, time::sleep};
+
+/// How often a read that waits for a token checks the shards again.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The maximum number of attempts to read, if shards are reset meanwhile. After that, the response
+/// has no rows.
+const MAX_READS: usize = 4;
+
+/// Shows that a shard was readable before a read. After the read, [`Self::is_unchanged`] tells
+/// whether the rows are complete.
+pub struct ReadableShard {
+    table: ShardStatusTable,
+    reset_count: u64,
+}
+
+impl ReadableShard {
+    /// Whether no shard of this node was reset since. If one was, the rows may be incomplete, and
+    /// the caller must read again.
+    #[must_use]
+    pub fn is_unchanged(&self) -> bool {
+        self.table.reset_count() == self.reset_count
+    }
+}
+
+/// Reads this node's shards. Clones read the same shards.
+#[derive(Clone)]
+pub struct LocalShardReader {
+    store: Arc<Store>,
+    table: ShardStatusTable,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    clock: Arc<dyn Clock>,
+    blocking: BlockingExecutor,
+}
+
+#[async_trait]
+impl LocalReplicas for LocalShardReader {
+    fn replica_statuses(&self) -> Arc<ReplicaStatusMap> {
+        self.table.read()
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        Self::catalog(self)
+    }
+
+    fn fetch_cached(&self, request: &NodeFetchRequest) -> Option<NodeFetchResponse> {
+        let reset_count = self.table.reset_count();
+        // The status is taken before the read, so the rows are at least as new as it says.
+        let status_before_read = self.read_statuses(request);
+        let selection = status_before_read.select_readable(request);
+        let read = read_from_memory(&self.store, &request.fetch, &selection, &self.catalog())?;
+        let is_complete = self.table.reset_count() == reset_count;
+        is_complete.then(|| self.build_response(request, &status_before_read, read))
+    }
+
+    async fn fetch(&self, request: &NodeFetchRequest) -> NodeFetchResponse {
+        self.wait_for_token(request).await;
+        if let Some(response) = self.fetch_cached(request) {
+            return response;
+        }
+        let mut remaining_reads = MAX_READS;
+        loop {
+            let reset_count = self.table.reset_count();
+            let status_before_read = self.read_statuses(request);
+            let selection = match remaining_reads {
+                0 => KeySelection::from_shards(&request.fetch, |_| false),
+                _ => status_before_read.select_readable(request),
+            };
+            let (store, fetch, catalog) =
+                (Arc::clone(&self.store), Arc::clone(&request.fetch), self.catalog());
+            let read = move || read_rows(&store, &fetch, &selection, &catalog);
+            let read = self.blocking.run(read).await;
+            if remaining_reads == 0 || self.table.reset_count() == reset_count {
+                return self.build_response(request, &status_before_read, read);
+            }
+            remaining_reads -= 1;
+        }
+    }
+}
+
+impl LocalShardReader {
+    /// Reads the shards that are readable according to `table`.
+    #[must_use]
+    pub fn new(
+        store: Arc<Store>,
+        table: ShardStatusTable,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        clock: Arc<dyn Clock>,
+        blocking: BlockingExecutor,
+    ) -> Self {
+        Self { store, table, catalogs, clock, blocking }
+    }
+
+    /// The newest definitions that this node knows.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalogs.borrow())
+    }
+
+    /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
+    #[must_use]
+    pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
+        let readable =
+            ReadableShard { reset_count: self.table.reset_count(), table: self.table.clone() };
+        let statuses = self.replica_statuses();
+        let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
+        is_readable.then_some(readable)
+    }
+
+    async fn wait_for_token(&self, request: &NodeFetchRequest) {
+        let deadline = self.now_micros() + request.token_wait.as_micros() as u64;
+        let is_not_covered =
+            |shard| self.token_coverage(&request.token, shard) == TokenCoverage::NotYet;
+        while request.shards().any(is_not_covered) && self.now_micros() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn now_micros(&self) -> u64 {
+        self.clock.now().monotonic_micros()
+    }
+
+    fn read_statuses(&self, request: &NodeFetchRequest) -> ShardStatusBeforeRead {
+        ShardStatusBeforeRead {
+            statuses: self.table.read(),
+            coverages: request
+                .shards()
+                .map(|shard| self.token_coverage(&request.token, shard))
+                .collect(),
+        }
+    }
+
+    fn build_response(
+        &self,
+        request: &NodeFetchRequest,
+        status_before_read: &ShardStatusBeforeRead,
+        read: StoreRows,
+    ) -> NodeFetchResponse {
+        let now = self.now_micros();
+        let shard = |(index, coverage): (&u16, &TokenCoverage)| {
+            let status = status_before_read.statuses.get(request.fetch.shards[usize::from(*index)]);
+            ShardReadStatus {
+                is_read: read.has_shard[usize::from(*index)],
+                coverage: *coverage,
+                staleness: status.and_then(|status| status.staleness(now)),
+                staleness_by_origin: status
+                    .map_or_else(Vec::new, |status| status.staleness_by_region(now).collect()),
+            }
+        };
+        let shards = request.shard_indexes.iter().zip(&status_before_read.coverages).map(shard);
+        NodeFetchResponse {
+            shards: shards.collect(),
+            token: self.applied_token(&read.watermarks),
+            rows: read.rows,
+        }
+    }
+
+    /// Whether the applied entries of a shard cover a token. The worst result of all its streams
+    /// counts.
+    fn token_coverage(&self, token: &ConsistencyToken, shard: ShardId) -> TokenCoverage {
+        let mut worst = TokenCoverage::Covered;
+        for (stream, position) in token.streams().filter(|(stream, _)| stream.shard == shard) {
+            match check_coverage(self.head(stream).as_ref(), position) {
+                TokenCoverage::Covered => {}
+                TokenCoverage::NotYet => worst = TokenCoverage::NotYet,
+                TokenCoverage::Lost => return TokenCoverage::Lost,
+            }
+        }
+        worst
+    }
+
+    fn head(&self, stream: StreamId) -> Option<StreamHead> {
+        let watermark = self.store.applied_watermark(stream.shard, stream.into())?;
+        let start = self.store.stream_start(stream.shard, stream.into());
+        Some(shard::stream_head(&watermark, start.as_deref()))
+    }
+
+    /// The token of a response whose rows reflect the streams up to these watermarks.
+    fn applied_token(&self, watermarks: &[ReadWatermark]) -> ConsistencyToken {
+        let mut token = ConsistencyToken::with_capacity(watermarks.len());
+        // A log that is far ahead of the clock must not move the clocks of other nodes.
+        let adoptable_millis =
+            self.clock.now().wall_millis() + self.catalogs.borrow().max_offset().as_millis() as u64;
+        for ReadWatermark { shard, stream: StreamKey { origin, residency }, watermark } in
+            watermarks
+        {
+            let stream = StreamId { origin: *origin, shard: *shard, residency: *residency };
+            let position =
+                StreamPosition { incarnation: watermark.incarnation, sequence: watermark.sequence };
+            let hlc = watermark.hlc.min(Hlc::from_millis(adoptable_millis));
+            token.advance(stream, position, hlc);
+        }
+        token
+    }
+}
+
+/// The status of the shards before they were read.
+struct ShardStatusBeforeRead {
+    statuses: Arc<ReplicaStatusMap>,
+    coverages: Vec<TokenCoverage>,
+}
+
+impl ShardStatusBeforeRead {
+    /// Selects the keys of the requested shards that are readable.
+    fn select_readable(&self, request: &NodeFetchRequest) -> KeySelection {
+        let mut is_selected = vec![false; request.fetch.shards.len()];
+        for (index, shard) in request.shard_indexes.iter().zip(request.shards()) {
+            let status = self.statuses.get(shard);
+            is_selected[usize::from(*index)] = status.is_some_and(|status| status.is_readable);
+        }
+        KeySelection::from_shards(&request.fetch, |index| is_selected[usize::from(index)])
+    }
+}
+
+/// The result of reading a store.
+struct StoreRows {
+    /// The rows of the shards that the store has.
+    rows: NodeRows,
+    /// For each shard of the fetch, whether the store has it.
+    has_shard: Vec<bool>,
+    /// How far the rows reflect each replication stream.
+    watermarks: Vec<ReadWatermark>,
+}
+
+/// How far a replication stream was applied to a shard when its rows were read.
+#[derive(Debug, Clone, Copy)]
+struct ReadWatermark {
+    shard: ShardId,
+    stream: StreamKey,
+    watermark: StoredWatermark,
+}
+
+/// Reads the rows from memory. Returns `None` if a row has to be read from disk; [`read_rows`]
+/// waits for that.
+fn read_from_memory(
+    store: &Store,
+    fetch: &FetchRequest,
+    selection: &KeySelection,
+    catalog: &Catalog,
+) -> Option<StoreRows> {
+    let (requests, views) = new_requests(fetch, selection);
+    let mut sink = LookupSink::new(fetch, selection, catalog);
+    let cold = store.read_cached(&requests, &views, &mut sink);
+    if !cold.is_empty() {
+        sink.discard();
+        return None;
+    }
+    Some(sink.finish(fetch, selection))
+}
+
+/// Reads the rows, and waits for the disk if necessary.
+fn read_rows(
+    store: &Store,
+    fetch: &FetchRequest,
+    selection: &KeySelection,
+    catalog: &Catalog,
+) -> StoreRows {
+    let (requests, views) = new_requests(fetch, selection);
+    let mut sink = LookupSink::new(fetch, selection, catalog);
+    store.read_batch(&requests, &views, &mut sink);
+    sink.finish(fetch, selection)
+}
+
+/// Creates the reads for one fetch, ordered by group, view and key, and the list of their views.
+fn new_requests<'a>(
+    fetch: &'a FetchRequest,
+    selection: &KeySelection,
+) -> (Vec<ReadRequest<'a>>, Vec<ViewId>) {
+    let groups = || fetch.groups.iter().zip(selection.key_indexes());
+    let request_count = groups().map(|(group, keys)| group.views.len() * keys.len());
+    let mut requests = Vec::with_capacity(request_count.sum());
+    let mut views = Vec::new();
+    for (group, keys) in groups() {
+        for layout in &group.views {
+            let view = layout.view();
+            let view_index =
+                u16::try_from(views.len()).expect("a lookup names at most 4,096 features");
+            views.push(view);
+            requests.extend(keys.iter().map(|key| {
+                let index = *key as usize;
+                ReadRequest {
+                    shard: fetch.shards[usize::from(group.shard_indexes[index])],
+                    view_index,
+                    hash: group.hashes[index].with_view(view),
+                    key: group.keys.get(index),
+                }
+            }));
+        }
+    }
+    (requests, views)
+}
+
+#[cfg(test)]
+mod tests;

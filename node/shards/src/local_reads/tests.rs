@@ -1,0 +1,201 @@
+//! Tests which tokens the applied streams cover, and the staleness of shards relative to each
+//! region.
+
+use super::*;
+use bytes::Bytes;
+use gateway::{
+    admission::LookupMemory, deadline::Deadline, lookup::replicas::replica_status::ReplicaStatus,
+};
+use proto::{
+    entry::{EntryBuilder, EntryHeader, EntryKind},
+    environment::ClockReading,
+    id::{Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, Sequence},
+    request::{RequestId, RequestPartNumber},
+};
+use replication::{
+    MonotonicMicros, ReplicaRole,
+    streams::{EndedIncarnation, encode_incarnations},
+};
+use store::{NewEntry, StoreConfig, StoreWriter, disk::FaultDisk};
+
+const SHARD: ShardId = ShardId(3);
+/// A region other than that of the store.
+const US: RegionId = RegionId(2);
+const AP: RegionId = RegionId(3);
+const RESIDENCY: ResidencyId = ResidencyId(0);
+const NOW_MICROS: u64 = 5_000_000;
+
+struct FrozenClock;
+
+impl Clock for FrozenClock {
+    fn now(&self) -> ClockReading {
+        ClockReading::new(Duration::from_micros(NOW_MICROS), 0)
+    }
+}
+
+struct LocalShardTest {
+    writer: StoreWriter,
+    table: ShardStatusTable,
+    reader: LocalShardReader,
+    _catalogs: watch::Sender<Arc<Catalog>>,
+}
+
+impl LocalShardTest {
+    fn new() -> Self {
+        let disk = Arc::new(FaultDisk::new(1));
+        let (store, writer, _) = Store::open(disk, StoreConfig::default()).unwrap();
+        let (sender, catalogs) = watch::channel(Arc::default());
+        let table = ShardStatusTable::default();
+        let clock: Arc<dyn Clock> = Arc::new(FrozenClock);
+        Self {
+            reader: LocalShardReader::new(
+                store,
+                table.clone(),
+                catalogs,
+                clock,
+                BlockingExecutor::Inline,
+            ),
+            writer,
+            table,
+            _catalogs: sender,
+        }
+    }
+
+    /// Appends and commits an entry without rows, as received from another region's stream.
+    fn apply(
+        &mut self,
+        kind: EntryKind,
+        incarnation: u32,
+        sequence: u64,
+        ended_incarnations: &[EndedIncarnation],
+    ) {
+        let position = self.writer.log_end(SHARD).position.next();
+        let header = EntryHeader {
+            shard: SHARD,
+            origin: US,
+            kind,
+            epoch: Epoch(1),
+            previous_epoch: Epoch(u32::from(position > Position(1))),
+            position,
+            incarnation: Incarnation(incarnation),
+            residency: RESIDENCY,
+            part: RequestPartNumber(0),
+            sequence: Sequence(sequence),
+            hlc: Hlc(sequence),
+            request: RequestId::NONE,
+            transport_position: 9,
+        };
+        let entry = match kind {
+            EntryKind::Start => {
+                EntryBuilder::with_extras(header, &encode_incarnations(ended_incarnations))
+            }
+            _ => EntryBuilder::new(header),
+        };
+        let (bytes, hashes) = (entry.finish(), &[][..]);
+        self.writer.append(&[NewEntry { bytes, hashes }]).unwrap();
+        self.writer.sync().unwrap();
+        self.writer.commit(SHARD, position).unwrap();
+    }
+
+    fn coverage(&self, incarnation: u32, sequence: u64) -> TokenCoverage {
+        let token = token(US, incarnation, sequence);
+        self.reader.token_coverage(&token, SHARD)
+    }
+}
+
+fn token(origin: RegionId, incarnation: u32, sequence: u64) -> ConsistencyToken {
+    let stream = StreamId { origin, shard: SHARD, residency: RESIDENCY };
+    let position =
+        StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) };
+    let mut token = ConsistencyToken::default();
+    token.advance(stream, position, Hlc(1));
+    token
+}
+
+fn ended_incarnation(incarnation: u32, last_sequence: u64) -> EndedIncarnation {
+    EndedIncarnation {
+        incarnation: Incarnation(incarnation),
+        last_sequence: Sequence(last_sequence),
+    }
+}
+
+#[test]
+fn token_is_covered_up_to_the_applied_sequence() {
+    let mut test = LocalShardTest::new();
+    assert_eq!(test.coverage(1, 1), TokenCoverage::NotYet, "no entry is applied yet");
+    test.apply(EntryKind::Start, 1, 1, &[]);
+    test.apply(EntryKind::Remote, 1, 2, &[]);
+    assert_eq!(test.coverage(1, 2), TokenCoverage::Covered);
+    assert_eq!(test.coverage(1, 3), TokenCoverage::NotYet);
+    let other_origin = token(AP, 1, 1);
+    assert_eq!(test.reader.token_coverage(&other_origin, SHARD), TokenCoverage::NotYet);
+}
+
+#[test]
+fn later_incarnation_covers_retained_entries_and_reports_the_others_as_lost() {
+    let mut test = LocalShardTest::new();
+    test.apply(EntryKind::Start, 1, 1, &[]);
+    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 1, sequence, &[]));
+    test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
+    assert_eq!(test.coverage(1, 7), TokenCoverage::Covered, "up to the last retained sequence");
+    assert_eq!(test.coverage(1, 8), TokenCoverage::Lost, "after the last retained sequence");
+    assert_eq!(test.coverage(2, 1), TokenCoverage::Covered);
+    // Sequences of the later incarnation do not count for the earlier one.
+    (2..=9).for_each(|sequence| test.apply(EntryKind::Remote, 2, sequence, &[]));
+    assert_eq!(test.coverage(1, 8), TokenCoverage::Lost);
+    assert_eq!(test.coverage(3, 1), TokenCoverage::NotYet, "the incarnation may still start");
+
+    test.apply(EntryKind::Start, 4, 1, &[ended_incarnation(1, 7), ended_incarnation(2, 5)]);
+    let expected = [
+        ((1, 7), TokenCoverage::Covered),
+        ((2, 5), TokenCoverage::Covered),
+        ((2, 6), TokenCoverage::Lost),
+        ((3, 1), TokenCoverage::Lost),
+        ((4, 1), TokenCoverage::Covered),
+        ((4, 2), TokenCoverage::NotYet),
+    ];
+    for ((incarnation, sequence), expected) in expected {
+        let coverage = test.coverage(incarnation, sequence);
+        assert_eq!(coverage, expected, "{incarnation}/{sequence}");
+    }
+}
+
+#[test]
+fn lost_entries_of_one_stream_outweigh_missing_entries_of_another() {
+    let mut test = LocalShardTest::new();
+    test.apply(EntryKind::Start, 2, 1, &[ended_incarnation(1, 7)]);
+    let mut consistency_token = token(US, 1, 8);
+    consistency_token.merge(&token(AP, 1, 1));
+    assert_eq!(test.reader.token_coverage(&consistency_token, SHARD), TokenCoverage::Lost);
+}
+
+#[test]
+fn response_has_the_staleness_relative_to_each_region() {
+    let test = LocalShardTest::new();
+    let status = ReplicaStatus {
+        role: ReplicaRole::Secondary,
+        is_readable: true,
+        complete_as_of: Some(MonotonicMicros(NOW_MICROS - 1_000)),
+        origins: vec![(US, Some(MonotonicMicros(NOW_MICROS - 200_000))), (AP, None)],
+    };
+    test.table.write([(SHARD, status)].into_iter().collect());
+    let fetch = Arc::new(FetchRequest {
+        project: ProjectId(1),
+        revision: Revision(1),
+        shards: vec![SHARD, ShardId(4)],
+        groups: Vec::new(),
+        token: Bytes::new(),
+        max_staleness: None,
+        deadline: Deadline(u64::MAX),
+        memory: LookupMemory::default(),
+        trace: None,
+    });
+    let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
+    let response = test.reader.fetch_cached(&request).unwrap();
+    let micros = |micros| Some(Duration::from_micros(micros));
+    assert_eq!(response.shards[0].staleness, micros(1_000 + 1 + 1));
+    let expected = [(US, micros(200_000 + 200 + 1)), (AP, None)];
+    assert_eq!(response.shards[0].staleness_by_origin, expected);
+    assert_eq!(response.shards[1].staleness, None);
+    assert!(response.shards[1].staleness_by_origin.is_empty(), "this node does not hold the shard");
+}

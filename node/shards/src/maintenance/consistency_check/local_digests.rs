@@ -1,0 +1,234 @@
+//! Computes the digests of this node's rows for consistency checks. The digest of a hash range is
+//! cached until one of its rows is written, so checking a shard without writes reads no rows.
+
+use super::messages::{RowListing, RowSetDigest, ShardDigest};
+use crate::shard::row_hash;
+use bytes::{Bytes, BytesMut};
+use proto::{
+    id::{Position, ResidencyId, Revision, ShardId, ViewId},
+    record::{RecordKind, RecordView, encode},
+};
+use registry::{Catalog, catalog::CatalogView};
+use replication::link::RowDigest;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use store::{HASH_RANGES, HashRangeSet, HashRangeWrites, Store, ViewScan, hash_range_of};
+use xxhash_rust::xxh3::Xxh3;
+
+/// The approximate size of the rows that are in memory at once.
+const PAGE_BYTES: usize = 1 << 20;
+/// The approximate limit on the records in one response. The checker requests the others again.
+const MAX_RECORDS_BYTES: usize = 4 << 20;
+/// The approximate number of rows in one scan. A scan locks the shard while it finds its rows, and
+/// the log thread may wait for this lock.
+#[cfg(not(test))]
+const ROWS_PER_SCAN: usize = 100_000;
+#[cfg(test)]
+const ROWS_PER_SCAN: usize = 20;
+
+/// The cached digests of a shard's hash ranges.
+#[derive(Default)]
+pub(super) struct DigestCache {
+    revision: Revision,
+    /// Identifies the incarnation of the local replica that the digests were read from: it changes
+    /// when the replica is reset.
+    started: u64,
+    /// The digests by hash range; `None` if the range must be read.
+    ranges: Vec<Option<HashRangeDigests>>,
+}
+
+/// The digests of the rows in one hash range.
+struct HashRangeDigests {
+    /// The log position at which the rows were read.
+    applied: Position,
+    digests: BTreeMap<ResidencyId, RowSetDigest>,
+}
+
+/// The rows of a shard in this node's store, interpreted with one revision of the definitions.
+pub(super) struct LocalRows {
+    pub(super) store: Arc<Store>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) shard: ShardId,
+}
+
+impl DigestCache {
+    /// Drops the digests that are out of date.
+    fn drop_outdated(&mut self, revision: Revision, writes: &HashRangeWrites) {
+        if (self.revision, self.started) != (revision, writes.reset_group) || self.ranges.is_empty()
+        {
+            *self = Self {
+                revision,
+                started: writes.reset_group,
+                ranges: (0..HASH_RANGES).map(|_| None).collect(),
+            };
+        }
+        for (hash_range, digests) in (0..=u8::MAX).zip(&mut self.ranges) {
+            *digests = digests
+                .take()
+                .filter(|cached| writes.is_unchanged_since(hash_range, cached.applied));
+        }
+    }
+
+    /// The hash ranges without cached digests.
+    fn missing_ranges(&self) -> Vec<u8> {
+        let ranges = (0..=u8::MAX).zip(&self.ranges);
+        ranges.filter(|(_, digests)| digests.is_none()).map(|(hash_range, _)| hash_range).collect()
+    }
+
+    fn by_residency(&self) -> BTreeMap<ResidencyId, Vec<RowSetDigest>> {
+        let mut digests: BTreeMap<ResidencyId, Vec<RowSetDigest>> = BTreeMap::new();
+        for (hash_range, range_digests) in self.ranges.iter().enumerate() {
+            for (residency, digest) in range_digests.iter().flat_map(|range| &range.digests) {
+                let residency_digests = digests.entry(*residency);
+                residency_digests.or_insert_with(|| vec![RowSetDigest::default(); HASH_RANGES])
+                    [hash_range] = *digest;
+            }
+        }
+        digests
+    }
+}
+
+impl LocalRows {
+    /// Returns the digests of all hash ranges. It reads only the ranges that were written since
+    /// they were cached.
+    pub(super) fn digests(&self, cache: &mut DigestCache) -> Result<ShardDigest, String> {
+        let revision = self.catalog.revision();
+        cache.drop_outdated(revision, &self.store.hash_range_writes(self.shard));
+        let rows_per_range = self.store.row_count(self.shard).div_ceil(HASH_RANGES);
+        let ranges_per_scan = (ROWS_PER_SCAN / rows_per_range.max(1)).max(1);
+        for ranges in cache.missing_ranges().chunks(ranges_per_scan) {
+            let views = self.catalog.views().map(|view| view.view.id).collect();
+            let scan = self.scan(views, ranges.iter().copied().collect())?;
+            let applied = scan.applied_position();
+            let mut digests_by_range: BTreeMap<u8, BTreeMap<ResidencyId, RowSetDigest>> =
+                BTreeMap::new();
+            self.for_each_row(scan, |residency, hash, row_digest, _| {
+                if row_digest.digest != 0 {
+                    let range_digests = digests_by_range.entry(hash_range_of(hash)).or_default();
+                    range_digests
+                        .entry(residency)
+                        .or_default()
+                        .add(RowSetDigest { rows: 1, hash: row_digest.digest });
+                }
+                true
+            })?;
+            for &hash_range in ranges {
+                let digests = digests_by_range.remove(&hash_range).unwrap_or_default();
+                cache.ranges[usize::from(hash_range)] = Some(HashRangeDigests { applied, digests });
+            }
+        }
+        Ok(ShardDigest { revision, in_sync: BTreeSet::new(), digests: cache.by_residency() })
+    }
+
+    /// Lists all rows of some hash ranges.
+    pub(super) fn rows(
+        &self,
+        residency: ResidencyId,
+        hash_ranges: HashRangeSet,
+    ) -> Result<RowListing, String> {
+        let scan = self.scan(self.views_in_residency(residency), hash_ranges)?;
+        let mut listing = RowListing {
+            revision: self.catalog.revision(),
+            applied: scan.applied_position(),
+            // Read after the scan began, so it covers every tombstone that was collected before.
+            collected: self.store.tombstone_watermarks(self.shard).collected,
+            ..RowListing::default()
+        };
+        self.for_each_row(scan, |_, hash, row_digest, _| {
+            // Two keys with the same hash count as one row.
+            let listed = listing.rows.entry(hash).or_default();
+            listed.digest = listed.digest.wrapping_add(row_digest.digest);
+            listed.newest = listed.newest.max(row_digest.newest);
+            true
+        })?;
+        Ok(listing)
+    }
+
+    /// Returns the records of some rows, as far as they fit into one response.
+    pub(super) fn records(
+        &self,
+        residency: ResidencyId,
+        hashes: &BTreeSet<u64>,
+    ) -> Result<Bytes, String> {
+        let hash_ranges = hashes.iter().map(|hash| hash_range_of(*hash)).collect();
+        let scan = self.scan(self.views_in_residency(residency), hash_ranges)?;
+        let mut records = BytesMut::new();
+        self.for_each_row(scan, |_, hash, _, record| {
+            if hashes.contains(&hash) {
+                records.extend_from_slice(record.bytes());
+            }
+            records.len() < MAX_RECORDS_BYTES
+        })?;
+        Ok(records.freeze())
+    }
+
+    fn views_in_residency(&self, residency: ResidencyId) -> BTreeSet<ViewId> {
+        let views = self.catalog.views().map(|view| &view.view);
+        let in_residency = views.filter(|view| view.residency == residency);
+        in_residency.map(|view| view.id).collect()
+    }
+
+    fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> Result<ViewScan, String> {
+        let scan = self.store.scan_hash_ranges(self.shard, views, hash_ranges);
+        Ok(scan.map_err(|error| error.to_string())?.with_tombstones())
+    }
+
+    /// Calls `visit` for each row with its residency, its hash in the index, its digest and its
+    /// record, until `visit` returns false.
+    fn for_each_row(
+        &self,
+        mut scan: ViewScan,
+        mut visit: impl FnMut(ResidencyId, u64, RowDigest, &RecordView<'_>) -> bool,
+    ) -> Result<(), String> {
+        while let Some(page) = scan.next_records(PAGE_BYTES).map_err(|error| error.to_string())? {
+            let mut rest = &page[..];
+            while !rest.is_empty() {
+                let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
+                rest = &rest[record.bytes().len()..];
+                let view = self.catalog.view(record.view());
+                let Some((view, hash)) = view.zip(row_hash(&record, &self.catalog)) else {
+                    continue;
+                };
+                if !visit(view.view.residency, hash, digest_row(&record, view)?, &record) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Hashes the cells and versions in the view's newest schema, not the stored bytes. A row that lies
+/// entirely below the expiry watermark of its view has the digest 0.
+fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, String> {
+    let version = record.schema_version();
+    let schema = view.schema(version).ok_or_else(|| {
+        let label = view.view.label();
+        format!("this node does not have schema {version} of view {label} yet; try again")
+    })?;
+    let newest = view.newest_schema();
+    let row = record.to_row(schema).map_err(|error| error.to_string())?;
+    let mut row = row.widened(schema, newest);
+    let newest_write_time = row.newest_write_time();
+    row.drop_expired(view.view.expiry_watermark);
+    // Each replica collects tombstones in its own time, so collectable ones are left out.
+    if view.view.longest_lateness().is_some() {
+        row.retain_deletion(|_| false);
+    }
+    let digest = match row.is_empty() {
+        true => 0,
+        false => {
+            // The log position and the checksum differ between replicas, so they are left out.
+            let encoded = encode(&row, RecordKind::Image, record.key(), newest);
+            let encoded = encoded.map_err(|error| error.to_string())?;
+            let mut hasher = Xxh3::new();
+            hasher.update(&view.view.id.0.to_le_bytes());
+            hasher.update(&encoded.bytes);
+            // 0 means that there is no row.
+            hasher.digest().max(1)
+        }
+    };
+    Ok(RowDigest { digest, newest: newest_write_time })
+}

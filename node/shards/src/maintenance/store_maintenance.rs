@@ -1,0 +1,195 @@
+//! Runs the store's maintenance: prepares segments, writes hint files, compacts at a rate that
+//! follows the writes, and sweeps rows that are no longer needed.
+
+use crate::shard::ShardStatusTable;
+use raft::group::BlockingExecutor;
+use runtime::workers::Workers;
+use std::{sync::Arc, time::Duration};
+use store::{MaintenanceError, Store};
+use tokio::time::sleep;
+
+/// The limit on bytes that one step of compaction copies, so that steps stay short.
+const COMPACT_STEP_BYTES: u64 = 4 << 20;
+/// The bytes that a step may always copy while a segment is overdue for compaction. With the pause
+/// between steps, this is 5 MiB/s.
+const OVERDUE_STEP_BYTES: u64 = 1 << 20;
+/// The number of rows that one sweep step checks.
+const SWEEP_STEP_ROWS: u64 = 4_096;
+
+/// The number of failures after which the same error is logged again: about once a minute, as a
+/// failed step counts as no work and is followed by a pause.
+const FAILURES_PER_LOG_ENTRY: u32 = 300;
+
+/// The pause before the store is checked again for maintenance work if there was none.
+const MAINTENANCE_PAUSE: Duration = Duration::from_millis(200);
+/// The same if nothing was written since the last check.
+const IDLE_MAINTENANCE_PAUSE: Duration = Duration::from_secs(1);
+/// The niceness of the thread that maintains the store.
+const MAINTENANCE_NICENESS: i32 = 10;
+
+/// Runs the store's maintenance, one step at a time.
+pub fn start(
+    store: Arc<Store>,
+    table: ShardStatusTable,
+    executor: BlockingExecutor,
+    workers: &Workers,
+) {
+    let mut maintenance = MaintenanceLoop::new(store, table);
+    match executor {
+        BlockingExecutor::Inline => workers.spawn_consumer("compaction", run_inline(maintenance)),
+        BlockingExecutor::Threads => {
+            let (running, stopped) = std::sync::mpsc::channel::<()>();
+            // The thread drops the sender when it ends.
+            let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+            let run = move || {
+                let _alive = alive;
+                lower_thread_priority();
+                let is_running = |pause| {
+                    stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+                };
+                while is_running(maintenance.step()) {}
+            };
+            let thread = std::thread::Builder::new().name("maintenance".into());
+            thread.spawn(run).expect("the operating system can start a thread");
+            let stopping = workers.wait_for_stop();
+            workers.spawn_consumer("compaction", async move {
+                futures::future::select(stopping, ended).await;
+                drop(running);
+            });
+        }
+    }
+}
+
+async fn run_inline(mut maintenance: MaintenanceLoop) {
+    loop {
+        let pause = maintenance.step();
+        tokio::task::yield_now().await;
+        sleep(pause).await;
+    }
+}
+
+/// Lets lookups and writes come first when the machine is busy.
+fn lower_thread_priority() {
+    // On Linux this changes the calling thread only.
+    if let Err(error) = rustix::process::setpriority_process(None, MAINTENANCE_NICENESS) {
+        tracing::debug!(%error, "the priority of the maintenance thread could not be lowered");
+    }
+}
+
+/// The steps of the store's maintenance, and the pauses between them.
+struct MaintenanceLoop {
+    store: Arc<Store>,
+    table: ShardStatusTable,
+    maintenance: StoreMaintenance,
+    /// The bytes that were appended to the log until the last step.
+    checked_bytes: u64,
+}
+
+impl MaintenanceLoop {
+    fn new(store: Arc<Store>, table: ShardStatusTable) -> Self {
+        Self { store, table, maintenance: StoreMaintenance::default(), checked_bytes: 0 }
+    }
+
+    /// Runs one step, and returns the pause before the next one.
+    fn step(&mut self) -> Duration {
+        let appended_bytes = self.table.appended_bytes();
+        let (maintenance, had_work) = self.maintenance.step(&self.store, appended_bytes);
+        self.maintenance = maintenance;
+        let is_idle = appended_bytes == self.checked_bytes;
+        self.checked_bytes = appended_bytes;
+        match (had_work, is_idle) {
+            (true, _) => Duration::ZERO,
+            (false, false) => MAINTENANCE_PAUSE,
+            (false, true) => IDLE_MAINTENANCE_PAUSE,
+        }
+    }
+}
+
+/// The state of the maintenance between two steps.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StoreMaintenance {
+    /// The total of appended bytes at the previous step.
+    appended_bytes: u64,
+    /// Bytes that compaction may copy now.
+    compaction_budget: u64,
+    prepare_failures: FailureCount,
+    hint_failures: FailureCount,
+    compact_failures: FailureCount,
+    sweep_failures: FailureCount,
+}
+
+impl StoreMaintenance {
+    /// Runs one step. `appended_bytes` is the total so far. Returns whether there was work.
+    #[must_use]
+    pub fn step(mut self, store: &Store, appended_bytes: u64) -> (Self, bool) {
+        let had_work = self.prepare_segment(store)
+            | self.write_hint_file(store)
+            | self.compact(store, appended_bytes)
+            | self.sweep(store);
+        (self, had_work)
+    }
+
+    /// Fills the file of the next segment with zeros, so that the writer need not do it.
+    fn prepare_segment(&mut self, store: &Store) -> bool {
+        let prepared = store.prepare_spare_step();
+        let prepared = self.prepare_failures.handle_result("prepare a segment", prepared);
+        prepared.unwrap_or(false)
+    }
+
+    fn write_hint_file(&mut self, store: &Store) -> bool {
+        let written = self.hint_failures.handle_result("write a hint file", store.hint_step());
+        written.unwrap_or(false)
+    }
+
+    fn compact(&mut self, store: &Store, appended_bytes: u64) -> bool {
+        let new_bytes = appended_bytes.saturating_sub(self.appended_bytes);
+        self.compaction_budget += store.compaction_budget(new_bytes);
+        self.appended_bytes = appended_bytes;
+        if self.compaction_budget < OVERDUE_STEP_BYTES && store.has_overdue_segments() {
+            self.compaction_budget = OVERDUE_STEP_BYTES;
+        }
+        let budget = self.compaction_budget.min(COMPACT_STEP_BYTES);
+        let compacted = store.compact_step(budget);
+        let Some(compacted) = self.compact_failures.handle_result("compact", compacted) else {
+            return false;
+        };
+        self.compaction_budget = self.compaction_budget.saturating_sub(compacted.copied_bytes);
+        compacted.copied_bytes > 0 || compacted.freed_bytes > 0
+    }
+
+    fn sweep(&mut self, store: &Store) -> bool {
+        let swept = self.sweep_failures.handle_result("sweep", store.sweep_step(SWEEP_STEP_ROWS));
+        let removed = swept.map_or(0, |swept| swept.removed);
+        if removed > 0 {
+            tracing::debug!(removed, "removed rows that can no longer be read");
+        }
+        removed > 0
+    }
+}
+
+/// The number of consecutive failures of a step.
+#[derive(Debug, Clone, Copy, Default)]
+struct FailureCount(u32);
+
+impl FailureCount {
+    /// Logs the result of a step. A failed step is retried, but only an operator can fix the cause.
+    /// So the first failure is logged at once, later ones occasionally, and the next success too.
+    fn handle_result<T>(&mut self, action: &str, result: Result<T, MaintenanceError>) -> Option<T> {
+        match result {
+            Ok(value) => {
+                if self.0 > 0 {
+                    tracing::info!("store maintenance can {action} again");
+                }
+                self.0 = 0;
+                Some(value)
+            }
+            Err(error) => {
+                if self.0.is_multiple_of(FAILURES_PER_LOG_ENTRY) {
+                    tracing::error!(%error, "store maintenance could not {action}; retrying");
+                }
+                self.0 = self.0.saturating_add(1);
+                None
+            }
+        }
+    }
+}

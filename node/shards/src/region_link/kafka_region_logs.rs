@@ -1,0 +1,201 @@
+//! Carries replication streams between regions over the Kafka cluster of each region.
+
+use crate::{
+    failpoint,
+    region_log::{
+        LogPartition, LogReadEvent, LogReaderHandle, PollResult, RegionLogWriter, RegionLogs,
+        kafka::{KafkaReader, KafkaWriter, TopicConfig, topic_name},
+        spawn_reader,
+    },
+    shard::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ShardDriverEvent},
+};
+use kafka::{BrokerConfig, settings::KafkaSettings};
+use proto::{
+    environment::Clock,
+    id::{RegionId, ResidencyId, ShardId},
+};
+use registry::{
+    Catalog,
+    region::{KafkaConfig, Region},
+    state::ALL_REGIONS,
+};
+use std::{collections::BTreeSet, sync::Arc, thread, time::Duration};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
+
+/// The pause before a failed attempt to open a topic is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of different reasons that are logged while a topic cannot be opened.
+const MAX_LOGGED_REASONS: usize = 16;
+
+/// The Kafka topics of all regions. Clones share them.
+#[derive(Clone)]
+pub struct KafkaRegionLogs {
+    pub own_region_id: RegionId,
+    /// The registry, which has the regions and their Kafka settings.
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    /// This node's settings, which have the Kafka credentials.
+    pub settings: Arc<dyn KafkaSettings>,
+    /// Passes received records to the shards.
+    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub clock: Arc<dyn Clock>,
+    /// Runs requests to brokers. Other threads wait for the responses.
+    pub runtime: Handle,
+}
+
+/// The topic that carries one region's streams for one residency.
+struct ResidencyTopic {
+    topic: TopicConfig,
+    brokers: BrokerConfig,
+}
+
+impl KafkaRegionLogs {
+    fn region(&self, id: RegionId) -> Result<Arc<Region>, String> {
+        let catalog = self.catalogs.borrow();
+        let region = catalog.registry().regions.get(&id);
+        region.cloned().ok_or_else(|| format!("region {id} is unknown on this node"))
+    }
+
+    fn kafka_settings(&self, id: RegionId) -> Result<(Arc<Region>, KafkaConfig), String> {
+        let region = self.region(id)?;
+        let name = &region.settings.name;
+        let kafka = region.settings.kafka.clone();
+        let kafka = kafka.ok_or_else(|| format!("region {name} has no [region.kafka]"))?;
+        Ok((region, kafka))
+    }
+
+    fn topic(&self, id: RegionId, residency: ResidencyId) -> Result<ResidencyTopic, String> {
+        let (region, kafka) = self.kafka_settings(id)?;
+        let cluster =
+            self.catalogs.borrow().cluster_settings().map(|founding| founding.name.clone());
+        let cluster = cluster.ok_or("this node does not know the cluster's name yet")?;
+        let suffix = (residency != ALL_REGIONS).then(|| format!("p{}", residency.0));
+        let name = topic_name(&cluster, region.settings.name.as_str(), suffix.as_deref());
+        Ok(ResidencyTopic {
+            brokers: self.settings.region_brokers(region.settings.name.as_str(), &kafka)?,
+            topic: TopicConfig {
+                name,
+                partitions: kafka.partitions,
+                replication: kafka.replication,
+                retention_ms: kafka.retention_millis,
+            },
+        })
+    }
+
+    /// Whether the log of a stream has every record since a point in time, which is so if it still
+    /// has an older one. Blocks.
+    pub fn has_records_since(
+        &self,
+        origin: RegionId,
+        residency: ResidencyId,
+        shard: ShardId,
+        millis: u64,
+    ) -> Result<bool, String> {
+        let topic = self.topic(origin, residency)?;
+        let reader = KafkaReader::open(&topic.brokers, &topic.topic.name);
+        let reader = reader.map_err(|error| error.to_string())?;
+        let has_records = reader.has_records_before(self.partition(origin, shard), millis);
+        has_records.map_err(|error| error.to_string())
+    }
+
+    /// Creates the topic, or repairs the existing one, and opens a writer for it.
+    fn open_writer(&self, residency: ResidencyId) -> Result<KafkaWriter, String> {
+        let topic = self.topic(self.own_region_id, residency)?;
+        let ensured = topic.topic.ensure(&topic.brokers, &self.runtime);
+        ensured.map_err(|error| error.to_string())?;
+        KafkaWriter::open(&topic.brokers, &topic.topic.name).map_err(|error| error.to_string())
+    }
+
+    fn open_writer_with_retries(self, residency: ResidencyId) {
+        let (mut last_reason, mut logged_reasons) = (String::new(), BTreeSet::new());
+        loop {
+            match self.open_writer(residency) {
+                Ok(writer) => {
+                    let writer = Box::new(writer);
+                    let opened = RegionLinkEvent::WriterOpened { residency, writer };
+                    // If the shards have stopped, nobody needs the writer.
+                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(opened));
+                    return;
+                }
+                Err(reason) if reason != last_reason => {
+                    // The reasons may alternate.
+                    if logged_reasons.len() < MAX_LOGGED_REASONS
+                        && logged_reasons.insert(reason.clone())
+                    {
+                        tracing::warn!(
+                            residency = residency.0,
+                            reason,
+                            "the log of this region cannot be opened for writing; other regions receive no writes until it can"
+                        );
+                    }
+                    last_reason.clone_from(&reason);
+                    let unavailable = RegionLinkEvent::WriterUnavailable { residency, reason };
+                    // If the shards have stopped, the next check ends this thread.
+                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(unavailable));
+                }
+                Err(_) => {}
+            }
+            if self.shard_events.is_closed() {
+                return;
+            }
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+}
+
+impl RegionLogs for KafkaRegionLogs {
+    fn partition(&self, region: RegionId, shard: ShardId) -> LogPartition {
+        // Called for every record, so it copies nothing.
+        let catalog = self.catalogs.borrow();
+        let region = catalog.registry().regions.get(&region);
+        let kafka = region.and_then(|region| region.settings.kafka.as_ref());
+        LogPartition::for_shard(shard, kafka.map_or(1, |kafka| kafka.partitions.max(1)))
+    }
+
+    fn start_reader(&self, origin: RegionId, residency: ResidencyId) -> LogReaderHandle {
+        let logs = self.clone();
+        let open = move || {
+            let topic = logs.topic(origin, residency)?;
+            let reader = KafkaReader::open(&topic.brokers, &topic.topic.name);
+            reader.map_err(|error| error.to_string())
+        };
+        let (shard_events, backlog) = (self.shard_events.clone(), ReceiveBacklog::default());
+        let sink = move |poll_result: PollResult| {
+            backlog.wait_for_capacity();
+            let bytes = poll_result.events.iter().map(LogReadEvent::bytes).sum();
+            let batch = RemoteLogBatch {
+                origin,
+                residency,
+                read_generation: poll_result.read_generation,
+                events: poll_result
+                    .events
+                    .into_iter()
+                    .map(RemoteLogEvent::from_read_event)
+                    .collect(),
+                backlog: backlog.add(bytes),
+            };
+            failpoint::reach("link-read");
+            shard_events
+                .blocking_send(ShardDriverEvent::Link(RegionLinkEvent::Received(batch)))
+                .is_ok()
+        };
+        let name = format!("link-{}", origin.0);
+        spawn_reader(name, Arc::clone(&self.clock), open, sink)
+    }
+
+    fn open_writer(&self, residency: ResidencyId) {
+        let logs = self.clone();
+        let open = thread::Builder::new().name("link-open".into());
+        // If no thread can be started, the writer is requested again when the shard's primary
+        // changes.
+        drop(open.spawn(move || logs.open_writer_with_retries(residency)));
+    }
+
+    fn close_writer(&self, writer: Option<Box<dyn RegionLogWriter>>) {
+        let thread = thread::Builder::new().name("link-end".into());
+        drop(thread.spawn(move || drop(writer)));
+    }
+}

@@ -1,0 +1,386 @@
+//! Reads the log of another region on a thread of its own. The thread receives commands and passes
+//! on what it reads.
+//!
+//! A reader that receives nothing for ten seconds is replaced. Every partition has heartbeats four
+//! times per second, and in tests a Kafka client sometimes stopped without an error.
+
+use super::{LogPartition, LogReadEvent, PartitionFlow, RegionLogReader};
+use parking_lot::Mutex;
+use proto::environment::Clock;
+use replication::link::ReadStart;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+/// How long one poll waits for records.
+const POLL_WAIT: Duration = Duration::from_millis(20);
+/// A reader that receives nothing for this long is replaced.
+const SILENCE_LIMIT: Duration = Duration::from_secs(10);
+/// The pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// A command about a partition that is being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReaderCommand {
+    /// Pauses or resumes the partition.
+    Flow(LogPartition, PartitionFlow),
+    /// Stops reading the partition.
+    Stop(LogPartition),
+}
+
+/// The commands since the reader's last poll.
+#[derive(Debug, Default)]
+pub struct PendingReaderCommands {
+    /// The newest start position of each partition. `None` stops reading it.
+    pub reads: BTreeMap<LogPartition, Option<ReadStart>>,
+    /// The partitions to pause or to resume.
+    pub flows: BTreeMap<LogPartition, PartitionFlow>,
+    /// The generation of the newest call of [`LogReaderHandle::set_positions`], or `None` if there
+    /// was none since the last poll.
+    pub read_generation: Option<u64>,
+    is_dropped: bool,
+}
+
+/// Controls a reader. Dropping it ends the reading.
+pub struct LogReaderHandle(Arc<Mutex<PendingReaderCommands>>);
+
+impl LogReaderHandle {
+    /// Starts to read partitions at the given positions. Every call has a higher `generation` than
+    /// the one before. Events that were read before the reader applied this call have an earlier
+    /// generation.
+    pub fn set_positions(&self, from: BTreeMap<LogPartition, ReadStart>, generation: u64) {
+        let mut commands = self.0.lock();
+        let from = from.into_iter();
+        commands.reads.extend(from.map(|(partition, from)| (partition, Some(from))));
+        commands.read_generation = Some(generation);
+    }
+
+    /// Sends a command. It replaces an earlier one for the same partition.
+    pub fn send(&self, command: ReaderCommand) {
+        let mut commands = self.0.lock();
+        match command {
+            ReaderCommand::Stop(partition) => drop(commands.reads.insert(partition, None)),
+            ReaderCommand::Flow(partition, flow) => drop(commands.flows.insert(partition, flow)),
+        }
+    }
+}
+
+impl Drop for LogReaderHandle {
+    fn drop(&mut self) {
+        self.0.lock().is_dropped = true;
+    }
+}
+
+/// The receiving end of a [`LogReaderHandle`].
+pub struct ReaderCommandReceiver(Arc<Mutex<PendingReaderCommands>>);
+
+impl ReaderCommandReceiver {
+    /// Takes the pending commands, or returns `None` if the handle was dropped.
+    #[must_use]
+    pub fn take_commands(&self) -> Option<PendingReaderCommands> {
+        let mut commands = self.0.lock();
+        (!commands.is_dropped).then(|| mem::take(&mut *commands))
+    }
+}
+
+impl LogReaderHandle {
+    /// Creates a handle and its receiver. Nothing reads yet.
+    #[must_use]
+    pub fn new() -> (Self, ReaderCommandReceiver) {
+        let commands = Arc::new(Mutex::new(PendingReaderCommands::default()));
+        (Self(Arc::clone(&commands)), ReaderCommandReceiver(commands))
+    }
+}
+
+/// Starts a thread that reads a log. `open` opens a reader or returns an error. `sink` receives the
+/// result of each poll; it may block, and it returns whether to continue.
+pub fn spawn_reader<R: RegionLogReader + 'static>(
+    name: String,
+    clock: Arc<dyn Clock>,
+    open: impl Fn() -> Result<R, String> + Send + 'static,
+    mut sink: impl FnMut(PollResult) -> bool + Send + 'static,
+) -> LogReaderHandle {
+    let (handle, commands) = LogReaderHandle::new();
+    let mut reader_loop = ReaderLoop::new(commands, clock, open);
+    let read = move || {
+        while let Some(result) = reader_loop.run_once(POLL_WAIT) {
+            let pause = result.pause;
+            if !result.events.is_empty() && !sink(result) {
+                return;
+            }
+            thread::sleep(pause);
+        }
+    };
+    thread::Builder::new().name(name).spawn(read).expect("a process can start a thread");
+    handle
+}
+
+/// The result of one poll.
+#[derive(Debug, Default)]
+pub struct PollResult {
+    pub events: Vec<LogReadEvent>,
+    /// The generation of the newest call of [`LogReaderHandle::set_positions`] that the reader had
+    /// seen.
+    pub read_generation: u64,
+    /// How long to wait before the next poll.
+    pub pause: Duration,
+}
+
+/// The loop of a reader thread.
+pub struct ReaderLoop<R, O> {
+    commands: ReaderCommandReceiver,
+    clock: Arc<dyn Clock>,
+    open: O,
+    reader: Option<R>,
+    /// The next position to read in each partition.
+    next_positions: BTreeMap<LogPartition, ReadStart>,
+    /// Partitions whose position the reader has not been given yet.
+    pending_seeks: BTreeSet<LogPartition>,
+    paused: BTreeSet<LogPartition>,
+    generation: u64,
+    last_record_at: u64,
+}
+
+impl<R, O> ReaderLoop<R, O>
+where
+    R: RegionLogReader,
+    O: Fn() -> Result<R, String>,
+{
+    /// Creates the loop. It opens a reader only once there is a partition to read.
+    #[must_use]
+    pub const fn new(commands: ReaderCommandReceiver, clock: Arc<dyn Clock>, open: O) -> Self {
+        Self {
+            commands,
+            clock,
+            open,
+            reader: None,
+            next_positions: BTreeMap::new(),
+            pending_seeks: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            generation: 0,
+            last_record_at: 0,
+        }
+    }
+
+    /// Applies pending commands and polls once, waiting up to `wait`. Returns `None` once the
+    /// handle was dropped.
+    pub fn run_once(&mut self, wait: Duration) -> Option<PollResult> {
+        let commands = self.commands.take_commands()?;
+        self.apply(commands);
+        let (events, pause) = self
+            .poll(wait)
+            .unwrap_or_else(|error| (vec![LogReadEvent::Warning(error)], RETRY_PAUSE));
+        Some(PollResult { events, read_generation: self.generation, pause })
+    }
+
+    fn now_micros(&self) -> u64 {
+        self.clock.now().monotonic_micros()
+    }
+
+    fn apply(&mut self, commands: PendingReaderCommands) {
+        self.generation = commands.read_generation.unwrap_or(self.generation);
+        for (partition, from) in commands.reads {
+            match from {
+                Some(from) => {
+                    if !self.will_reach(partition, from) {
+                        self.next_positions.insert(partition, from);
+                        self.pending_seeks.insert(partition);
+                    }
+                }
+                None => {
+                    self.next_positions.remove(&partition);
+                    self.pending_seeks.remove(&partition);
+                    if let Some(reader) = &mut self.reader {
+                        // Records that still arrive from this partition are ignored.
+                        let _ = reader.set_flow(partition, PartitionFlow::Paused);
+                    }
+                }
+            }
+        }
+        for (partition, flow) in commands.flows {
+            match flow {
+                PartitionFlow::Paused => self.paused.insert(partition),
+                PartitionFlow::Open => self.paused.remove(&partition),
+            };
+            if let Some(reader) = &mut self.reader {
+                // This fails for a partition that is not read yet. It is paused once reading
+                // starts.
+                let _ = reader.set_flow(partition, flow);
+            }
+        }
+    }
+
+    /// Whether the partition is already read from the same or an earlier position. It carries the
+    /// streams of several shards, so records that one shard does not need may still be needed by
+    /// another.
+    fn will_reach(&self, partition: LogPartition, from: ReadStart) -> bool {
+        match (self.next_positions.get(&partition), from) {
+            (Some(ReadStart::Position(at)), ReadStart::Position(requested)) => *at <= requested,
+            _ => false,
+        }
+    }
+
+    /// Opens a reader if necessary, polls it, and returns the events and the pause before the next
+    /// poll.
+    fn poll(&mut self, wait: Duration) -> Result<(Vec<LogReadEvent>, Duration), String> {
+        if self.next_positions.is_empty() {
+            self.last_record_at = self.now_micros();
+            return Ok((Vec::new(), POLL_WAIT));
+        }
+        let silent_micros = self.now_micros().saturating_sub(self.last_record_at);
+        let is_silent = u128::from(silent_micros) >= SILENCE_LIMIT.as_micros();
+        if self.reader.is_none() || (is_silent && self.paused.is_empty()) {
+            self.reader = Some((self.open)()?);
+            self.last_record_at = self.now_micros();
+            self.pending_seeks = self.next_positions.keys().copied().collect();
+        }
+        let reader = self.reader.as_mut().expect("the reader was just opened");
+        while let Some(partition) = self.pending_seeks.first().copied() {
+            let read = reader.read(partition, self.next_positions[&partition]);
+            read.map_err(|error| error.to_string())?;
+            // A partition may still be paused from an earlier use.
+            let flow = match self.paused.contains(&partition) {
+                true => PartitionFlow::Paused,
+                false => PartitionFlow::Open,
+            };
+            let _ = reader.set_flow(partition, flow);
+            self.pending_seeks.remove(&partition);
+        }
+        let arrivals = reader.poll(wait);
+        Ok((self.track_positions(arrivals), Duration::ZERO))
+    }
+
+    /// Advances the positions of the partitions. Drops records of partitions that are no longer
+    /// read.
+    fn track_positions(&mut self, arrivals: Vec<LogReadEvent>) -> Vec<LogReadEvent> {
+        let mut events = Vec::with_capacity(arrivals.len());
+        for arrival in arrivals {
+            match &arrival {
+                LogReadEvent::Record { partition, position, .. } => {
+                    let Some(next) = self.next_positions.get_mut(partition) else {
+                        continue;
+                    };
+                    *next = ReadStart::Position(*position);
+                    self.last_record_at = self.clock.now().monotonic_micros();
+                }
+                // Reading continues at the position that the caller gives next.
+                LogReadEvent::PositionUnavailable(partition) => {
+                    self.next_positions.remove(partition);
+                }
+                LogReadEvent::Warning(_) => {}
+            }
+            events.push(arrival);
+        }
+        events
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::PartitionReadError, *};
+    use runtime::clock::SystemClock;
+
+    const PARTITION: LogPartition = LogPartition(3);
+
+    /// Records the positions and the flow that the reader was given, and returns prepared events.
+    #[derive(Clone, Default)]
+    struct FakeLogReader(Arc<Mutex<Script>>);
+
+    type Script = (Vec<ReadStart>, Vec<LogReadEvent>, Option<PartitionFlow>);
+
+    impl RegionLogReader for FakeLogReader {
+        fn read(&mut self, _: LogPartition, from: ReadStart) -> Result<(), PartitionReadError> {
+            self.0.lock().0.push(from);
+            Ok(())
+        }
+
+        fn set_flow(
+            &mut self,
+            _: LogPartition,
+            flow: PartitionFlow,
+        ) -> Result<(), PartitionReadError> {
+            self.0.lock().2 = Some(flow);
+            Ok(())
+        }
+
+        fn poll(&mut self, _: Duration) -> Vec<LogReadEvent> {
+            mem::take(&mut self.0.lock().1)
+        }
+    }
+
+    #[test]
+    fn reader_does_not_seek_forward_to_a_later_position() {
+        let fake = FakeLogReader::default();
+        let (handle, commands) = LogReaderHandle::new();
+        let opened = fake.clone();
+        let mut reader_loop =
+            ReaderLoop::new(commands, Arc::new(SystemClock), move || Ok(opened.clone()));
+        let mut positions_read = |positions: &[ReadStart], arrivals: Vec<LogReadEvent>| {
+            for from in positions {
+                handle.set_positions([(PARTITION, *from)].into(), 1);
+            }
+            fake.0.lock().1 = arrivals;
+            reader_loop.run_once(Duration::ZERO).unwrap();
+            mem::take(&mut fake.0.lock().0)
+        };
+        let record = |position| LogReadEvent::Record {
+            partition: PARTITION,
+            position,
+            record: bytes::Bytes::new(),
+        };
+        let at = ReadStart::Position;
+        assert_eq!(positions_read(&[at(40)], vec![record(41)]), [at(40)]);
+        // Another shard's stream continues at 90, but the records before it are still needed.
+        assert_eq!(positions_read(&[at(90)], vec![record(42)]), []);
+        assert_eq!(positions_read(&[at(12)], Vec::new()), [at(12)]);
+        assert_eq!(positions_read(&[], vec![LogReadEvent::PositionUnavailable(PARTITION)]), []);
+        assert_eq!(positions_read(&[at(70)], Vec::new()), [at(70)]);
+        assert_eq!(positions_read(&[ReadStart::Time(5)], Vec::new()), [ReadStart::Time(5)]);
+    }
+
+    #[test]
+    fn partition_is_resumed_when_it_is_read_again() {
+        let fake = FakeLogReader::default();
+        let (handle, commands) = LogReaderHandle::new();
+        let opened = fake.clone();
+        let mut reader_loop =
+            ReaderLoop::new(commands, Arc::new(SystemClock), move || Ok(opened.clone()));
+        let mut flow_after = |command: Option<ReaderCommand>| {
+            match command {
+                Some(command) => handle.send(command),
+                None => handle.set_positions([(PARTITION, ReadStart::Position(4))].into(), 1),
+            }
+            reader_loop.run_once(Duration::ZERO).unwrap();
+            fake.0.lock().2
+        };
+        let (open, paused) = (Some(PartitionFlow::Open), Some(PartitionFlow::Paused));
+        let flow = |flow| Some(ReaderCommand::Flow(PARTITION, flow));
+        let stop = Some(ReaderCommand::Stop(PARTITION));
+        assert_eq!(flow_after(None), open);
+        assert_eq!(flow_after(flow(PartitionFlow::Paused)), paused);
+        assert_eq!(flow_after(stop), paused);
+        assert_eq!(flow_after(flow(PartitionFlow::Open)), open);
+        assert_eq!(flow_after(stop), paused);
+        assert_eq!(flow_after(None), open);
+    }
+
+    #[test]
+    fn poll_result_has_the_generation_of_the_newest_command_seen() {
+        let fake = FakeLogReader::default();
+        let (handle, commands) = LogReaderHandle::new();
+        let opened = fake.clone();
+        let mut reader_loop =
+            ReaderLoop::new(commands, Arc::new(SystemClock), move || Ok(opened.clone()));
+        let mut generation = || reader_loop.run_once(Duration::ZERO).unwrap().read_generation;
+        assert_eq!(generation(), 0);
+        handle.set_positions([(PARTITION, ReadStart::Beginning)].into(), 1);
+        assert_eq!([generation(), generation()], [1, 1]);
+        handle.set_positions([(PARTITION, ReadStart::Position(3))].into(), 2);
+        handle.set_positions([(LogPartition(4), ReadStart::Beginning)].into(), 3);
+        assert_eq!([generation(), generation()], [3, 3]);
+    }
+}

@@ -1,0 +1,46 @@
+//! The shards of a node: their replicas, their log and their replication streams. This module
+//! exports what the rest of the process uses.
+
+mod disk_schedule;
+mod disk_space;
+mod driver;
+mod event;
+mod local_writes;
+mod log_reads;
+mod log_retention;
+pub mod peer_messages;
+mod pieces;
+mod prepare;
+mod recovery;
+mod row_merge;
+pub mod runner;
+mod snapshot_event;
+mod status_table;
+pub mod storage_quota;
+mod streams;
+mod write_preparer;
+
+pub use disk_schedule::SyncPolicy;
+pub use driver::{
+    RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal,
+    check_reader,
+};
+pub use event::{
+    LinkReport, NodeReport, OutboxReport, PartWriteRequest, ShardDriverEvent, ShardReport,
+};
+pub use local_writes::LocalShardWriter;
+pub use peer_messages::PeerMessageBuffer;
+pub use recovery::{RecoveredShards, recover_shards, stream_head};
+pub use row_merge::row_hash;
+pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
+pub use status_table::ShardStatusTable;
+pub use streams::{
+    BacklogPermit, CompletePosition, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable,
+    ReceiveBacklog, RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
+    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowRepairCommand,
+    StreamMap, StreamProblem,
+};
+pub use write_preparer::WritePreparer;
+
+#[cfg(test)]
+pub mod tests;

@@ -1,0 +1,553 @@
+//! The driver of a node's shards. It owns their replica protocols, the store's writer and the
+//! node's clock, and runs on one thread. It receives events, steps the protocols and carries out
+//! their effects in order.
+//!
+//! The child modules add its methods by subject: `admit` handles writes, `effects` carries out
+//! effects, and `links` replicates between regions. `shard::runner` runs the driver's loop.
+
+mod admit;
+mod disk_batches;
+mod drain;
+mod effects;
+mod housekeeping;
+mod links;
+mod log_requests;
+mod replication_status;
+mod reports;
+mod snapshots;
+mod tombstone_collectors;
+
+pub use admit::check_reader;
+pub use links::RegionLinkDependencies;
+
+use super::{
+    disk_schedule::{DiskSchedule, SyncPolicy},
+    disk_space::DiskSpaceCheck,
+    event::{PartWriteRequest, ShardDriverEvent},
+    log_reads::LogReadQueue,
+    log_retention::LogRetention,
+    peer_messages::PeerMessageBuffer,
+    pieces::PartPieces,
+    recovery::RecoveredShards,
+    snapshot_event::SnapshotRequest,
+    status_table::ShardStatusTable,
+    storage_quota::StorageQuotaCheck,
+};
+use crate::hlc_bound::HlcBound;
+use disk_batches::PendingLogWrites;
+use gateway::write::primaries::part_attempt::PartWriteResponse;
+use links::RegionLinks;
+use proto::{
+    environment::ClockReading,
+    hlc::HybridClock,
+    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
+    time::EventTime,
+};
+use registry::Catalog;
+use replication::{
+    ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
+    ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext,
+    injected_bug::BugInjection, write::ReplyId,
+};
+use reports::UnpublishedChanges;
+use snapshots::PendingSnapshots;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
+use store::{StoreWriteBatch, StoreWriter};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tombstone_collectors::TombstoneCollectorMap;
+
+/// How often the driver does its housekeeping.
+const HOUSEKEEPING_INTERVAL: MonotonicMicros = MonotonicMicros(1_000_000);
+
+/// Identifies this node and its process run to the replica protocols.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplicaHost {
+    pub region: RegionId,
+    pub node: NodeId,
+    /// The id of the node's disk.
+    pub store: StoreId,
+    pub process_run: ProcessRunId,
+}
+
+/// A configuration change that a primary proposes to the regional Raft group.
+#[derive(Debug)]
+pub struct ShardProposal {
+    pub shard: ShardId,
+    pub proposal: ConfigProposal,
+    /// The commit point of the proposer.
+    pub committed: Position,
+}
+
+/// An item of the driver's work queue: an effect that a replica protocol requested, or an event to
+/// pass to one.
+#[derive(Debug)]
+enum WorkItem {
+    Effect(ReplicaEffect),
+    Event(ReplicaEvent),
+}
+
+/// A part of a write that has no response yet. It has rows of one shard and residency.
+struct PendingPart {
+    write: PartWriteRequest,
+    pieces: PartPieces,
+}
+
+/// A piece of a part that was submitted to its replica and has no response yet. A piece is one log
+/// entry: a part needs several if its merged rows outgrow one.
+struct PendingPiece {
+    /// The key of the part in [`ShardDriver::pending_parts`].
+    part_id: u64,
+    /// The index of the piece within the part.
+    piece_index: u16,
+    /// The piece's range of the part's rows.
+    rows: Range<usize>,
+    /// How often the piece was prepared again.
+    retries: u8,
+}
+
+/// Drives all shards of a node; see the module.
+pub struct ShardDriver {
+    host: ReplicaHost,
+    writer: StoreWriter,
+    clock: HybridClock,
+    /// The file with the durable upper bound of the HLC timestamps that this node may assign.
+    bound: HlcBound,
+    budget: InFlightBudget,
+    replicas: BTreeMap<ShardId, ReplicaProtocol>,
+    /// Whether segment files were missing when the store was opened.
+    has_missing_segments: bool,
+    /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
+    fences: BTreeMap<ShardId, FencingToken>,
+    catalog: Arc<Catalog>,
+    peer_messages: PeerMessageBuffer,
+    proposals: mpsc::UnboundedSender<ShardProposal>,
+    now: ClockReading,
+    /// Whether the node trusted its wall clock since it started. Before that, the clock may show
+    /// any time.
+    has_compared_clock: bool,
+    status_table: ShardStatusTable,
+    injected_bug: BugInjection,
+    /// The parts are boxed, because the map moves its values with each removal.
+    pending_parts: BTreeMap<u64, Box<PendingPart>>,
+    next_part_id: u64,
+    /// The responses that are sent at the end of the current event. The task of a request then wakes
+    /// up once, and not for each of its shards.
+    answered_parts: Vec<(oneshot::Sender<PartWriteResponse>, PartWriteResponse)>,
+    pending_pieces: BTreeMap<ReplyId, PendingPiece>,
+    next_reply_id: u64,
+    disk_space: DiskSpaceCheck,
+    storage_quotas: StorageQuotaCheck,
+    /// Log writes whose write group is not synced yet.
+    unsynced_log_writes: PendingLogWrites,
+    /// Effects and events that are not handled yet. An event that follows from an effect waits
+    /// until all effects of the step are carried out.
+    work_queue: VecDeque<(ShardId, WorkItem)>,
+    snapshots: PendingSnapshots,
+    log_retention: LogRetention,
+    log_reads: LogReadQueue,
+    /// Log writes whose write group is not written yet. Empty if batches are written and synced in
+    /// one job.
+    unwritten_log_writes: PendingLogWrites,
+    disk_schedule: DiskSchedule,
+    /// The written batches that are not synced yet, merged into one.
+    unsynced_batch: Option<StoreWriteBatch>,
+    /// Whether [`Self::step`] is running.
+    is_stepping: bool,
+    next_housekeeping_at: MonotonicMicros,
+    /// The bytes that were appended to the log until the clock's bound was last raised.
+    bytes_at_last_clock_bound: u64,
+    /// Notified when the driver needs the next tick soon.
+    activity: Arc<Notify>,
+    /// What has changed since the state of the shards was published.
+    changes: UnpublishedChanges,
+    links: RegionLinks,
+    tombstone_collectors: TombstoneCollectorMap,
+    fatal_error: Option<String>,
+}
+
+/// The dependencies of a [`ShardDriver`].
+pub struct ShardDriverDependencies {
+    pub host: ReplicaHost,
+    pub writer: StoreWriter,
+    /// The HLC. It starts at the upper bound of the last process run.
+    pub clock: HybridClock,
+    /// The file with the durable upper bound of the HLC timestamps that this node may assign.
+    pub bound: HlcBound,
+    /// The state of each shard that the store recovered.
+    pub shards: RecoveredShards,
+    pub catalog: Arc<Catalog>,
+    /// Buffers messages to peers.
+    pub peer_messages: PeerMessageBuffer,
+    /// Receives configuration proposals.
+    pub proposals: mpsc::UnboundedSender<ShardProposal>,
+    /// Receives requests to send a snapshot.
+    pub snapshot_requests: mpsc::UnboundedSender<SnapshotRequest>,
+    /// The current time.
+    pub now: ClockReading,
+    /// Shows readers the state of the shards.
+    pub status_table: ShardStatusTable,
+    /// The dependencies of the links to other regions.
+    pub links: RegionLinkDependencies,
+    /// When written batches are synced.
+    pub sync_policy: SyncPolicy,
+    /// The bug that a test injects.
+    pub injected_bug: BugInjection,
+}
+
+impl ShardDriver {
+    /// Creates a driver with a replica for each shard that the store holds.
+    #[must_use]
+    pub fn new(dependencies: ShardDriverDependencies) -> Self {
+        let ShardDriverDependencies {
+            host,
+            writer,
+            mut clock,
+            bound,
+            shards,
+            catalog,
+            peer_messages,
+            proposals,
+            snapshot_requests,
+            now,
+            status_table,
+            links,
+            sync_policy,
+            injected_bug,
+        } = dependencies;
+        clock.set_max_offset(catalog.max_offset());
+        let mut driver = Self {
+            host,
+            writer,
+            clock,
+            bound,
+            budget: InFlightBudget::default(),
+            replicas: BTreeMap::new(),
+            has_missing_segments: shards.has_missing_segments,
+            fences: BTreeMap::new(),
+            catalog: Arc::clone(&catalog),
+            peer_messages,
+            proposals,
+            now,
+            has_compared_clock: false,
+            status_table,
+            injected_bug,
+            pending_parts: BTreeMap::new(),
+            next_part_id: 0,
+            answered_parts: Vec::new(),
+            pending_pieces: BTreeMap::new(),
+            next_reply_id: 0,
+            disk_space: DiskSpaceCheck::default(),
+            storage_quotas: StorageQuotaCheck::default(),
+            unsynced_log_writes: VecDeque::new(),
+            work_queue: VecDeque::new(),
+            snapshots: PendingSnapshots::new(snapshot_requests),
+            log_retention: LogRetention::default(),
+            log_reads: LogReadQueue::default(),
+            unwritten_log_writes: VecDeque::new(),
+            disk_schedule: DiskSchedule::new(sync_policy),
+            unsynced_batch: None,
+            is_stepping: false,
+            next_housekeeping_at: step_time(now).monotonic.plus(HOUSEKEEPING_INTERVAL),
+            bytes_at_last_clock_bound: 0,
+            activity: Arc::default(),
+            changes: UnpublishedChanges::default(),
+            links: RegionLinks::new(links, host.region, host.node, host.process_run),
+            tombstone_collectors: TombstoneCollectorMap::default(),
+            fatal_error: None,
+        };
+        driver.links.inject_bug(injected_bug);
+        driver.update_catalog(catalog);
+        for (shard, log) in shards.shards {
+            driver.open_replica(shard, log);
+        }
+        for shard in shards.damaged {
+            driver.handle_damaged_shard(shard);
+        }
+        driver
+    }
+
+    fn open_replica(&mut self, shard: ShardId, log: replication::RecoveredLog) {
+        let ReplicaHost { region, node, store, process_run } = self.host;
+        let replica_id = ShardReplicaId { shard, region, node, store, process_run };
+        let now = step_time(self.now);
+        let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
+        let mut replica = ReplicaProtocol::open(replica_id, log, &mut context);
+        replica.inject_bug(self.injected_bug);
+        self.replicas.insert(shard, replica);
+    }
+
+    /// Opens the replica of a shard that the store does not know. All its entries may have been in
+    /// segments that are missing.
+    fn open_empty_replica(&mut self, shard: ShardId) {
+        self.open_replica(shard, replication::RecoveredLog::default());
+        if self.has_missing_segments {
+            self.step(shard, ReplicaEvent::StoreDamaged);
+        }
+    }
+
+    /// Marks the replica of a shard as damaged. It stays idle until a snapshot replaces the
+    /// remaining data.
+    fn handle_damaged_shard(&mut self, shard: ShardId) {
+        tracing::error!(
+            %shard,
+            "this disk has lost durable data of the shard; the shard waits for a snapshot from another \
+             replica. If no replica has the data, stop the node, restore the lost files of its data directory \
+             from a copy of the disk, and start it again"
+        );
+        self.step(shard, ReplicaEvent::StoreDamaged);
+    }
+
+    /// Handles one event.
+    pub fn handle_event(&mut self, event: ShardDriverEvent, now: ClockReading) {
+        self.now = now;
+        self.align_clock();
+        if event.is_activity() {
+            self.request_tick();
+        }
+        match event {
+            ShardDriverEvent::Write(write) => self.admit_write(write),
+            ShardDriverEvent::Messages { from, messages } => {
+                self.handle_messages(from, messages);
+                self.publish_changes();
+            }
+            ShardDriverEvent::Configurations(configurations) => {
+                self.apply_configurations(configurations);
+            }
+            ShardDriverEvent::Catalog(catalog) => self.update_catalog(catalog),
+            ShardDriverEvent::PeerUp(node) => self.step_all_replicas(&ReplicaEvent::PeerUp(node)),
+            ShardDriverEvent::PeerDown(node) => {
+                self.step_all_replicas(&ReplicaEvent::PeerDown(node));
+            }
+            ShardDriverEvent::Written(Ok(batch)) => self.handle_written_batch(batch),
+            ShardDriverEvent::Synced(Ok(synced)) => self.handle_sync(synced),
+            ShardDriverEvent::Written(Err(error)) | ShardDriverEvent::Synced(Err(error)) => {
+                self.fatal_error = Some(format!("writing to the disk failed: {error}"));
+            }
+            ShardDriverEvent::LogRead(result) => self.handle_log_read(result),
+            ShardDriverEvent::NearlyFull(nodes) => self.disk_space.nearly_full_nodes = nodes,
+            ShardDriverEvent::StorageQuotas(check) => self.storage_quotas = check,
+            ShardDriverEvent::Link(event) => self.handle_link_event(event),
+            ShardDriverEvent::Snapshot(event) => self.handle_snapshot_event(event),
+            ShardDriverEvent::Tick => self.tick(),
+            ShardDriverEvent::Report(reply) => {
+                // It is no error if the requester no longer exists.
+                let _ = reply.send(self.node_report());
+            }
+            ShardDriverEvent::ReplicationStatus(reply) => {
+                let _ = reply.send(self.replication_status());
+            }
+            ShardDriverEvent::Stop(reply) => {
+                let _ = reply.send(());
+            }
+        }
+        for (reply, response) in self.answered_parts.drain(..) {
+            let _ = reply.send(response);
+        }
+    }
+
+    /// Returns the reason why the process must stop, if there is one.
+    #[must_use]
+    pub fn fatal_error(&self) -> Option<&str> {
+        self.fatal_error.as_deref()
+    }
+
+    /// Handles messages from a peer. Drops an append with rows of an unknown schema: the sender
+    /// repeats it, and the newer catalog is on its way.
+    fn handle_messages(&mut self, from: NodeId, messages: Vec<(ShardId, ReplicaMessage)>) {
+        for (shard, message) in messages {
+            if !self.replicas.contains_key(&shard) {
+                self.open_empty_replica(shard);
+            }
+            if effects::has_known_schemas(&message, &self.catalog) {
+                self.step(shard, ReplicaEvent::Message { from, message });
+            } else {
+                tracing::info!(
+                    %shard,
+                    %from,
+                    "dropped entries whose schema this node does not know yet; the sender repeats them"
+                );
+            }
+        }
+    }
+
+    fn apply_configurations(&mut self, configurations: Vec<(ShardId, ReplicaSetConfig)>) {
+        let own_node = self.host.node;
+        let fences = configurations.iter();
+        self.fences.extend(fences.map(|(shard, configuration)| (*shard, configuration.fence)));
+        for (shard, configuration) in configurations {
+            let is_member = configuration.members().any(|(member, _)| member.node == own_node);
+            if !self.replicas.contains_key(&shard) {
+                if !is_member {
+                    continue;
+                }
+                self.open_empty_replica(shard);
+            }
+            // `PlacementDriver` logs a summary for people.
+            tracing::debug!(
+                %shard,
+                epoch = %configuration.fence.epoch,
+                primary = %configuration.primary.node,
+                process_run = %configuration.primary.process_run,
+                in_sync = configuration.in_sync.len(),
+                "the shard has a new replica set configuration"
+            );
+            self.step(shard, ReplicaEvent::Configuration(configuration));
+        }
+    }
+
+    fn step_all_replicas(&mut self, event: &ReplicaEvent) {
+        self.step_replicas(|_| true, event);
+    }
+
+    fn step_replicas(
+        &mut self,
+        is_selected: impl Fn(&ReplicaProtocol) -> bool,
+        event: &ReplicaEvent,
+    ) {
+        let selected = self.replicas.iter().filter(|(_, replica)| is_selected(replica));
+        let shards: Vec<ShardId> = selected.map(|(shard, _)| *shard).collect();
+        for shard in shards {
+            self.step(shard, event.clone());
+        }
+    }
+
+    fn tick(&mut self) {
+        self.extend_clock_bound();
+        self.tick_links();
+        self.step_replicas(ReplicaProtocol::needs_ticks, &ReplicaEvent::Tick);
+        self.publish_status();
+        let now = step_time(self.now).monotonic;
+        if now >= self.next_housekeeping_at {
+            self.next_housekeeping_at = now.plus(HOUSEKEEPING_INTERVAL);
+            self.run_housekeeping();
+        }
+        let has_pending_writes = !self.pending_parts.is_empty()
+            || !self.unsynced_log_writes.is_empty()
+            || self.unsynced_batch.is_some();
+        if has_pending_writes || !self.links.is_idle() {
+            self.request_tick();
+        }
+    }
+
+    /// Whether a shard of this node has a replica on another one.
+    pub(super) fn has_peers(&self) -> bool {
+        let configurations = self.replicas.values().filter_map(ReplicaProtocol::configuration);
+        let mut members = configurations.flat_map(ReplicaSetConfig::members);
+        members.any(|(member, _)| member.node != self.host.node)
+    }
+
+    /// Asks for the next tick soon.
+    fn request_tick(&self) {
+        self.activity.notify_one();
+    }
+
+    /// Notified when the driver needs the next tick soon.
+    pub fn activity(&self) -> Arc<Notify> {
+        Arc::clone(&self.activity)
+    }
+
+    /// Adopts a newer catalog, which changes tombstone retention, expiry watermarks and streams.
+    fn update_catalog(&mut self, catalog: Arc<Catalog>) {
+        for catalog_view in catalog.views() {
+            let view = &catalog_view.view;
+            self.writer.store().set_longest_lateness(view.id, view.longest_lateness());
+            if view.expiry_watermark > self.writer.store().expiry_watermark(view.id)
+                && let Err(error) =
+                    self.writer.raise_expiry_watermark(view.id, view.expiry_watermark)
+            {
+                self.fatal_error = Some(error.to_string());
+            }
+        }
+        self.drop_removed_views(&catalog);
+        self.tombstone_collectors.update_catalog(&catalog, self.host.region);
+        self.catalog = catalog;
+        self.update_streams();
+        self.update_drain_state();
+    }
+
+    /// Drops the rows of removed views. Nobody can read them again, because a new view of the same
+    /// name gets another id.
+    fn drop_removed_views(&mut self, catalog: &Catalog) {
+        let views = self.writer.store().views().into_iter();
+        let removed = views.filter(|view| catalog.was_removed(*view));
+        // The watermark `EventTime::MAX` marks a view whose rows are dropped.
+        let is_not_dropped =
+            |view: &ViewId| self.writer.store().expiry_watermark(*view) < EventTime::MAX;
+        for view in removed.filter(is_not_dropped).collect::<Vec<_>>() {
+            if let Err(error) = self.writer.raise_expiry_watermark(view, EventTime::MAX) {
+                self.fatal_error = Some(error.to_string());
+            }
+        }
+    }
+
+    /// Passes an event to one replica's protocol, then carries out its effects and handles the
+    /// events that follow from them. A call from within an effect only queues its event.
+    fn step(&mut self, shard: ShardId, event: ReplicaEvent) {
+        self.work_queue.push_back((shard, WorkItem::Event(event)));
+        if self.is_stepping {
+            return;
+        }
+        self.is_stepping = true;
+        while let Some((shard, item)) =
+            self.work_queue.pop_front().filter(|_| self.fatal_error.is_none())
+        {
+            match item {
+                WorkItem::Event(event) => self.step_replica(shard, event),
+                WorkItem::Effect(effect) => {
+                    if let Err(error) = self.execute_effect(shard, effect) {
+                        self.fatal_error = Some(error);
+                    }
+                }
+            }
+        }
+        self.is_stepping = false;
+    }
+
+    fn step_replica(&mut self, shard: ShardId, event: ReplicaEvent) {
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            return;
+        };
+        let mut effects = Vec::new();
+        let now = step_time(self.now);
+        let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
+        let before = (replica.role(), replica.committed());
+        let complete_before = replica.complete_as_of();
+        let (was_outdated, had_lost_entries) = (replica.is_outdated(), replica.has_lost_entries());
+        replica.step(&mut context, event, &mut effects);
+        if replica.has_lost_entries() && !had_lost_entries {
+            tracing::warn!(
+                %shard,
+                "the log of the shard lacks acknowledged entries, so this node probably has an older copy of its volume; \
+                 it receives them from the primary"
+            );
+        }
+        if replica.is_outdated() && !was_outdated {
+            self.changes.has_new_state = true;
+            tracing::error!(
+                %shard,
+                "the log of the shard lacks committed entries, so this volume is probably an older copy. The shard is \
+                 unavailable here; if no other replica is in sync, put the newest volume back or run `atoll recover`"
+            );
+        }
+        self.changes.has_new_state |= (replica.role(), replica.committed()) != before;
+        self.changes.has_new_staleness |= replica.complete_as_of() != complete_before;
+        self.update_links_for_role(shard);
+        self.drop_stale_tombstone_collector(shard);
+        // The effects of one step come before all other pending work.
+        for effect in effects.into_iter().rev() {
+            self.work_queue.push_front((shard, WorkItem::Effect(effect)));
+        }
+    }
+}
+
+/// Converts a clock reading for the replication protocols.
+fn step_time(now: ClockReading) -> replication::StepTime {
+    replication::StepTime {
+        monotonic: MonotonicMicros(now.monotonic_micros()),
+        wall_millis: now.wall_millis(),
+    }
+}

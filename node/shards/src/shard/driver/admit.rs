@@ -1,0 +1,400 @@
+//! Handles a write at the primary of its shard: admits and prepares a part of the write, submits it
+//! to the shard's replica piece by piece, and answers the caller once the replica has answered.
+
+use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
+use crate::shard::{
+    event::PartWriteRequest,
+    pieces::{PartPieces, PieceResponse, fingerprint},
+    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
+    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
+};
+use gateway::write::{
+    primaries::part_attempt::PartWriteResponse,
+    writer::{ReaderToken, WritePart, WriteRow},
+};
+use proto::{
+    hlc::{Hlc, HybridClock},
+    id::ShardId,
+    reason::{ErrorReason, RequestError},
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection},
+    schema::SchemaProvider,
+};
+use replication::{
+    FencingToken, ReplicaEvent, ReplicaProtocol,
+    write::{ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome},
+};
+use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
+
+/// How often a piece is prepared again because its write time exceeded the maximum for which it was
+/// prepared.
+const MAX_PREPARE_RETRIES: u8 = 3;
+/// How long a refused caller should wait before it retries.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// A write with less time than this may not be tried again, so it waits for no repair.
+const LAST_ATTEMPT: Duration = Duration::from_millis(500);
+
+/// How long a caller should wait if a disk is full. Compaction or an operator must free space
+/// first.
+const RETRY_AFTER_WHEN_FULL: Duration = Duration::from_secs(1);
+
+impl ShardDriver {
+    pub(super) fn admit_write(&mut self, write: PartWriteRequest) {
+        let is_repeat = self.logged_row_count(&write, 0).is_some();
+        if !is_repeat && let Err(response) = self.check_admission(&write) {
+            // It is no error if the caller no longer exists.
+            let _ = write.reply.send(response);
+            return;
+        }
+        self.clock.observe(write.after_hlc, self.now.wall_millis());
+        let part_id = self.next_part_id;
+        self.next_part_id += 1;
+        let pieces = PartPieces::default();
+        self.pending_parts.insert(part_id, Box::new(PendingPart { write, pieces }));
+        self.submit_pieces(part_id);
+    }
+
+    /// Returns the number of rows in the log's entry for a piece of the part, or `None` if there is
+    /// no such entry. With an entry, the request is a repeat: it needs no disk space and gets its
+    /// first response, even if the store is full by now.
+    fn logged_row_count(&self, write: &PartWriteRequest, piece_index: u16) -> Option<usize> {
+        let replica = self.replicas.get(&write.part().shard)?;
+        let outcome = replica.outcome_of(&deduplication_key(write, piece_index))?;
+        Some(outcome.row_count())
+    }
+
+    /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
+    /// disk is full or a quota is reached, or if this node does not know the schemas yet.
+    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), PartWriteResponse> {
+        self.check_not_drained()?;
+        if let Some(reader) = write.batch.reader {
+            check_reader(&self.fences, reader)?;
+        }
+        let part = write.part();
+        if !self.is_resident(part) {
+            let message =
+                "the region does not hold these rows' view; write them through another region";
+            return Err(PartWriteResponse::Refused {
+                error: RequestError::new(ErrorReason::NotHeldHere, message),
+                retry_after: None,
+            });
+        }
+        let hashes: Vec<u64> = part.rows.iter().map(|row| row.hash.with_view(row.view)).collect();
+        let own_disk_check = self.writer.store().check_write(part.shard, &hashes);
+        let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
+        let other_disks_check = configuration
+            .map_or(Ok(()), |configuration| self.disk_space.check(self.host.node, configuration));
+        let has_new_key = || self.writer.store().has_new_key(part.shard, &hashes);
+        let quota_check = self.storage_quotas.check(write.batch.project, part, has_new_key);
+        if let Err(error) =
+            own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
+        {
+            return Err(PartWriteResponse::Refused {
+                error,
+                retry_after: Some(RETRY_AFTER_WHEN_FULL),
+            });
+        }
+        let is_known = |row: &WriteRow| self.catalog.schema(row.view, row.schema).is_some();
+        if part.rows.iter().all(is_known) {
+            return Ok(());
+        }
+        Err(PartWriteResponse::Refused {
+            error: RequestError::new(
+                ErrorReason::NotReady,
+                "the definitions of these rows have not reached this node yet; try again",
+            ),
+            retry_after: Some(RETRY_AFTER),
+        })
+    }
+
+    /// Whether the region is in the residency of the part's rows. All rows of a part have the same
+    /// residency. An unknown view counts as resident, because the schema check refuses it later.
+    fn is_resident(&self, part: &WritePart) -> bool {
+        let view = part.rows.first().and_then(|row| self.catalog.view(row.view));
+        view.is_none_or(|view| view.regions.contains(&self.host.region))
+    }
+
+    /// Submits all pieces of a part in order, until one is refused.
+    fn submit_pieces(&mut self, part_id: u64) {
+        let (mut first_row, mut piece_index) = (0, 0);
+        while let Some(part) = self.pending_parts.get_mut(&part_id) {
+            let rows = part.write.part().rows.len();
+            if (piece_index > 0 && first_row >= rows) || !part.pieces.can_submit_next() {
+                break;
+            }
+            part.pieces.add_piece();
+            first_row += self.submit_piece(part_id, piece_index, first_row..rows);
+            piece_index += 1;
+        }
+        if let Some(part) = self.pending_parts.get_mut(&part_id) {
+            part.pieces.finish_submission();
+        }
+        self.answer_part(part_id);
+    }
+
+    /// Submits as many of the rows as fit one entry, and returns their number.
+    fn submit_piece(&mut self, part_id: u64, piece_index: u16, rows: Range<usize>) -> usize {
+        let part = self.pending_parts.get_mut(&part_id);
+        // The caller has prepared only the rows of the first piece.
+        let prepared = part.and_then(|part| part.write.prepared.take());
+        let write = &self.pending_parts[&part_id].write;
+        let logged_rows = self.logged_row_count(write, piece_index);
+        let prepared = match logged_rows {
+            // The replica answers from its log and ignores the rows.
+            Some(_) => PreparedPart::default(),
+            None => prepared
+                .and_then(|prepared| self.check_prepared(write, *prepared))
+                .unwrap_or_else(|| self.prepare(write, rows.clone())),
+        };
+        if logged_rows.is_none() && self.waits_for_repair(&prepared, write) {
+            let error = RequestError::new(
+                ErrorReason::Damaged,
+                "the stored row is damaged and waits for repair from another replica; try again",
+            );
+            if let Some(part) = self.pending_parts.get_mut(&part_id) {
+                part.pieces.add_response(PieceResponse::Refused(error, Some(RETRY_AFTER)));
+            }
+            return rows.len();
+        }
+        let row_count = logged_rows.unwrap_or(prepared.row_count).clamp(1, rows.len().max(1));
+        let pending = PendingPiece {
+            part_id,
+            piece_index,
+            rows: rows.start..rows.start + row_count.min(rows.len()),
+            retries: 0,
+        };
+        let reply_to = ReplyId(self.next_reply_id);
+        self.next_reply_id += 1;
+        self.submit_to_replica(reply_to, pending, prepared);
+        row_count
+    }
+
+    /// Whether a row could not be merged because the stored row is damaged, and another replica may
+    /// still repair it in time. Otherwise only the damaged row is rejected.
+    fn waits_for_repair(&self, prepared: &PreparedPart, write: &PartWriteRequest) -> bool {
+        let is_damaged = |row: &RowRejection| row.error.reason == ErrorReason::Damaged;
+        let has_time = || {
+            let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
+            // The reader of a topic tries again after the deadline, and must not skip the row.
+            Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.reader.is_some()
+        };
+        let shard = write.part().shard;
+        prepared.outcome.rejected.iter().any(is_damaged)
+            && has_time()
+            && !self.writer.store().unrepairable_shards().contains(&shard)
+    }
+
+    fn prepare(&self, write: &PartWriteRequest, rows: Range<usize>) -> PreparedPart {
+        let primary_rows = PrimaryRows::new(&self.writer, write.part().shard);
+        let context = self.validation_context(write);
+        prepare(&write.part().rows[rows], &context, &primary_rows)
+    }
+
+    /// Returns the rows that the caller has prepared, if this thread would prepare the same ones
+    /// now.
+    fn check_prepared(
+        &self,
+        write: &PartWriteRequest,
+        prepared: PreparedWrite,
+    ) -> Option<PreparedPart> {
+        let context = self.validation_context(write);
+        let is_within_max_late = prepared
+            .part
+            .max_write_time
+            .is_none_or(|max_write_time| max_write_time >= context.min_write_time);
+        let shard = write.part().shard;
+        let replica = self.replicas.get(&shard);
+        let last_write_time = replica.map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc);
+        // The consistency token may name a later write of another region.
+        let last_write_time = last_write_time.max(write.after_hlc);
+        // Otherwise a row could lose the merge to an earlier write whose timestamp came from a
+        // clock that was ahead.
+        let is_not_before_last_write = prepared
+            .default_event_time
+            .is_none_or(|event_time| event_time >= last_write_time.event_time());
+        let is_committed = |row: &WriteRow| {
+            let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
+            self.writer.newest_uncommitted(shard, view, hash, key).is_none()
+        };
+        let is_current = prepared.revision == self.catalog.revision()
+            && is_within_max_late
+            && is_not_before_last_write
+            && write.part().rows.iter().all(is_committed)
+            && locate_rows(self.writer.store(), write.part()) == Some(prepared.stored_rows);
+        is_current.then_some(prepared.part)
+    }
+
+    /// Returns the rules by which the rows of a part are admitted now.
+    fn validation_context(&self, write: &PartWriteRequest) -> ValidationContext<'_> {
+        let shard = write.part().shard;
+        let complete = self.writer.store().tombstone_watermarks(shard).complete;
+        let min_write_time = min_write_time(&self.clock, self.now.wall_millis(), complete);
+        let replica = self.replicas.get(&shard);
+        // A row without an event time gets that of its write time, which follows the shard's log.
+        let after_log = replica.map_or(Hlc::ZERO, |replica| Hlc(replica.largest_hlc().0 + 1));
+        ValidationContext {
+            catalog: &self.catalog,
+            region: self.host.region,
+            value_region: write.batch.value_region,
+            min_write_time,
+            default_event_time: min_write_time.max(after_log).event_time(),
+        }
+    }
+
+    fn submit_to_replica(
+        &mut self,
+        reply_to: ReplyId,
+        pending: PendingPiece,
+        prepared: PreparedPart,
+    ) {
+        let part_write = &self.pending_parts[&pending.part_id].write;
+        let (request, part) = deduplication_key(part_write, pending.piece_index);
+        let digest = prepared.digest;
+        let digest = digest.unwrap_or_else(|| fingerprint(part_write.part(), pending.rows.clone()));
+        let write = ShardWrite {
+            reply_to,
+            fence: part_write.fence,
+            request,
+            part,
+            residency: part_write.part().residency,
+            rows: prepared.rows,
+            outcome: prepared.outcome,
+            fingerprint: RequestFingerprint { revision: part_write.batch.revision, digest },
+            max_write_time: prepared.max_write_time.unwrap_or(Hlc(u64::MAX)),
+        };
+        let shard = part_write.part().shard;
+        self.pending_pieces.insert(reply_to, pending);
+        if self.replicas.contains_key(&shard) {
+            self.step(shard, ReplicaEvent::Write(write));
+        } else {
+            let error = ShardWriteError::NotPrimary { primary: None };
+            self.handle_piece_response(reply_to, ShardWriteOutcome::Refused(error));
+        }
+    }
+
+    /// Handles the replica's response to a piece.
+    pub(super) fn handle_piece_response(&mut self, reply_to: ReplyId, outcome: ShardWriteOutcome) {
+        let Some(pending) = self.pending_pieces.remove(&reply_to) else {
+            return;
+        };
+        let part_id = pending.part_id;
+        let part = self.pending_parts.get(&part_id);
+        let shard = part.map(|part| part.write.part().shard);
+        let response = match outcome {
+            ShardWriteOutcome::Retry => match self.prepare_again(reply_to, pending) {
+                Some(refused) => refused,
+                None => return,
+            },
+            ShardWriteOutcome::Written(mut receipt) => {
+                // A token with the timestamp of a log that is far ahead would be refused. Within
+                // the shard, later writes get later timestamps even without it.
+                let adoptable = self.clock.largest_adoptable(self.now.wall_millis());
+                receipt.hlc = receipt.hlc.min(adoptable);
+                PieceResponse::Written(receipt)
+            }
+            ShardWriteOutcome::Refused(error) => {
+                PieceResponse::Refused(self.to_request_error(shard, error), Some(RETRY_AFTER))
+            }
+            ShardWriteOutcome::Unknown => PieceResponse::Unknown,
+        };
+        if let Some(part) = self.pending_parts.get_mut(&part_id) {
+            part.pieces.add_response(response);
+        }
+        self.answer_part(part_id);
+    }
+
+    /// Prepares a piece again for a later write time. The stored rows are unchanged, so the same
+    /// rows fit the entry.
+    fn prepare_again(
+        &mut self,
+        reply_to: ReplyId,
+        mut pending: PendingPiece,
+    ) -> Option<PieceResponse> {
+        pending.retries += 1;
+        let write = &self.pending_parts.get(&pending.part_id)?.write;
+        let prepared = self.prepare(write, pending.rows.clone());
+        if pending.retries > MAX_PREPARE_RETRIES || prepared.row_count < pending.rows.len() {
+            let error = RequestError::new(
+                ErrorReason::Overloaded,
+                "the clock advanced too fast to admit the rows; try again",
+            );
+            return Some(PieceResponse::Refused(error, Some(RETRY_AFTER)));
+        }
+        self.submit_to_replica(reply_to, pending, prepared);
+        None
+    }
+
+    /// Answers the caller of a part once all its pieces have responses.
+    fn answer_part(&mut self, part_id: u64) {
+        let Some(part) = self.pending_parts.get(&part_id) else {
+            return;
+        };
+        let copies = self.in_sync_count(part.write.part().shard);
+        let part = self.pending_parts.get_mut(&part_id).expect("it was just found");
+        if let Some(response) = part.pieces.take_response(copies)
+            && let Some(part) = self.pending_parts.remove(&part_id)
+        {
+            self.answered_parts.push((part.write.reply, response));
+        }
+    }
+
+    fn in_sync_count(&self, shard: ShardId) -> u32 {
+        let configuration = self.replicas.get(&shard).and_then(ReplicaProtocol::configuration);
+        configuration.map_or(0, |configuration| configuration.in_sync.len() as u32)
+    }
+}
+
+/// Checks that the node that read rows from a Kafka topic still reads that partition.
+///
+/// `fences` must be those that this log thread has applied: a primary that was replaced then learns
+/// both at once, and accepts no rows of the new reader (decision 0120).
+pub fn check_reader(
+    fences: &BTreeMap<ShardId, FencingToken>,
+    reader: ReaderToken,
+) -> Result<(), PartWriteResponse> {
+    let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
+    let current = fences.get(&reader.shard).copied().unwrap_or_default();
+    let (reason, message, retry_after) = match fence.cmp(&current) {
+        Ordering::Equal => return Ok(()),
+        Ordering::Less => (
+            ErrorReason::RevisionChanged,
+            "another reader has taken over the partition of the topic",
+            None,
+        ),
+        Ordering::Greater => (
+            ErrorReason::NotReady,
+            "this node does not know the reader of the topic yet; try again",
+            Some(RETRY_AFTER),
+        ),
+    };
+    Err(PartWriteResponse::Refused { error: RequestError::new(reason, message), retry_after })
+}
+
+/// Returns the time by which event times are admitted.
+///
+/// Tombstones may be collected because no older event can arrive after `complete`. The clock of an
+/// earlier primary may have been a little ahead of this one, so `complete` counts too. If it is far
+/// ahead, that clock was wrong, and all events of the present would be refused.
+fn min_write_time(clock: &HybridClock, wall_millis: u64, complete: Hlc) -> Hlc {
+    let next = Hlc(clock.last().0 + 1).max(Hlc::from_millis(wall_millis));
+    if complete.ahead_of(wall_millis) <= max_clock_lead(clock) { next.max(complete) } else { next }
+}
+
+/// Returns the key under which the shard deduplicates a piece.
+fn deduplication_key(write: &PartWriteRequest, piece_index: u16) -> (RequestId, RequestPartNumber) {
+    (write.batch.id.for_piece(piece_index), write.request_part())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn event_times_are_admitted_by_what_is_complete_unless_a_clock_was_wrong() {
+        const NOW: u64 = 1_795_000_000_000;
+        let clock = HybridClock::starting_at(Hlc::ZERO);
+        let admission_time = |complete| min_write_time(&clock, NOW, Hlc::from_millis(complete));
+        assert_eq!(admission_time(NOW - 900), Hlc::from_millis(NOW));
+        assert_eq!(admission_time(NOW + 900), Hlc::from_millis(NOW + 900));
+        assert_eq!(admission_time(NOW + 7_200_000), Hlc::from_millis(NOW));
+    }
+}

@@ -1,0 +1,320 @@
+//! Merges rows of other regions with the current rows, and appends the merged rows to the shard's
+//! log. A repair merges the rows of other replicas in the same way.
+
+use super::{ShardDriver, step_time};
+use crate::shard::{
+    prepare::{CurrentRows, IndexedRowKey, KnownRowState},
+    row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
+    streams::RowRepairCommand,
+    write_preparer::PrimaryRows,
+};
+use bytes::Bytes;
+use proto::{
+    environment::ClockReading,
+    hlc::Hlc,
+    id::{RegionId, ResidencyId, ShardId, StreamKey, ViewId},
+    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
+    reason::RequestError,
+    record::{RecordView, UnsealedRecord},
+};
+use registry::catalog::CatalogView;
+use replication::{
+    MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol,
+    limits::MAX_UNCOMMITTED_BYTES,
+    link::{RegionCopy, can_repair},
+};
+use smallvec::SmallVec;
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+
+/// How long entries that could not be appended wait before they are read again.
+pub(super) const RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(250_000);
+/// The shortest time between two conflicts that are logged.
+const CONFLICT_LOG_INTERVAL: MonotonicMicros = MonotonicMicros(10_000_000);
+/// The space that an entry needs besides its rows.
+const ENTRY_OVERHEAD_BYTES: usize = 4_096;
+
+/// Identifies a row by the hash of its entity key. Two entity keys may have the same hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HashedRowKey {
+    view: ViewId,
+    hash: u64,
+}
+
+/// Merged rows that are not appended yet.
+#[derive(Default)]
+struct MergedRows {
+    rows: Vec<UnsealedRecord>,
+    /// Rows with cells that this region wrote and lost. They are sent to other regions again.
+    recovered: Vec<SmallVec<[UnsealedRecord; 2]>>,
+    bytes: usize,
+    /// The index in `rows` of each merged row. `None` for recovered rows.
+    row_indexes: BTreeMap<HashedRowKey, Option<usize>>,
+}
+
+/// The current rows of a shard, overlaid with one merged row that is not appended yet.
+struct PendingRowOverlay<'a> {
+    rows: PrimaryRows<'a>,
+    newest: Option<&'a [u8]>,
+}
+
+impl CurrentRows for PendingRowOverlay<'_> {
+    fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
+        match self.newest {
+            Some(record) => KnownRowState::from_record(record),
+            None => self.rows.known_state(row),
+        }
+    }
+
+    fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
+        match self.newest {
+            Some(record) => Ok(Some(record.to_vec())),
+            None => self.rows.read(row),
+        }
+    }
+
+    fn tombstone_watermark(&self) -> Hlc {
+        self.rows.tombstone_watermark()
+    }
+}
+
+impl MergedRows {
+    fn has_capacity_for(&self, row: &MergedRow) -> bool {
+        let records = self.rows.len() + 2 * self.recovered.len();
+        records + 2 <= ROWS_PER_ENTRY
+            && self.bytes + record_bytes(row) + ENTRY_OVERHEAD_BYTES <= ENTRY_BYTES
+    }
+
+    /// Whether the merged rows must be appended before `record` can be merged: its row is to be
+    /// sent again, or another key has the same hash.
+    fn must_append_first(&self, key: HashedRowKey, record: &RecordView<'_>) -> bool {
+        let has_other_key = |index: &usize| {
+            let merged = RecordView::parse(&self.rows[*index].bytes);
+            merged.is_ok_and(|merged| merged.key() != record.key())
+        };
+        let row_index = self.row_indexes.get(&key);
+        row_index.is_some_and(|index| index.as_ref().is_none_or(has_other_key))
+    }
+
+    fn newest(&self, key: HashedRowKey) -> Option<&[u8]> {
+        let index = self.row_indexes.get(&key).copied().flatten()?;
+        Some(&self.rows[index].bytes)
+    }
+
+    fn add(&mut self, key: HashedRowKey, row: MergedRow) {
+        self.bytes += record_bytes(&row);
+        match (row, self.row_indexes.get(&key)) {
+            (MergedRow::Row(row), Some(Some(index))) => {
+                let replaced = mem::replace(&mut self.rows[*index], row);
+                self.bytes -= replaced.bytes.len();
+            }
+            (MergedRow::Row(row), _) => {
+                self.row_indexes.insert(key, Some(self.rows.len()));
+                self.rows.push(row);
+            }
+            (MergedRow::Recovered(records), _) => {
+                self.row_indexes.insert(key, None);
+                self.recovered.push(records);
+            }
+        }
+    }
+}
+
+fn record_bytes(row: &MergedRow) -> usize {
+    match row {
+        MergedRow::Row(row) => row.bytes.len(),
+        MergedRow::Recovered(records) => records.iter().map(|record| record.bytes.len()).sum(),
+    }
+}
+
+/// The source of received rows.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RowOrigin<'a> {
+    pub(super) shard: ShardId,
+    /// The region from which the rows were received.
+    pub(super) origin: RegionId,
+    pub(super) residency: ResidencyId,
+    /// The largest write time of the rows.
+    pub(super) hlc: Hlc,
+    /// The copy that contains the rows, if cells that the copy lacks must be deleted.
+    pub(super) complete_copy: Option<&'a RegionCopy>,
+    /// Whether rows are appended even if they do not change, because secondaries may lack them.
+    pub(super) always_write: bool,
+}
+
+impl ShardDriver {
+    /// Appends the transport position at which reading of a stream continues to the shard's log.
+    pub(super) fn append_transport_position(
+        &mut self,
+        shard: ShardId,
+        stream: StreamKey,
+        position: u64,
+    ) {
+        // The position implies that everything before it is in the log.
+        self.append_batch(shard, stream);
+        let incoming_stream = self.links.incoming_stream(shard, stream);
+        if incoming_stream.is_some_and(|incoming_stream| incoming_stream.retry_at.is_some()) {
+            return;
+        }
+        let remote = RemoteEntry::transport_position(stream.origin, stream.residency, position);
+        self.step(shard, ReplicaEvent::Remote(remote));
+    }
+
+    /// Merges received rows with the current rows. Returns the merged rows that fit one entry, for
+    /// the caller to append. If there are more, the first ones are appended here. They are merged
+    /// again if the last entry fails.
+    pub(super) fn merge_rows<'a>(
+        &mut self,
+        source: &RowOrigin<'_>,
+        records: impl Iterator<Item = RecordView<'a>>,
+    ) -> Result<Vec<UnsealedRecord>, String> {
+        let shard = source.shard;
+        self.check_can_append(shard)?;
+        let recovering_region = self.may_miss_own_writes(shard).then_some(self.host.region);
+        let mut merged_rows = MergedRows::default();
+        let catalog = Arc::clone(&self.catalog);
+        for record in records {
+            let view = catalog.view(record.view());
+            let hash = row_hash(&record, &catalog);
+            // A removed view has no rows.
+            let Some((view, hash)) = view.zip(hash) else {
+                continue;
+            };
+            let key = HashedRowKey { view: record.view(), hash };
+            if merged_rows.must_append_first(key, &record) {
+                self.append_all(source, mem::take(&mut merged_rows))?;
+            }
+            let overlay = PendingRowOverlay {
+                rows: PrimaryRows::new(&self.writer, shard),
+                newest: merged_rows.newest(key),
+            };
+            let options = MergeOptions {
+                recovering_region,
+                complete_copy: source.complete_copy,
+                always_write: source.always_write,
+            };
+            let merged = merge_row(&record, view, hash, &overlay, options);
+            let MergeOutcome { row, conflict } =
+                merged.map_err(|error: RequestError| error.message)?;
+            if let Some(conflict) = conflict {
+                self.record_conflict(view, &conflict);
+            }
+            let Some(row) = row else {
+                continue;
+            };
+            if !merged_rows.has_capacity_for(&row) {
+                self.append_all(source, mem::take(&mut merged_rows))?;
+            }
+            merged_rows.add(key, row);
+        }
+        let last_rows = mem::take(&mut merged_rows.rows);
+        self.append_all(source, merged_rows)?;
+        Ok(last_rows)
+    }
+
+    /// Counts a conflict, and logs one from time to time.
+    fn record_conflict(&mut self, view: &CatalogView, conflict: &MergeConflict) {
+        let MergeConflict { cell_count, existing, incoming } = *conflict;
+        self.status_table.replication_counters().add_conflicts(view.view.id, cell_count as u64);
+        let now = step_time(self.now).monotonic;
+        if now < self.links.next_conflict_log_at {
+            return;
+        }
+        self.links.next_conflict_log_at = now.plus(CONFLICT_LOG_INTERVAL);
+        tracing::info!(
+            view = view.view.label(),
+            cells = cell_count,
+            existing_region = existing.origin.0,
+            existing_event_micros = existing.event_time.micros(),
+            incoming_region = incoming.origin.0,
+            incoming_event_micros = incoming.event_time.micros(),
+            "two regions wrote the same row; the newer version of each cell wins"
+        );
+    }
+
+    /// Appends all merged rows. Rows with recovered cells become entries of this region's own stream.
+    fn append_all(&mut self, source: &RowOrigin<'_>, rows: MergedRows) -> Result<(), String> {
+        self.append_merged_rows(source, rows.rows)?;
+        if rows.recovered.is_empty() {
+            return Ok(());
+        }
+        self.reissue_rows(source, rows.recovered)
+    }
+
+    /// Appends merged rows as one entry. The entry does not advance the position of a stream.
+    pub(super) fn append_merged_rows(
+        &mut self,
+        source: &RowOrigin<'_>,
+        rows: Vec<UnsealedRecord>,
+    ) -> Result<(), String> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let RowOrigin { shard, origin, residency, hlc, .. } = *source;
+        let remote = RemoteEntry::from_merged_rows(origin, residency, hlc, rows);
+        self.step(shard, ReplicaEvent::Remote(remote));
+        self.check_can_append(shard)
+    }
+
+    pub(super) fn check_can_append(&self, shard: ShardId) -> Result<(), String> {
+        let can_append = self.replicas.get(&shard).is_some_and(ReplicaProtocol::can_append);
+        if !can_append {
+            return Err("this node cannot append to the shard now".into());
+        }
+        // The rest of the budget is for writes of this region.
+        if self.budget.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES / 4 {
+            return Err("too many bytes wait for their commit on this node".into());
+        }
+        Ok(())
+    }
+
+    /// Repairs rows that differ permanently between replicas. The primary merges the versions of
+    /// all replicas and logs every merged row, even if its own row does not change, so that the
+    /// secondaries get the same row.
+    pub(super) fn repair_rows(&mut self, command: RowRepairCommand) {
+        let merged = self.merge_replica_rows(&command);
+        // The requester may no longer exist.
+        let _ = command.reply.send(merged);
+    }
+
+    fn merge_replica_rows(&mut self, command: &RowRepairCommand) -> Result<(), String> {
+        let shard = command.shard;
+        let collected = self.writer.store().tombstone_watermarks(shard).collected;
+        if self.links.paused_shards.contains(&shard) || !can_repair(command.through, collected) {
+            return Err(
+                "tombstones were collected during the check; run the consistency check again"
+                    .into(),
+            );
+        }
+        let (records, hlc) = parse_page(&command.records, self.now, self.clock.max_offset())?;
+        let source = RowOrigin {
+            shard,
+            origin: self.host.region,
+            residency: command.residency,
+            hlc,
+            complete_copy: None,
+            always_write: true,
+        };
+        let last_rows = self.merge_rows(&source, records.into_iter())?;
+        self.append_merged_rows(&source, last_rows)
+    }
+}
+
+/// Parses the records of a page. Also returns their largest write time.
+pub(super) fn parse_page(
+    page: &Bytes,
+    now: ClockReading,
+    max_offset: Duration,
+) -> Result<(Vec<RecordView<'_>>, Hlc), String> {
+    let mut records = Vec::new();
+    let (mut rest, mut hlc) = (&page[..], Hlc::ZERO);
+    while !rest.is_empty() {
+        let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
+        hlc = hlc.max(record.version().write_time);
+        rest = &rest[record.bytes().len()..];
+        records.push(record);
+    }
+    if hlc.ahead_of(now.wall_millis()) > max_offset {
+        return Err("a row's write time is too far ahead of this node's clock".into());
+    }
+    Ok((records, hlc))
+}

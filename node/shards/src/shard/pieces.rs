@@ -1,0 +1,297 @@
+//! The pieces of one part of a write: their fingerprints, and the response to the part. Pure.
+//!
+//! The gateway groups rows into parts without knowing the stored rows, so the merged rows of a part
+//! may need more than one entry. The primary then writes the part as several entries, its pieces,
+//! in order. Each piece has its own request id ([`proto::request::RequestId::for_piece`]). All
+//! pieces are appended in one step, so after a failover the new primary has either all of them or
+//! the first few. Each outcome states how many rows the piece covers, so a repeated request can
+//! continue after the last piece.
+//!
+//! A repeated request has the same fingerprint; other rows under the same request id have a
+//! different one. The fingerprint is stored with the piece, so its definition must never change.
+
+use gateway::write::{
+    primaries::part_attempt::PartWriteResponse,
+    writer::{RowChange, WritePart, WriteRow},
+};
+use proto::reason::RequestError;
+use replication::deduplication::WriteReceipt;
+use std::{ops::Range, time::Duration};
+use xxhash_rust::xxh3::Xxh3;
+
+/// The response to one piece.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PieceResponse {
+    /// The piece is committed.
+    Written(WriteReceipt),
+    /// The piece changed nothing. The duration says when to retry.
+    Refused(RequestError, Option<Duration>),
+    /// The piece may or may not have been written.
+    Unknown,
+}
+
+/// The pieces of one part and their responses; see the module.
+#[derive(Debug, Default)]
+pub struct PartPieces {
+    /// The number of pieces without a response.
+    pending: usize,
+    receipt: Option<WriteReceipt>,
+    refusal: Option<(RequestError, Option<Duration>)>,
+    is_unknown: bool,
+    are_all_submitted: bool,
+}
+
+impl PartPieces {
+    /// Records that one more piece was submitted.
+    pub fn add_piece(&mut self) {
+        self.pending += 1;
+    }
+
+    /// Records that no more pieces follow.
+    pub fn finish_submission(&mut self) {
+        self.are_all_submitted = true;
+    }
+
+    /// Whether the next piece may be submitted. After a refused piece none may follow, because a
+    /// repeated request expects the first few pieces without a gap.
+    #[must_use]
+    pub fn can_submit_next(&self) -> bool {
+        self.refusal.is_none() && !self.is_unknown
+    }
+
+    /// Records the response to a piece. Responses arrive in any order.
+    pub fn add_response(&mut self, response: PieceResponse) {
+        self.pending -= 1;
+        match response {
+            PieceResponse::Written(receipt) => match &mut self.receipt {
+                Some(total) => add_receipt(total, receipt),
+                none => *none = Some(receipt),
+            },
+            PieceResponse::Refused(error, retry_after) => {
+                self.refusal.get_or_insert((error, retry_after));
+            }
+            PieceResponse::Unknown => self.is_unknown = true,
+        }
+    }
+
+    /// Returns the response to the part once all pieces have responses. `copies` is the number of
+    /// replicas that hold the part.
+    pub fn take_response(&mut self, copies: u32) -> Option<PartWriteResponse> {
+        if self.pending > 0 || !self.are_all_submitted {
+            return None;
+        }
+        let receipt = self.receipt.take();
+        Some(match (receipt, self.refusal.take()) {
+            // If the caller repeats the request, it continues after the written pieces.
+            (Some(_), Some(_)) => PartWriteResponse::Unknown,
+            _ if self.is_unknown => PartWriteResponse::Unknown,
+            (Some(receipt), None) => PartWriteResponse::Written { receipt, copies },
+            (None, Some((error, retry_after))) => PartWriteResponse::Refused { error, retry_after },
+            (None, None) => PartWriteResponse::Unknown,
+        })
+    }
+}
+
+/// Adds up the rows of two receipts. The result has the later position, because a token for the
+/// later entry covers the earlier one.
+fn add_receipt(total: &mut WriteReceipt, other: WriteReceipt) {
+    let mut outcome = std::mem::take(&mut total.outcome);
+    outcome.add(other.outcome.clone());
+    outcome.sort_rejected();
+    let last = if other.position > total.position { other } else { total.clone() };
+    *total = WriteReceipt { outcome, ..last };
+}
+
+// The fingerprint contains one of these markers in place of the number of cells.
+const DELETED: u32 = u32::MAX;
+const RESTORED: u32 = u32::MAX - 1;
+const ERASED: u32 = u32::MAX - 2;
+
+/// Returns the digest of `rows` of a part. Event times are excluded: clients may set them to the
+/// time of each attempt.
+pub(super) fn fingerprint(part: &WritePart, rows: Range<usize>) -> u64 {
+    let mut hasher = Xxh3::new();
+    hasher.update(&(part.rows.len() as u64).to_le_bytes());
+    for row in &part.rows[rows] {
+        hash_row(row, &mut hasher);
+    }
+    hasher.digest()
+}
+
+fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
+    let mut head = [0; 20];
+    head[..4].copy_from_slice(&row.write.to_le_bytes());
+    head[4..8].copy_from_slice(&row.row.to_le_bytes());
+    head[8..12].copy_from_slice(&row.view.0.to_le_bytes());
+    head[12..].copy_from_slice(&row.hash.0.to_le_bytes());
+    hasher.update(&head);
+    let cells = match &row.change {
+        RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
+        RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
+        RowChange::Restore(record) => {
+            hasher.update(&RESTORED.to_le_bytes());
+            return hasher.update(record);
+        }
+    };
+    hasher.update(&u32::from(cells.count()).to_le_bytes());
+    hasher.update(cells.as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use proto::{
+        cell_list::CellList,
+        hlc::Hlc,
+        id::{
+            FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId,
+        },
+        key::{EntityKey, KeyHash},
+        reason::ErrorReason,
+        request::{RequestPartNumber, RowRejection, WriteOutcome},
+        row::CellValue,
+        time::EventTime,
+    };
+
+    fn new_receipt(number: u64, rejected: &[u32]) -> WriteReceipt {
+        let rejection = |row: &u32| RowRejection {
+            write: 0,
+            row: *row,
+            error: RequestError::new(ErrorReason::TooLarge, "no"),
+        };
+        WriteReceipt {
+            position: Position(number),
+            residency: ResidencyId(0),
+            incarnation: Incarnation(1),
+            sequence: Sequence(number),
+            hlc: Hlc(number),
+            outcome: WriteOutcome {
+                accepted: 10,
+                superseded: 1,
+                rejected: rejected.iter().map(rejection).collect(),
+                ..WriteOutcome::default()
+            },
+            fingerprint: None,
+        }
+    }
+
+    fn refusal() -> PieceResponse {
+        PieceResponse::Refused(RequestError::new(ErrorReason::Overloaded, "later"), None)
+    }
+
+    fn part_response(responses: &[PieceResponse]) -> PartWriteResponse {
+        let mut pieces = PartPieces::default();
+        responses.iter().for_each(|_| pieces.add_piece());
+        for response in responses {
+            assert_eq!(pieces.take_response(2), None);
+            pieces.add_response(response.clone());
+        }
+        assert_eq!(pieces.take_response(2), None, "more pieces may follow");
+        pieces.finish_submission();
+        pieces.take_response(2).expect("all pieces have responses")
+    }
+
+    #[test]
+    fn part_with_one_piece_gets_the_response_of_that_piece() {
+        let receipt = new_receipt(7, &[3]);
+        let expected = PartWriteResponse::Written { receipt: receipt.clone(), copies: 2 };
+        assert_eq!(part_response(&[PieceResponse::Written(receipt)]), expected);
+        assert!(matches!(part_response(&[refusal()]), PartWriteResponse::Refused { .. }));
+        assert_eq!(part_response(&[PieceResponse::Unknown]), PartWriteResponse::Unknown);
+    }
+
+    #[test]
+    fn receipts_are_summed_once_all_pieces_are_written() {
+        let responses = [(8, vec![12]), (9, vec![22, 23]), (7, vec![2])];
+        let responses = responses
+            .map(|(number, rejected)| PieceResponse::Written(new_receipt(number, &rejected)));
+        let PartWriteResponse::Written { receipt, .. } = part_response(&responses) else {
+            panic!("every piece was written");
+        };
+        assert_eq!((receipt.sequence, receipt.hlc), (Sequence(9), Hlc(9)));
+        assert_eq!((receipt.outcome.accepted, receipt.outcome.superseded), (30, 3));
+        let rows: Vec<u32> = receipt.outcome.rejected.iter().map(|row| row.row).collect();
+        assert_eq!(rows, [2, 12, 22, 23]);
+    }
+
+    #[test]
+    fn partly_written_part_has_an_unknown_outcome() {
+        for other in [refusal(), PieceResponse::Unknown] {
+            assert_eq!(
+                part_response(&[PieceResponse::Written(new_receipt(7, &[])), other]),
+                PartWriteResponse::Unknown
+            );
+        }
+    }
+
+    #[test]
+    fn no_piece_is_sent_after_one_that_was_not_written() {
+        for response in [refusal(), PieceResponse::Unknown] {
+            let mut pieces = PartPieces::default();
+            pieces.add_piece();
+            assert!(pieces.can_submit_next());
+            pieces.add_response(response);
+            assert!(!pieces.can_submit_next());
+        }
+    }
+
+    fn row(key: u64, change: RowChange) -> WriteRow {
+        WriteRow {
+            position: None,
+            write: 0,
+            row: key as u32,
+            view: ViewId(3),
+            schema: SchemaVersion(1),
+            key: EntityKey::new(),
+            hash: KeyHash(key),
+            event_time: None,
+            change,
+        }
+    }
+
+    fn value(number: i64) -> RowChange {
+        let content = CellValue::Value(Bytes::copy_from_slice(&number.to_le_bytes()));
+        RowChange::Set([(FeatureId(0), content)].into_iter().collect())
+    }
+
+    fn part(rows: Vec<WriteRow>) -> WritePart {
+        WritePart {
+            shard: ShardId(0),
+            residency: ResidencyId(0),
+            number: RequestPartNumber(0),
+            rows,
+        }
+    }
+
+    #[test]
+    fn repeat_has_the_same_fingerprint_whatever_its_event_time() {
+        let first = part(vec![row(1, value(5)), row(2, RowChange::Delete)]);
+        let fingerprint_of = |rows| fingerprint(&part(rows), 0..2);
+        let mut later = first.clone();
+        later.rows[0].event_time = Some(EventTime::saturating(77));
+        assert_eq!(fingerprint(&later, 0..2), fingerprint(&first, 0..2));
+        let others = [
+            vec![row(1, value(6)), row(2, RowChange::Delete)],
+            vec![
+                row(1, RowChange::Set([(FeatureId(0), CellValue::Null)].into_iter().collect())),
+                row(2, RowChange::Delete),
+            ],
+            vec![row(3, value(5)), row(2, RowChange::Delete)],
+            vec![row(2, RowChange::Delete), row(1, value(5))],
+            vec![row(1, value(5)), row(2, RowChange::Set(CellList::default()))],
+            vec![row(1, value(5)), row(2, RowChange::Erase)],
+            vec![row(1, value(5)), row(2, RowChange::Delete), row(3, RowChange::Delete)],
+        ];
+        for rows in others {
+            assert_ne!(fingerprint_of(rows.clone()), fingerprint(&first, 0..2), "{rows:?}");
+        }
+    }
+
+    #[test]
+    fn stored_fingerprint_does_not_change() {
+        let digest = fingerprint(&part(vec![row(1, value(5)), row(2, RowChange::Delete)]), 0..2);
+        assert_eq!(digest, 0x5aa0_7341_40b0_dbc5);
+    }
+}

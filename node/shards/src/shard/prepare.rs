@@ -1,0 +1,540 @@
+//! Prepares the rows of a write at the shard's primary: turns them into records that only lack
+//! their write time.
+//!
+//! This step also rejects rows with event times that are too far ahead or too old, and rows of
+//! unknown schemas. It merges each row with the newest appended version of the row. A region does
+//! this once: secondaries and restarted nodes never merge.
+
+use gateway::write::{
+    event_time_limits::{check_event_time, check_lateness, is_too_old},
+    writer::{RowChange, WriteRow},
+};
+use proto::{
+    changelog::date_change,
+    hlc::Hlc,
+    id::{RegionId, ViewId},
+    limits::ENTRY_BYTES,
+    merge::merge,
+    reason::{ErrorReason, RequestError},
+    record::{
+        EncodeError, RecordKind, RecordView, UNKNOWN_WRITE_TIME, UnsealedRecord, encode,
+        encode_cells,
+    },
+    request::{RowRejection, WriteOutcome},
+    row::{Cell, CellValue, RegionalValue, Row},
+    schema::{Combine, RowSchema},
+    time::EventTime,
+    version::{CellVersion, OrderBy},
+};
+use registry::catalog::{Catalog, CatalogView};
+use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
+use smallvec::{SmallVec, smallvec};
+
+/// The state of a row's newest appended record, as far as it is known without reading the record.
+pub enum KnownRowState {
+    /// The row does not exist.
+    Absent,
+    /// The row has every feature, with one version of this event time, and no deletion.
+    Full(EventTime),
+    /// The record must be read.
+    Other,
+}
+
+impl KnownRowState {
+    /// Derives the state from a record in memory.
+    pub(super) fn from_record(record: &[u8]) -> Self {
+        match RecordView::parse(record) {
+            Ok(record) if record.is_full() => Self::Full(record.version().event_time),
+            Ok(_) | Err(_) => Self::Other,
+        }
+    }
+}
+
+/// The key under which a store finds a row.
+#[derive(Debug, Clone, Copy)]
+pub struct IndexedRowKey<'a> {
+    pub view: ViewId,
+    /// The row's hash in the index.
+    pub hash: u64,
+    /// The canonical bytes of the entity key.
+    pub key: &'a [u8],
+}
+
+impl<'a> IndexedRowKey<'a> {
+    /// Returns the key of a record that the index stores under `hash`.
+    pub(super) fn from_record(record: &RecordView<'a>, hash: u64) -> Self {
+        Self { view: record.view(), hash, key: record.key() }
+    }
+
+    pub(super) fn from_write(row: &'a WriteRow) -> Self {
+        Self { view: row.view, hash: row.hash.with_view(row.view), key: row.key.as_bytes() }
+    }
+}
+
+/// Access to the current rows of a shard, including appended but uncommitted ones.
+pub trait CurrentRows {
+    /// Returns what is known about a row without reading it.
+    fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState;
+
+    /// Reads the newest appended record of a row. Returns `None` only if the row does not exist; an
+    /// unreadable row is an error.
+    fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError>;
+
+    /// The shard's tombstone watermark: tombstones up to this HLC timestamp may have been
+    /// collected.
+    fn tombstone_watermark(&self) -> Hlc;
+}
+
+/// The rules for admitting rows.
+pub struct ValidationContext<'a> {
+    pub catalog: &'a Catalog,
+    pub region: RegionId,
+    /// The region whose regional value a write sets, for features with `combine`.
+    pub value_region: RegionId,
+    /// The time by which event times are admitted. The primary's clock shows it, or has passed it
+    /// when the rows are appended, unless the clock of an earlier primary was a little ahead.
+    pub min_write_time: Hlc,
+    /// The event time of rows without one.
+    pub default_event_time: EventTime,
+}
+
+/// The rows of a part that fit one entry.
+#[derive(Debug, Default)]
+pub struct PreparedPart {
+    /// The number of rows that this entry covers, including rejected ones. The remaining rows need
+    /// another entry.
+    pub row_count: usize,
+    pub rows: Vec<PreparedRow>,
+    /// The outcome of the rows once they are committed.
+    pub outcome: WriteOutcome,
+    /// The largest write time for which the rows are admitted.
+    pub max_write_time: Option<Hlc>,
+    /// The digest of the rows that the entry covers, if it is already computed.
+    pub digest: Option<u64>,
+}
+
+/// Prepares the first rows of a part, as many as fit one entry. No two of the rows may have the
+/// same key.
+#[must_use]
+pub fn prepare(
+    rows: &[WriteRow],
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> PreparedPart {
+    let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
+    prepared.rows.reserve(rows.len());
+    for row in rows {
+        let is_first = capacity.is_empty();
+        let admitted = match admit_row(row, context, current_rows) {
+            Ok(admitted) if capacity.reserve_row(&admitted.row) => Ok(admitted),
+            Ok(admitted) if is_first => Err(too_large(&admitted.row)),
+            Ok(_) => break,
+            Err(error) => Err(error),
+        };
+        match admitted {
+            Ok(admitted) => admitted.add_to(&mut prepared),
+            Err(error) => {
+                let rejection = RowRejection { write: row.write, row: row.row, error };
+                if !capacity.reserve_rejection(&rejection) {
+                    break;
+                }
+                prepared.outcome.rejected.push(rejection);
+            }
+        }
+        prepared.row_count += 1;
+    }
+    prepared
+}
+
+/// Returns the error for a row that does not fit one entry together with its merged version. Both
+/// must be in one entry, because they are replicated and committed together.
+fn too_large(row: &PreparedRow) -> RequestError {
+    let message = format!(
+        "the row and its merged version take {} bytes together, but an entry holds at most {ENTRY_BYTES}; make the row smaller",
+        row.bytes()
+    );
+    RequestError::new(ErrorReason::TooLarge, message)
+}
+
+/// A row that is admitted and encoded.
+struct AdmittedRow {
+    row: PreparedRow,
+    effect: RowEffect,
+    /// The largest write time for which the row is admitted.
+    max_write_time: Option<Hlc>,
+}
+
+/// The effect of an admitted row on lookups.
+enum RowEffect {
+    /// Lookups reflect the row, except for this number of its values, which lost to newer ones.
+    Served { lost_values: u32 },
+    /// The row changed nothing, or is a deletion that left newer values. The stored data has this
+    /// event time.
+    Superseded { by: Option<EventTime>, lost_values: u32 },
+    /// The row is older than the view's TTL or its expiry watermark.
+    Expired,
+}
+
+const SERVED: RowEffect = RowEffect::Served { lost_values: 0 };
+
+impl AdmittedRow {
+    fn add_to(self, prepared: &mut PreparedPart) {
+        let outcome = &mut prepared.outcome;
+        outcome.accepted += 1;
+        match self.effect {
+            RowEffect::Served { lost_values } => outcome.superseded_values += lost_values,
+            RowEffect::Superseded { by, lost_values } => {
+                outcome.superseded += 1;
+                outcome.superseded_values += lost_values;
+                outcome.superseded_by = outcome.superseded_by.max(by);
+            }
+            RowEffect::Expired => outcome.expired += 1,
+        }
+        prepared.rows.push(self.row);
+        prepared.max_write_time = match (prepared.max_write_time, self.max_write_time) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        };
+    }
+}
+
+fn admit_row(
+    row: &WriteRow,
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<AdmittedRow, RequestError> {
+    let view = context.catalog.view(row.view).ok_or_else(|| {
+        RequestError::new(
+            ErrorReason::UnknownView,
+            format!("view {} does not exist any more; refresh the definitions", row.view),
+        )
+    })?;
+    let order = match (view.view.order_by, &row.change) {
+        // The margin includes the clock offset, because another region may have admitted an event
+        // that is dated this far ahead of this region's clock.
+        (OrderBy::EventTime, RowChange::Erase) => {
+            WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
+        }
+        (
+            OrderBy::EventTime,
+            RowChange::Set(_) | RowChange::Replace(_) | RowChange::Delete | RowChange::Restore(_),
+        ) => WriteOrder::EventTime,
+        (OrderBy::WriteTime, _) => WriteOrder::WriteTime,
+    };
+    let mut version = new_version(row, order, context);
+    // The offset says what a changelog's deletion removes, so its time cannot be too far ahead.
+    let is_dated_by_offset =
+        order == WriteOrder::EventTime && row.position.is_some() && row.change == RowChange::Delete;
+    let mut max_write_time = None;
+    if is_dated_by_offset {
+        version.event_time = version.event_time.min(context.default_event_time);
+        // Only its own time shows that a replayed deletion may have been collected.
+        max_write_time = check_lateness(version.event_time, view, context.min_write_time)?;
+    } else if order == WriteOrder::EventTime
+        // The cluster that was backed up has already admitted its rows.
+        && !matches!(row.change, RowChange::Restore(_))
+        && let Some(event_time) = row.event_time
+    {
+        max_write_time =
+            check_event_time(event_time, view, context.catalog, context.min_write_time)?;
+    }
+    let mut served_time =
+        row.event_time.filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
+    let (records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
+        Some(record) => (smallvec![record], SERVED),
+        None => {
+            let sent = to_row(row, view, version, context.value_region)?;
+            let current = read_merged_row(row, view, &sent, current_rows)?;
+            let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
+            match order_by_offset(row, order, version, sent, current.as_ref()) {
+                Some(sent) if !is_purged => {
+                    // A row that follows a deletion may have got a later event time.
+                    served_time = served_time.and(sent.version()).map(|it| it.event_time);
+                    encode_records(row, view, sent, current, current_rows)?
+                }
+                Some(_) | None => {
+                    let lost_values = row.change.cells().map_or(0, |cells| cells.count().into());
+                    (SmallVec::new(), RowEffect::Superseded { by: None, lost_values })
+                }
+            }
+        }
+    };
+    if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
+        effect = RowEffect::Expired;
+    }
+    Ok(AdmittedRow { row: PreparedRow { records, order }, effect, max_write_time })
+}
+
+/// Reads the row that `sent` is merged with, if there is one and it matters.
+fn read_merged_row(
+    row: &WriteRow,
+    view: &CatalogView,
+    sent: &Row,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<Row>, RequestError> {
+    if sent.is_empty() {
+        return Ok(None);
+    }
+    current_row(IndexedRowKey::from_write(row), view, sent, current_rows)
+}
+
+/// Lets a row of a changelog win or lose against deletions as its offset says. Returns `None` if it has
+/// no effect.
+fn order_by_offset(
+    row: &WriteRow,
+    order: WriteOrder,
+    version: CellVersion,
+    mut sent: Row,
+    current: Option<&Row>,
+) -> Option<Row> {
+    match row.position {
+        Some(position) if order == WriteOrder::EventTime => {
+            date_change(current.unwrap_or(&Row::default()), sent, version, position)
+        }
+        // Write times follow the offsets. But a deletion with the version of its cells would hide them.
+        Some(_) | None => {
+            if matches!(row.change, RowChange::Replace(_)) {
+                sent.deletion = current.and_then(Row::version);
+            }
+            Some(sent)
+        }
+    }
+}
+
+fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchema, RequestError> {
+    view.schema(row.schema).ok_or_else(|| {
+        RequestError::new(
+            ErrorReason::RevisionChanged,
+            format!(
+                "view {} has no schema {}; refresh the definitions",
+                view.view.label(),
+                row.schema
+            ),
+        )
+    })
+}
+
+/// The version of a row that is written. It lacks the write time.
+fn new_version(row: &WriteRow, order: WriteOrder, context: &ValidationContext<'_>) -> CellVersion {
+    let event_time = match order {
+        WriteOrder::EventTime => row.event_time.unwrap_or(context.default_event_time),
+        // A placeholder until the write time is known. It exceeds every stored event time, so the
+        // row counts as the newest.
+        WriteOrder::WriteTime | WriteOrder::AfterWriteTime(_) => EventTime::MAX,
+    };
+    CellVersion { event_time, write_time: UNKNOWN_WRITE_TIME, origin: context.region }
+}
+
+/// Encodes a row that needs no merge with a stored one, directly from the write. Most rows of a bulk
+/// load are new, and of rows with many features this is much faster. Returns `None` if the row must
+/// be merged, or if its features need more care.
+fn encode_new_row(
+    row: &WriteRow,
+    view: &CatalogView,
+    version: CellVersion,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<UnsealedRecord>, RequestError> {
+    let schema = view.newest_schema();
+    let RowChange::Set(cells) = &row.change else {
+        return Ok(None);
+    };
+    if row.schema != schema.version() || schema.combines_regions() {
+        return Ok(None);
+    }
+    let is_new = match current_rows.known_state(IndexedRowKey::from_write(row)) {
+        KnownRowState::Absent => true,
+        KnownRowState::Full(event_time) => {
+            usize::from(cells.count()) == schema.columns().len() && version.event_time > event_time
+        }
+        KnownRowState::Other => false,
+    };
+    if !is_new || cells.count() == 0 {
+        return Ok(None);
+    }
+    let kind = RecordKind::ImageAndDelta;
+    encode_cells(cells, version, kind, row.key.as_bytes(), schema).map(Some).map_err(encode_error)
+}
+
+/// Converts a write to a row with the view's newest schema.
+fn to_row(
+    row: &WriteRow,
+    view: &CatalogView,
+    version: CellVersion,
+    value_region: RegionId,
+) -> Result<Row, RequestError> {
+    let cells = match &row.change {
+        RowChange::Delete | RowChange::Erase => return Ok(Row::deleted(version)),
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
+        RowChange::Restore(record) => {
+            return decode_restored_row(record, find_schema(row, view)?, view);
+        }
+    };
+    let schema = find_schema(row, view)?;
+    let mut sent_row = Row {
+        deletion: matches!(row.change, RowChange::Replace(_)).then_some(version),
+        ..Row::default()
+    };
+    for (feature, content) in cells.to_values() {
+        let combine = schema.column(feature).map_or(Combine::Latest, |column| column.combine);
+        sent_row.set(feature, new_cell(version, content, combine, value_region));
+    }
+    Ok(sent_row.widened(schema, view.newest_schema()))
+}
+
+/// Decodes a row of a backup. The row keeps the versions that it had there.
+fn decode_restored_row(
+    record: &[u8],
+    schema: &RowSchema,
+    view: &CatalogView,
+) -> Result<Row, RequestError> {
+    let damaged = |error: proto::codec::DecodeError| {
+        RequestError::new(ErrorReason::Damaged, error.to_string())
+    };
+    let record = RecordView::parse(record).map_err(damaged)?;
+    let row = record.to_row(schema).map_err(damaged)?;
+    let mut row = row.widened(schema, view.newest_schema());
+    row.drop_expired(view.view.expiry_watermark);
+    Ok(row)
+}
+
+fn new_cell(version: CellVersion, content: CellValue, combine: Combine, region: RegionId) -> Cell {
+    match combine {
+        Combine::Latest => Cell::Latest { version, content },
+        Combine::Sum | Combine::Min | Combine::Max => {
+            Cell::Regional(smallvec![RegionalValue { region, version, content }])
+        }
+    }
+}
+
+/// Encodes the records of a row: the sent row and, if it differs, the merged row. If the write
+/// changes nothing, no record is indexed.
+fn encode_records(
+    row: &WriteRow,
+    view: &CatalogView,
+    sent: Row,
+    current: Option<Row>,
+    current_rows: &impl CurrentRows,
+) -> Result<(SmallVec<[UnsealedRecord; 2]>, RowEffect), RequestError> {
+    // A row of a backup is empty if all its cells are below the expiry watermark.
+    if sent.is_empty() {
+        return Ok((SmallVec::new(), RowEffect::Expired));
+    }
+    let schema = view.newest_schema();
+    let to_record = |content: &Row, kind| encode_row(content, kind, row.key.as_bytes(), schema);
+    let Some(current) = current else {
+        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], SERVED));
+    };
+    let mut merged = merge(current.clone(), sent.clone(), schema);
+    merged.drop_expired(view.view.expiry_watermark);
+    let lost_values = count_lost_values(&sent, &merged);
+    let superseded =
+        || RowEffect::Superseded { by: latest_event_time(&merged, &sent), lost_values };
+    if merged == current {
+        let effect = superseded();
+        return Ok((smallvec![to_record(&sent, RecordKind::Delta)?], effect));
+    }
+    let effect = if matches!(row.change, RowChange::Delete) && merged.has_cells() {
+        superseded()
+    } else {
+        RowEffect::Served { lost_values }
+    };
+    merged.collect_deletion(current_rows.tombstone_watermark(), view.view.longest_lateness());
+    if merged == sent {
+        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], effect));
+    }
+    Ok((
+        smallvec![to_record(&sent, RecordKind::Delta)?, to_record(&merged, RecordKind::Image)?],
+        effect,
+    ))
+}
+
+/// The number of cells of `sent` that are not in `merged`.
+fn count_lost_values(sent: &Row, merged: &Row) -> u32 {
+    let is_lost = |(index, cell): &(usize, &Option<Cell>)| match (
+        cell,
+        merged.cells.get(*index).and_then(Option::as_ref),
+    ) {
+        (None, _) => false,
+        (Some(Cell::Regional(sent)), Some(Cell::Regional(merged))) => {
+            !sent.iter().any(|value| merged.contains(value))
+        }
+        (Some(cell), merged) => merged != Some(cell),
+    };
+    sent.cells.iter().enumerate().filter(is_lost).count() as u32
+}
+
+/// The latest event time of what `stored` has for the features of `sent`. A deletion concerns all
+/// features.
+fn latest_event_time(stored: &Row, sent: &Row) -> Option<EventTime> {
+    let is_concerned = |index: usize| {
+        sent.deletion.is_some() || sent.cells.get(index).is_some_and(Option::is_some)
+    };
+    let cells = stored.cells.iter().enumerate();
+    let versions = cells
+        .filter(|(index, _)| is_concerned(*index))
+        .filter_map(|(_, cell)| cell.as_ref().map(Cell::version));
+    versions.chain(stored.deletion).map(|version| version.event_time).max()
+}
+
+pub(super) fn encode_row(
+    row: &Row,
+    kind: RecordKind,
+    key: &[u8],
+    schema: &RowSchema,
+) -> Result<UnsealedRecord, RequestError> {
+    encode(row, kind, key, schema).map_err(encode_error)
+}
+
+fn encode_error(error: EncodeError) -> RequestError {
+    RequestError::new(ErrorReason::TooLarge, error.to_string())
+}
+
+/// Returns the current row, or `None` if it does not exist or `new_row` replaces it completely.
+pub(super) fn current_row(
+    key: IndexedRowKey<'_>,
+    view: &CatalogView,
+    new_row: &Row,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<Row>, RequestError> {
+    match current_rows.known_state(key) {
+        KnownRowState::Absent => return Ok(None),
+        KnownRowState::Full(event_time)
+            if replaces_full_row(new_row, view.newest_schema(), event_time) =>
+        {
+            return Ok(None);
+        }
+        KnownRowState::Full(_) | KnownRowState::Other => {}
+    }
+    let Some(bytes) = current_rows.read(key)? else {
+        return Ok(None);
+    };
+    let damaged = |error: proto::codec::DecodeError| {
+        RequestError::new(ErrorReason::Damaged, error.to_string())
+    };
+    let record = RecordView::parse(&bytes).map_err(damaged)?;
+    let schema = view.schema(record.schema_version()).ok_or_else(|| {
+        let message = format!(
+            "this node does not know schema {} of view {}, which the stored row has",
+            record.schema_version(),
+            view.view.label()
+        );
+        RequestError::new(ErrorReason::RevisionChanged, message)
+    })?;
+    let mut current = record.to_row(schema).map_err(damaged)?.widened(schema, view.newest_schema());
+    current.drop_expired(view.view.expiry_watermark);
+    Ok((!current.is_empty()).then_some(current))
+}
+
+/// Whether `row` replaces a full row with this event time: it sets every feature to a newer value,
+/// and no feature combines regions. All cells of a written row have one version; the cells of a
+/// copied row have their own.
+fn replaces_full_row(row: &Row, schema: &RowSchema, event_time: EventTime) -> bool {
+    let is_newer = |cell: &Option<Cell>| match cell {
+        Some(Cell::Latest { version, .. }) => version.event_time > event_time,
+        Some(Cell::Regional(_)) | None => false,
+    };
+    row.cells.len() == schema.columns().len() && row.cells.iter().all(is_newer)
+}
+
+#[cfg(test)]
+pub mod tests;

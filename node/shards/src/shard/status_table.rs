@@ -1,0 +1,102 @@
+//! The state of this node's shards, for readers on other threads. The log thread replaces the table
+//! with each tick, and when a shard becomes readable.
+
+use super::streams::ReplicationCounters;
+use gateway::lookup::replicas::replica_status::ReplicaStatusMap;
+use parking_lot::{Mutex, RwLock};
+use proto::id::ShardId;
+use replication::IgnoreReason;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+/// The table; see the module. Clones share the same table.
+#[derive(Clone, Default)]
+pub struct ShardStatusTable(Arc<ShardStatusTableState>);
+
+#[derive(Default)]
+struct ShardStatusTableState {
+    statuses: RwLock<Arc<ReplicaStatusMap>>,
+    reset_count: AtomicU64,
+    appended_bytes: AtomicU64,
+    catch_up_bytes: AtomicU64,
+    replication_counters: ReplicationCounters,
+    ignored_messages: Mutex<BTreeMap<IgnoreReason, u64>>,
+}
+
+impl ShardStatusTable {
+    /// Returns the state of all shards of this node.
+    #[must_use]
+    pub fn read(&self) -> Arc<ReplicaStatusMap> {
+        Arc::clone(&self.0.statuses.read())
+    }
+
+    /// Whether lookups may read from a shard.
+    pub(super) fn is_readable(&self, shard: ShardId) -> bool {
+        let statuses = self.0.statuses.read();
+        statuses.get(shard).is_some_and(|status| status.is_readable)
+    }
+
+    /// Returns how often a shard was emptied here to install a snapshot. A reader that checks
+    /// whether a shard is readable and then reads has seen all rows if this count is the same
+    /// before and after.
+    #[must_use]
+    pub fn reset_count(&self) -> u64 {
+        self.0.reset_count.load(Ordering::SeqCst)
+    }
+
+    /// Records that a shard is about to be emptied. The table must already show the shard as
+    /// unreadable.
+    pub(super) fn record_reset(&self) {
+        self.0.reset_count.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns the bytes that were appended to the log since the process started.
+    #[must_use]
+    pub fn appended_bytes(&self) -> u64 {
+        self.0.appended_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add_appended_bytes(&self, bytes: usize) {
+        self.0.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes that were read from the log for lagging replicas since the process
+    /// started.
+    #[must_use]
+    pub fn catch_up_bytes(&self) -> u64 {
+        self.0.catch_up_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add_catch_up_bytes(&self, bytes: usize) {
+        self.0.catch_up_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Returns how many messages the replicas ignored since the process started, by reason.
+    #[must_use]
+    pub fn ignored_messages(&self) -> BTreeMap<IgnoreReason, u64> {
+        self.0.ignored_messages.lock().clone()
+    }
+
+    /// Counts an ignored message. Returns the number of messages that were ignored for this reason.
+    pub(super) fn count_ignored_message(&self, reason: IgnoreReason) -> u64 {
+        let mut counts = self.0.ignored_messages.lock();
+        let count = counts.entry(reason).or_default();
+        *count += 1;
+        *count
+    }
+
+    /// Returns the counters of replication between regions.
+    #[must_use]
+    pub fn replication_counters(&self) -> &ReplicationCounters {
+        &self.0.replication_counters
+    }
+
+    pub(crate) fn write(&self, statuses: ReplicaStatusMap) {
+        *self.0.statuses.write() = Arc::new(statuses);
+    }
+}

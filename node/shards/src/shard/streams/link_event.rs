@@ -1,0 +1,206 @@
+//! What the log thread receives about replication streams: records of other regions, the steps of a
+//! copy, and the requests of operations.
+
+use super::backlog::BacklogPermit;
+use crate::region_log::{LogPartition, LogReadEvent, RegionLogWriter};
+use bytes::Bytes;
+use proto::{
+    hlc::Hlc,
+    id::{Position, RegionId, ResidencyId, ShardId},
+    link::{Heartbeat, LinkRecord, LinkRecordError},
+    tombstone::TombstoneWatermarks,
+};
+use registry::regions::StreamCopyRequest;
+use replication::{
+    FencingToken,
+    link::{AppliedWatermark, RegionCopy},
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::sync::oneshot;
+
+/// An event of the transport between regions, or of an operation on streams.
+pub enum RegionLinkEvent {
+    /// Records of another region's log.
+    Received(RemoteLogBatch),
+    /// The next step of a requested copy.
+    CopyProgress {
+        command: RegionCopyCommand,
+        event: RegionCopyEvent,
+        /// Receives the result once the step is appended to the shard's log.
+        reply: oneshot::Sender<Result<(), RegionCopyError>>,
+    },
+    /// Requests copies from other regions, for shards that lack entries of a region that no longer
+    /// sends any.
+    RequestCopies(Vec<StreamCopyRequest>),
+    /// A writer for this region's own log is open.
+    WriterOpened {
+        /// The residency whose log it writes.
+        residency: ResidencyId,
+        writer: Box<dyn RegionLogWriter>,
+    },
+    /// A writer for this region's own log cannot be opened. Attempts continue.
+    WriterUnavailable {
+        residency: ResidencyId,
+        /// The reason, and what to do about it.
+        reason: String,
+    },
+    /// Requests how far a shard has all writes of all regions. The response is `None` if another
+    /// node leads the shard.
+    GetCompletePosition { shard: ShardId, reply: oneshot::Sender<Option<CompletePosition>> },
+    /// Repairs rows that differ between replicas.
+    RepairRows(RowRepairCommand),
+}
+
+/// The result of one poll of a reader.
+pub struct RemoteLogBatch {
+    /// The region that wrote the log.
+    pub origin: RegionId,
+    pub residency: ResidencyId,
+    /// The last generation of read positions that the reader had received, see
+    /// [`crate::region_log::LogReaderHandle::set_positions`].
+    pub read_generation: u64,
+    /// The events, in order within each partition.
+    pub events: Vec<RemoteLogEvent>,
+    /// The batch's share of the receive backlog.
+    pub backlog: BacklogPermit,
+}
+
+/// An event of another region's log.
+pub enum RemoteLogEvent {
+    /// A decoded record.
+    Record {
+        partition: LogPartition,
+        /// The position after the record.
+        position: u64,
+        record: Result<LinkRecord, LinkRecordError>,
+    },
+    /// The log no longer has the position that was to be read next.
+    PositionUnavailable(LogPartition),
+    /// A heartbeat that arrived outside of a partition.
+    Heartbeat(NodeHeartbeat),
+    /// A warning for the node's log.
+    Warning(String),
+}
+
+/// The heartbeat of a node whose log is read directly.
+pub struct NodeHeartbeat {
+    /// The position from which reading continues after the heartbeat, for each shard that the node
+    /// leads.
+    pub positions: BTreeMap<ShardId, u64>,
+    pub heartbeat: Heartbeat,
+}
+
+impl RemoteLogEvent {
+    /// Decodes an event of a reader.
+    #[must_use]
+    pub fn from_read_event(event: LogReadEvent) -> Self {
+        match event {
+            LogReadEvent::Record { partition, position, record } => {
+                Self::Record { partition, position, record: proto::link::decode(&record) }
+            }
+            LogReadEvent::PositionUnavailable(partition) => Self::PositionUnavailable(partition),
+            LogReadEvent::Warning(error) => Self::Warning(error),
+        }
+    }
+}
+
+/// Requests a copy of rows from another region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RegionCopyCommand {
+    pub shard: ShardId,
+    /// The region whose stream lacks entries here. If it is this region, this region lost them.
+    pub origin: RegionId,
+    /// The residency of the stream.
+    pub residency: ResidencyId,
+    /// The region that provides the copy. Normally this is the origin. If the origin no longer
+    /// sends entries, it is the region that has the most of them.
+    pub source_region: RegionId,
+    /// The fencing token under which this node leads the shard. Rows that were merged under another
+    /// token may be lost.
+    pub fence: FencingToken,
+}
+
+/// The reason why a step of a copy failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RegionCopyError {
+    /// The shard's new primary requests its own copy.
+    #[error("the shard's configuration changed since the copy was requested")]
+    Superseded,
+    /// The step may succeed if it is repeated a moment later.
+    #[error("{0}")]
+    TryAgain(String),
+}
+
+impl From<String> for RegionCopyError {
+    fn from(reason: String) -> Self {
+        Self::TryAgain(reason)
+    }
+}
+
+impl From<&str> for RegionCopyError {
+    fn from(reason: &str) -> Self {
+        Self::TryAgain(reason.into())
+    }
+}
+
+/// A step of a copy.
+pub enum RegionCopyEvent {
+    /// The copy will delete rows that the source lacks. From now on, the shard accepts nothing from
+    /// other streams.
+    Begin(Arc<RegionCopy>),
+    /// A page of the source's rows.
+    Rows {
+        /// Valid records, one after another.
+        page: Bytes,
+        copy: Arc<RegionCopy>,
+    },
+    /// Rows that exist here and not in the copy.
+    MissingAtSource {
+        /// One record of each row.
+        rows: Vec<Bytes>,
+        copy: Arc<RegionCopy>,
+    },
+    /// The copy is complete.
+    Complete {
+        /// The positions of the streams at the source before its rows were read.
+        streams: Vec<CopiedStreamPosition>,
+        /// The tombstone watermarks that the shard's log adopts.
+        tombstone_watermarks: TombstoneWatermarks,
+        copy: Arc<RegionCopy>,
+    },
+    /// No region could provide a complete copy.
+    Failed,
+}
+
+/// The position of a stream from which it continues after a copy.
+pub struct CopiedStreamPosition {
+    /// The region that writes the stream.
+    pub origin: RegionId,
+    /// The stream's watermark. Its transport position refers to the log of the stream's own region.
+    pub watermark: AppliedWatermark,
+    /// The extras of the stream's last *start* entry, which list the ended incarnations.
+    pub start: Bytes,
+}
+
+/// A command to merge the versions that several replicas have of some rows.
+pub struct RowRepairCommand {
+    pub shard: ShardId,
+    /// The residency of the rows' views.
+    pub residency: ResidencyId,
+    /// The replicas that sent the rows had applied all writes up to here.
+    pub through: Hlc,
+    /// The records, one after another.
+    pub records: Bytes,
+    /// Receives the result once the merged rows are appended.
+    pub reply: oneshot::Sender<Result<(), String>>,
+}
+
+/// The position up to which a shard's primary has all writes of all regions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompletePosition {
+    /// All writes with an HLC timestamp up to this one are committed.
+    pub through: Hlc,
+    /// A replica that has applied this position has all of these writes.
+    pub applied: Position,
+}

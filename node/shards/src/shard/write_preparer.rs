@@ -1,0 +1,300 @@
+//! Prepares the rows of writes before they reach the log thread, on the threads of their callers.
+//!
+//! To read, merge and encode a row costs much more than to check that its stored version has not
+//! changed since. So the log thread only checks this. If a row has changed, or if a row is refused,
+//! the log thread prepares the rows itself, and the newest versions are then in its memory.
+//!
+//! [`CommittedRows`] and [`PrimaryRows`] read the rows that a write is merged with: the first on
+//! the thread of a caller, the second on the log thread.
+
+use super::{
+    pieces::fingerprint,
+    prepare::{
+        CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, ValidationContext, prepare,
+    },
+};
+use bytes::Bytes;
+use gateway::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
+use prefetch_index::prefetch_index;
+use proto::{
+    environment::Clock,
+    hlc::Hlc,
+    id::{RegionId, Revision, ShardId},
+    reason::{ErrorReason, RequestError},
+    time::EventTime,
+    version::OrderBy,
+};
+use raft::group::BlockingExecutor;
+use registry::Catalog;
+use std::{cell::Cell, sync::Arc};
+use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};
+use tokio::sync::{Semaphore, watch};
+
+/// The largest number of rows that are prepared on the thread of the caller, which also serves
+/// lookups. It takes about a millisecond.
+const MAX_INLINE_ROWS: usize = 32;
+/// The same for rows that set all features and have at most `SMALL_ROW_BYTES`.
+const MAX_INLINE_SMALL_ROWS: usize = 128;
+const SMALL_ROW_BYTES: usize = 128;
+/// How many larger parts, or parts with rows that are only on disk, are prepared at a time. The
+/// limit leaves processor time to lookups.
+const CONCURRENT_LARGE_PARTS: usize = 4;
+
+/// Prepares the rows of writes; see the module.
+pub struct WritePreparer {
+    store: Arc<Store>,
+    region: RegionId,
+    catalogs: watch::Receiver<Arc<Catalog>>,
+    clock: Arc<dyn Clock>,
+    blocking: BlockingExecutor,
+    large_parts: Semaphore,
+}
+
+/// The first rows of a part, as many as fit one log entry, and what they were prepared from.
+pub struct PreparedWrite {
+    pub(super) part: PreparedPart,
+    /// The revision of the definitions.
+    pub(super) revision: Revision,
+    /// The event time that rows without one got. `None` if there are no such rows.
+    pub(super) default_event_time: Option<EventTime>,
+    /// The location of each row's stored version.
+    pub(super) stored_rows: Vec<RowLocation>,
+}
+
+/// Why a part was not prepared.
+enum PrepareError {
+    /// A stored row is only on disk.
+    ColdRow,
+    /// The log thread must prepare the part.
+    NeedsLogThread,
+}
+
+/// The preparation of one part.
+struct PrepareTask {
+    store: Arc<Store>,
+    region: RegionId,
+    catalog: Arc<Catalog>,
+    wall_millis: u64,
+    batch: Arc<WriteBatch>,
+    part_index: usize,
+}
+
+impl WritePreparer {
+    #[must_use]
+    pub fn new(
+        store: Arc<Store>,
+        region: RegionId,
+        catalogs: watch::Receiver<Arc<Catalog>>,
+        clock: Arc<dyn Clock>,
+        executor: BlockingExecutor,
+    ) -> Self {
+        Self {
+            store,
+            region,
+            catalogs,
+            clock,
+            blocking: executor,
+            large_parts: Semaphore::new(CONCURRENT_LARGE_PARTS),
+        }
+    }
+
+    /// Prepares the first rows of a part. Returns `None` if the log thread has to do it.
+    pub async fn prepare(
+        &self,
+        batch: &Arc<WriteBatch>,
+        part_index: usize,
+    ) -> Option<PreparedWrite> {
+        let task = PrepareTask {
+            store: Arc::clone(&self.store),
+            region: self.region,
+            catalog: Arc::clone(&self.catalogs.borrow()),
+            wall_millis: self.clock.now().wall_millis(),
+            batch: Arc::clone(batch),
+            part_index,
+        };
+        if task.is_short() {
+            match task.run(DiskAccess::Forbidden) {
+                Ok(prepared) => return Some(prepared),
+                Err(PrepareError::ColdRow) => {}
+                Err(PrepareError::NeedsLogThread) => return None,
+            }
+        }
+        let permit = self.large_parts.acquire().await;
+        let _permit = permit.expect("the semaphore is never closed");
+        self.blocking.run(move || task.run(DiskAccess::Allowed).ok()).await
+    }
+}
+
+impl PrepareTask {
+    /// Whether the caller's thread may run the task.
+    fn is_short(&self) -> bool {
+        let is_small = |row: &WriteRow| {
+            let (RowChange::Set(cells), Some(view)) = (&row.change, self.catalog.view(row.view))
+            else {
+                return false;
+            };
+            usize::from(cells.count()) == view.newest_schema().columns().len()
+                && cells.as_bytes().len() <= SMALL_ROW_BYTES
+        };
+        let rows = &self.batch.parts[self.part_index].rows;
+        rows.len() <= MAX_INLINE_ROWS
+            || rows.len() <= MAX_INLINE_SMALL_ROWS && rows.iter().all(is_small)
+    }
+
+    fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
+        let part = &self.batch.parts[self.part_index];
+        // The cells of a part's rows are scattered over the request. Load them in parallel.
+        for row in &part.rows {
+            if let RowChange::Set(cells) = &row.change {
+                prefetch_index(cells.as_bytes(), 0);
+                prefetch_index(cells.as_bytes(), 64);
+            }
+        }
+        // A row that changes after this has another location when the log thread looks.
+        let stored_rows = locate_rows(&self.store, part);
+        let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
+        let min_write_time = Hlc::from_millis(self.wall_millis);
+        let context = ValidationContext {
+            catalog: &self.catalog,
+            region: self.region,
+            value_region: self.batch.value_region,
+            min_write_time,
+            default_event_time: min_write_time.event_time(),
+        };
+        let rows = CommittedRows::new(&self.store, part.shard, access);
+        let mut prepared = prepare(&part.rows, &context, &rows);
+        if rows.has_cold_row() && access == DiskAccess::Forbidden {
+            return Err(PrepareError::ColdRow);
+        }
+        if !prepared.outcome.rejected.is_empty() {
+            return Err(PrepareError::NeedsLogThread);
+        }
+        // The cells are still in the cache of this core.
+        prepared.digest = Some(fingerprint(part, 0..prepared.row_count));
+        let has_default_event_time = part.rows.iter().any(|row| self.has_default_event_time(row));
+        Ok(PreparedWrite {
+            part: prepared,
+            revision: self.catalog.revision(),
+            default_event_time: has_default_event_time.then_some(context.default_event_time),
+            stored_rows,
+        })
+    }
+
+    fn has_default_event_time(&self, row: &WriteRow) -> bool {
+        let view = self.catalog.view(row.view);
+        let is_ordered = view.is_some_and(|view| view.view.order_by == OrderBy::EventTime);
+        row.event_time.is_none() && is_ordered
+    }
+}
+
+pub(super) fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
+    let keys = part.rows.iter().map(IndexedRowKey::from_write);
+    let rows: Vec<_> = keys.map(|key| (key.view, key.hash)).collect();
+    store.locate_rows(part.shard, &rows)
+}
+
+/// The committed rows of one shard.
+pub struct CommittedRows<'a> {
+    store: &'a Store,
+    shard: ShardId,
+    access: DiskAccess,
+    /// Whether a row was requested that is only on disk, without access to it.
+    has_cold_row: Cell<bool>,
+}
+
+/// Whether a reader may wait for the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskAccess {
+    Allowed,
+    Forbidden,
+}
+
+/// The rows of one shard as its primary sees them.
+pub struct PrimaryRows<'a> {
+    /// Has the uncommitted rows.
+    writer: &'a StoreWriter,
+    committed: CommittedRows<'a>,
+}
+
+impl<'a> CommittedRows<'a> {
+    #[must_use]
+    pub const fn new(store: &'a Store, shard: ShardId, access: DiskAccess) -> Self {
+        Self { store, shard, access, has_cold_row: Cell::new(false) }
+    }
+
+    #[must_use]
+    pub const fn has_cold_row(&self) -> bool {
+        self.has_cold_row.get()
+    }
+}
+
+impl<'a> PrimaryRows<'a> {
+    #[must_use]
+    pub fn new(writer: &'a StoreWriter, shard: ShardId) -> Self {
+        Self { writer, committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed) }
+    }
+}
+
+impl CurrentRows for CommittedRows<'_> {
+    fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
+        match self.store.check_presence(self.shard, row.view, row.hash) {
+            store::RowPresence::Absent => KnownRowState::Absent,
+            store::RowPresence::Full(event_time) => KnownRowState::Full(event_time),
+            store::RowPresence::Unknown => KnownRowState::Other,
+        }
+    }
+
+    fn tombstone_watermark(&self) -> Hlc {
+        self.store.tombstone_watermarks(self.shard).collected
+    }
+
+    fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
+        let IndexedRowKey { view, hash, key } = row;
+        let requests = [ReadRequest { shard: self.shard, view_index: 0, hash, key }];
+        let mut staging = StagingBuffer::new();
+        let cold = self.store.read_cached(&requests, &[view], &mut staging);
+        match self.access {
+            _ if cold.is_empty() => {}
+            DiskAccess::Allowed => self.store.read_cold(&requests, &[view], cold, &mut staging),
+            // The caller discards what it makes of this row.
+            DiskAccess::Forbidden => self.has_cold_row.set(true),
+        }
+        match staging.rows()[0].state {
+            RowState::Missing => Ok(None),
+            RowState::Found | RowState::Deleted => {
+                Ok(staging.record(0).map(|record| record.bytes().to_vec()))
+            }
+            RowState::Damaged => {
+                let message = "the stored row is damaged and waits for repair from another replica; try again";
+                Err(RequestError::new(ErrorReason::Damaged, message))
+            }
+        }
+    }
+}
+
+impl CurrentRows for PrimaryRows<'_> {
+    fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
+        match self.newest_uncommitted(row) {
+            Some(record) => KnownRowState::from_record(&record),
+            None => self.committed.known_state(row),
+        }
+    }
+
+    fn tombstone_watermark(&self) -> Hlc {
+        self.committed.tombstone_watermark()
+    }
+
+    fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
+        match self.newest_uncommitted(row) {
+            Some(record) => Ok(Some(record.to_vec())),
+            None => self.committed.read(row),
+        }
+    }
+}
+
+impl PrimaryRows<'_> {
+    fn newest_uncommitted(&self, row: IndexedRowKey<'_>) -> Option<Bytes> {
+        let IndexedRowKey { view, hash, key } = row;
+        self.writer.newest_uncommitted(self.committed.shard, view, hash, key)
+    }
+}

@@ -1,0 +1,119 @@
+//! The persistent storage of a node: its identity, its files, and its copy of the metadata.
+
+use crate::data_dir::{DataDir, DataDirError};
+use peer::security::SecretStore;
+use proto::id::{ClusterId, NodeId, StoreId};
+use raft::group::applied::{AppliedState, SledState};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use store::{
+    StoreIdCandidates,
+    disk::{Disk, RealDisk},
+};
+
+/// Opens a node's storage.
+pub trait StorageProvider: Send + Sync {
+    /// Opens the storage at `path` and locks it against other processes. Creates it if it does not
+    /// exist. A node without an id gets the given one.
+    fn open(&self, path: &Path, new_node_id: NodeId) -> Result<Box<dyn NodeStorage>, DataDirError>;
+}
+
+/// A node's storage, locked until it is dropped. Everything that it acknowledges survives a power
+/// failure.
+pub trait NodeStorage: SecretStore + Send + Sync {
+    /// The id of the node.
+    fn node(&self) -> NodeId;
+
+    /// The ids that the store may take if its own files name none. `fresh` is a new random id.
+    fn store_id_candidates(&self, fresh: StoreId) -> Result<StoreIdCandidates, DataDirError>;
+
+    /// Removes the id that an older release stored outside the store's files. They contain the id
+    /// of `store` by now.
+    fn clear_legacy_store_id(&self, store: StoreId) -> Result<(), DataDirError>;
+
+    /// The cluster to which the node belongs, or `None` before it has joined one.
+    fn cluster(&self) -> Result<Option<ClusterId>, DataDirError>;
+
+    /// Records permanently that the node belongs to `cluster`.
+    fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError>;
+
+    /// The files of the store and of the metadata's logs.
+    fn disk(&self) -> io::Result<Arc<dyn Disk>>;
+
+    /// Records permanently that the node was removed from its cluster, and deletes all secrets.
+    fn record_removal(&self) -> Result<(), DataDirError>;
+
+    fn is_removed(&self) -> Result<bool, DataDirError>;
+
+    /// The directory of the audit log, or `None` in the simulator.
+    fn audit_log_directory(&self) -> Option<PathBuf>;
+
+    /// Opens the applied state of the metadata group `group`.
+    fn applied_state(&self, group: &str) -> io::Result<Box<dyn AppliedState>>;
+}
+
+/// A directory in the machine's file system.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FileSystemStorage;
+
+impl StorageProvider for FileSystemStorage {
+    fn open(&self, path: &Path, new_node_id: NodeId) -> Result<Box<dyn NodeStorage>, DataDirError> {
+        Ok(Box::new(DataDir::open(path, new_node_id)?))
+    }
+}
+
+impl SecretStore for DataDir {
+    fn secret(&self, name: &str) -> io::Result<Option<String>> {
+        Self::secret(self, name).map_err(io::Error::other)
+    }
+
+    fn write_secret(&self, name: &str, text: &str) -> io::Result<()> {
+        Self::write_secret(self, name, text).map_err(io::Error::other)
+    }
+}
+
+impl NodeStorage for DataDir {
+    fn node(&self) -> NodeId {
+        Self::node(self)
+    }
+
+    fn store_id_candidates(&self, fresh: StoreId) -> Result<StoreIdCandidates, DataDirError> {
+        let legacy_id = self.legacy_store_id()?;
+        Ok(StoreIdCandidates { fresh, legacy_id })
+    }
+
+    fn clear_legacy_store_id(&self, _: StoreId) -> Result<(), DataDirError> {
+        self.clear_legacy_store_id()
+    }
+
+    fn cluster(&self) -> Result<Option<ClusterId>, DataDirError> {
+        Self::cluster(self)
+    }
+
+    fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError> {
+        Self::set_cluster(self, cluster)
+    }
+
+    fn disk(&self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(RealDisk::open(self.path())?))
+    }
+
+    fn record_removal(&self) -> Result<(), DataDirError> {
+        Self::record_removal(self)
+    }
+
+    fn is_removed(&self) -> Result<bool, DataDirError> {
+        Self::is_removed(self)
+    }
+
+    fn audit_log_directory(&self) -> Option<PathBuf> {
+        Some(self.join("audit"))
+    }
+
+    fn applied_state(&self, group: &str) -> io::Result<Box<dyn AppliedState>> {
+        Ok(Box::new(SledState::open(self.join("meta").join(group))?))
+    }
+}

@@ -1,0 +1,225 @@
+//! The commands of the global Raft group, and their outcomes.
+//!
+//! The log stores commands for ever, and nodes of other versions read them. So variants are only
+//! added, with a higher `VERSION`. A node stops at a command whose version it does not know.
+
+use super::{
+    access::{AccessToken, ClusterSecurity, JoinedNode},
+    definition::DefinitionFile,
+    plan::RegistryPlan,
+    quota::Quota,
+    region::{ClusterSettings, RegionConfig, RegionState},
+    restore::RestoreSource,
+    state::Registry,
+};
+use proto::{
+    id::{NodeId, RegionId, Revision, TokenId, ViewId},
+    name::Name,
+    reason::RequestError,
+    state_machine::{self, IdempotencyKey},
+    time::EventTime,
+};
+use serde::{Deserialize, Serialize};
+
+/// A request for a change, with its author and time: the state machine has no clock.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RegistryCommand {
+    /// The caller, as the gateway identified them.
+    pub author: String,
+    /// When the gateway accepted the request, by its clock.
+    pub at_millis: u64,
+    /// Set if a client may repeat the request. Since version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<IdempotencyKey>,
+    pub request: RegistryRequest,
+}
+
+/// Whether a change may break requests that work now. Commands of version 1 lack this field and
+/// mean `Allowed`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BreakingChanges {
+    /// The caller confirmed that readers may break.
+    #[default]
+    Allowed,
+    /// A change that breaks readers is refused, with all other changes of the command.
+    Refused,
+}
+
+/// The requests to the global group.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RegistryRequest {
+    /// Creates the cluster, once.
+    CreateCluster {
+        /// The settings that never change.
+        settings: ClusterSettings,
+        regions: Vec<RegionConfig>,
+        /// The certificate authority and the first token; an open cluster has neither.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        security: Option<ClusterSecurity>,
+    },
+    /// Applies definition files. The plan is made again, for the present revision.
+    Apply {
+        definitions: Vec<DefinitionFile>,
+        /// Whether objects that the files omit are removed.
+        prune: bool,
+        /// The command is refused if definitions have changed since this revision.
+        expect_revision: Option<Revision>,
+        /// Whether requests that work now may fail afterwards. Since version 2.
+        #[serde(default)]
+        breaking_changes: BreakingChanges,
+    },
+    /// Restores the definitions of an earlier revision, as a new revision.
+    Rollback {
+        /// The revision whose definitions are restored.
+        target_revision: Revision,
+        /// The command is refused if definitions have changed since this revision.
+        expect_revision: Option<Revision>,
+        /// Whether requests that work now may fail afterwards. Since version 2.
+        #[serde(default)]
+        breaking_changes: BreakingChanges,
+    },
+    /// Adds a region, which begins in the state `Joining`.
+    AddRegion { settings: RegionConfig },
+    /// Changes the state of a region.
+    SetRegionState {
+        region: RegionId,
+        /// The expected present state; the command is refused in any other.
+        expected_state: RegionState,
+        /// The new state.
+        new_state: RegionState,
+    },
+    /// Creates the Raft group of a region, or replaces it by a new one.
+    CreateRegionalGroup {
+        region: RegionId,
+        /// The expected present number of the group; `None` if the region has no group yet.
+        expected_number: Option<u32>,
+        created_by: NodeId,
+    },
+    /// Raises the expiry watermarks of views. Lower watermarks and unknown views are ignored.
+    RaiseExpiryWatermarks {
+        /// The views, each with the event time below which its data expires.
+        watermarks: Vec<(ViewId, EventTime)>,
+    },
+    /// Changes the settings of a region.
+    ChangeRegion {
+        region: RegionId,
+        /// The new settings; the name must stay the same.
+        settings: RegionConfig,
+    },
+    /// Adds a token.
+    CreateToken {
+        /// The token without its secret.
+        token: AccessToken,
+    },
+    /// Revokes a token.
+    RevokeToken { id: TokenId },
+    /// Records which node used a join token.
+    UseJoinToken { id: TokenId, node: JoinedNode },
+    /// Records that a region has removed a node, so that all regions refuse it. Since version 6.
+    RecordNodeRemoval { node: NodeId },
+    /// Starts an operation on a region for an operator. Since version 4.
+    StartRegionOperation { region: RegionId, change: RegionTransition },
+    /// Completes an operation on a region after its conditions are met. Since version 4.
+    CompleteRegionOperation {
+        region: RegionId,
+        /// The revision in which the region entered its present state. If it differs, the
+        /// conditions were those of another operation, and the command is refused.
+        state_revision: Revision,
+        /// The target state of the operation; the command is refused if it differs.
+        target_state: RegionState,
+    },
+    /// Changes the request limits of a project. Since version 3.
+    SetQuota {
+        project: Name,
+        /// The new limits; an absent field means no limit.
+        quota: Quota,
+    },
+    /// Announces that a backup will be restored into this cluster, which never had definitions.
+    /// Since version 4.
+    AnnounceRestore { source: RestoreSource },
+    /// Restores the definitions of a backup, in a cluster that never had any. The rows follow.
+    /// Since version 4.
+    Restore {
+        source: RestoreSource,
+        /// The registry as the backup stores it.
+        registry: Box<Registry>,
+    },
+    /// Records how many parts of a backup are loaded, counted from the first. The last part
+    /// completes the restore. Since version 4.
+    RecordRestoreProgress {
+        /// The id of the backup.
+        backup_id: String,
+        /// The number of loaded parts.
+        loaded_parts: u32,
+    },
+}
+
+impl RegistryRequest {
+    /// Whether the request is about definitions. All others leave the plans and caches valid that
+    /// are based on definitions.
+    pub(super) fn changes_definitions(&self) -> bool {
+        match self {
+            Self::CreateCluster { .. }
+            | Self::Apply { .. }
+            | Self::Rollback { .. }
+            | Self::Restore { .. } => true,
+            Self::AddRegion { .. }
+            | Self::SetRegionState { .. }
+            | Self::CreateRegionalGroup { .. }
+            | Self::RaiseExpiryWatermarks { .. }
+            | Self::ChangeRegion { .. }
+            | Self::CreateToken { .. }
+            | Self::RevokeToken { .. }
+            | Self::UseJoinToken { .. }
+            | Self::RecordNodeRemoval { .. }
+            | Self::StartRegionOperation { .. }
+            | Self::CompleteRegionOperation { .. }
+            | Self::SetQuota { .. }
+            | Self::AnnounceRestore { .. }
+            | Self::RecordRestoreProgress { .. } => false,
+        }
+    }
+}
+
+/// An operation on a region, as an operator requests it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RegionTransition {
+    /// The expected present state; the command is refused in any other.
+    pub expected_state: RegionState,
+    /// The state that the region enters at once.
+    pub new_state: RegionState,
+    /// The state that the region enters after the conditions of the operation are met.
+    pub target_state: RegionState,
+    /// The reason in the operator's words.
+    pub reason: String,
+}
+
+/// The outcome of a command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RegistryOutcome {
+    /// The command succeeded. `revision` is the new revision, or the present one if nothing had to
+    /// change.
+    Done {
+        revision: Revision,
+        /// Whether this command created the revision.
+        changed: bool,
+        /// The changes, for commands about definitions.
+        plan: Option<RegistryPlan>,
+    },
+    /// The command was refused and changed nothing.
+    Refused {
+        /// The present revision.
+        revision: Revision,
+        /// The reasons.
+        refusals: Vec<RequestError>,
+    },
+}
+
+impl state_machine::VersionedCommand for RegistryCommand {
+    const VERSION: u8 = 6;
+}

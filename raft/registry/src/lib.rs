@@ -1,0 +1,53 @@
+//! The registry: the state machine of the global Raft group.
+//!
+//! A definition file is parsed (`yaml`), validated (`validate`), compared with the state (`planner`),
+//! and applied by one command that has the same effect on every replica (`command`, `apply`).
+//! Gateways and nodes read the registry as a `catalog`. There is no IO, clock or async code here:
+//! each command contains its author and time.
+
+pub mod duration;
+pub mod literal;
+pub mod reference;
+pub mod regions;
+
+pub mod definition;
+mod schema;
+pub mod validate;
+pub mod yaml;
+
+pub mod access;
+pub mod history;
+pub mod object;
+pub mod plan;
+pub mod quota;
+pub mod region;
+pub mod restore;
+pub mod source;
+pub mod state;
+
+mod columns;
+
+mod apply;
+mod backup;
+pub mod command;
+mod define;
+mod export;
+mod planner;
+mod region_lifecycle;
+mod state_entries;
+
+pub mod catalog;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+pub use catalog::Catalog;
+pub use command::{
+    BreakingChanges, RegionTransition, RegistryCommand, RegistryOutcome, RegistryRequest,
+};
+pub use definition::DefinitionFile;
+pub use plan::{OmittedObjects, RegistryChange, RegistryPlan};
+pub use state::Registry;
+pub use yaml::{DefinitionError, locate_object, parse_yaml, parse_yaml_for};
+
+#[cfg(test)]
+mod tests;

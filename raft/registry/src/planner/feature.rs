@@ -1,0 +1,367 @@
+//! Features of an existing view. A file can add, rename, widen and deprecate them, but not remove them. New
+//! ones stand at the end of the view, wherever the file lists them.
+
+use super::{
+    super::{
+        definition::{FeatureDefinition, ViewDefinition},
+        literal::Literal,
+        plan::{DefinitionAction, OmittedObjects},
+        schema::MAX_FORMER_NAMES,
+        state::{Feature, View, feature_id},
+        validate,
+    },
+    draft::PlanDraft,
+};
+use proto::{
+    id::{ProjectId, SchemaVersion},
+    limits::FEATURES_PER_VIEW,
+    name::Name,
+    reason::ErrorReason,
+    suggestion::suggest_names,
+    types::FeatureType,
+};
+
+impl PlanDraft {
+    pub(super) fn alter_features(
+        &mut self,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        let Some(next_schema) = view.schema.0.checked_add(1).map(SchemaVersion) else {
+            return self.require_new_version(
+                view,
+                object,
+                "it has reached the limit of 65,535 schema versions".into(),
+            );
+        };
+        let old_features = view.features.clone();
+        for feature in &definition.features {
+            match self.find_feature(&old_features, definition, feature) {
+                Ok(Some(index)) => self.alter_feature(view, index, feature, next_schema, object),
+                Ok(None) => self.add_feature(view, feature, next_schema, object),
+                Err(reason) => self.refuse(
+                    ErrorReason::InvalidDefinition,
+                    object,
+                    format!("{object}: {reason}"),
+                ),
+            }
+        }
+        self.deprecate_omitted_features(view, definition, object);
+        if column_types(&old_features) != column_types(&view.features) {
+            view.schema = next_schema;
+        }
+        let fixed = validate::fixed_bytes(
+            view.features.iter().map(|feature| (feature.ty(), Some(feature.combine))),
+        );
+        if !validate::fits_in_row(fixed) || view.features.len() > FEATURES_PER_VIEW {
+            let reason = if validate::fits_in_row(fixed) {
+                format!("a view has at most {FEATURES_PER_VIEW} features; split it")
+            } else {
+                validate::row_too_large_message(fixed)
+            };
+            self.refuse(ErrorReason::InvalidDefinition, object, reason);
+        }
+    }
+
+    /// Finds the index of the feature that a definition is about; `None` for a new one.
+    fn find_feature(
+        &self,
+        present: &[Feature],
+        view: &ViewDefinition,
+        definition: &FeatureDefinition,
+    ) -> Result<Option<usize>, String> {
+        let name = &definition.name;
+        let mut found =
+            present.iter().enumerate().filter(|(_, feature)| defines(definition, feature));
+        match (found.next(), found.next()) {
+            (Some((_, one)), Some((_, other))) => Err(format!(
+                "{} and {} are two features with values of their own, so both cannot become {name}; remove renamed_from",
+                one.name, other.name
+            )),
+            (Some((index, feature)), None) => {
+                let is_meant =
+                    feature.name == *name || definition.renamed_from.contains(&feature.name);
+                (is_meant || self.omitted_objects == OmittedObjects::Deprecate).then_some(Some(index)).ok_or_else(|| {
+                    format!(
+                        "{name} leads to the values of feature {0}; to rename that, add renamed_from: {0}, and otherwise choose another name",
+                        feature.name
+                    )
+                })
+            }
+            (None, _) => {
+                // Another project may never have had the former name. Then the file omits no feature.
+                let omitted = present
+                    .iter()
+                    .filter(|feature| !feature.deprecated && !is_listed(view, feature));
+                let mut omitted = omitted.map(|feature| feature.name.as_str()).peekable();
+                match definition.renamed_from.first().filter(|_| omitted.peek().is_some()) {
+                    Some(former) => Err(format!(
+                        "{name} is renamed from {former}, which is no feature; {}",
+                        suggest_names(former.as_str(), omitted, "features that the file omits")
+                    )),
+                    None => Ok(None),
+                }
+            }
+        }
+    }
+
+    fn rename_feature(
+        &mut self,
+        view: &View,
+        feature: &mut Feature,
+        definition: &FeatureDefinition,
+        object: &str,
+    ) {
+        let label = feature_label(object, &feature.name);
+        let former_names =
+            |feature: &Feature| Vec::from_iter(feature.former_names().map(Name::as_str)).join(", ");
+        let (old_name, old_former_names) = (feature.name.to_string(), former_names(feature));
+        for name in definition.renamed_from.iter().chain([&definition.name]) {
+            if !feature.has_name(name) {
+                if feature.names.is_empty() {
+                    feature.names.push(feature.name.clone());
+                }
+                feature.names.push(name.clone());
+            }
+        }
+        if feature.name == definition.name {
+            self.add_setting_change(
+                view.project,
+                &label,
+                "renamed_from",
+                old_former_names,
+                former_names(feature),
+            );
+        } else {
+            let read_by = self.readers_of(view, feature);
+            feature.name = definition.name.clone();
+            let change = self.add_change(view.project, DefinitionAction::Alter, label);
+            (change.field, change.read_by) = ("name".to_owned(), read_by);
+            (change.from, change.to) = (Some(old_name), Some(feature.name.to_string()));
+        }
+        if feature.former_names().count() > MAX_FORMER_NAMES {
+            self.require_new_version(
+                view,
+                object,
+                format!("{} has more than {MAX_FORMER_NAMES} former names", feature.name),
+            );
+        }
+    }
+
+    fn add_feature(
+        &mut self,
+        view: &mut View,
+        feature: &FeatureDefinition,
+        next_schema: SchemaVersion,
+        object: &str,
+    ) {
+        let added_feature = new_feature(feature, next_schema);
+        let default = added_feature
+            .default
+            .as_ref()
+            .map_or(String::new(), |default| format!(", default {default}"));
+        let summary = format!("{}{default}", added_feature.ty());
+        let label = feature_label(object, &added_feature.name);
+        self.add_change(view.project, DefinitionAction::Create, label).to = Some(summary);
+        view.features.push(added_feature);
+    }
+
+    fn alter_feature(
+        &mut self,
+        view: &mut View,
+        index: usize,
+        definition: &FeatureDefinition,
+        next_schema: SchemaVersion,
+        object: &str,
+    ) {
+        let mut feature = view.features[index].clone();
+        self.rename_feature(view, &mut feature, definition, object);
+        let label = feature_label(object, &feature.name);
+        let combine = self.resolve_fixed_setting(
+            definition.combine.as_ref(),
+            &feature.combine,
+            Default::default(),
+        );
+        if combine != feature.combine {
+            self.require_new_version(
+                view,
+                object,
+                format!("combine of {} cannot change", feature.name),
+            );
+        }
+        if definition.ty != feature.ty() {
+            if self.omitted_objects == OmittedObjects::Deprecate
+                && definition.ty.widens_to(feature.ty())
+            {
+                let reason = format!(
+                    "{} was widened from {} to {} since then, and rows may hold values that do not fit the old type",
+                    feature.name,
+                    definition.ty,
+                    feature.ty()
+                );
+                return self.require_new_version(view, object, reason);
+            }
+            if !feature.ty().widens_to(definition.ty) {
+                let reason = format!(
+                    "{} is {} and cannot become {}",
+                    feature.name,
+                    feature.ty(),
+                    definition.ty
+                );
+                return self.require_new_version(view, object, reason);
+            }
+            self.add_setting_change(
+                view.project,
+                &label,
+                "type",
+                feature.ty().to_string(),
+                definition.ty.to_string(),
+            );
+            feature.types.push((next_schema, definition.ty));
+        }
+        self.alter_default(view.project, &mut feature, definition, &label);
+        let description = self.resolve_setting(
+            definition.description.as_ref(),
+            &feature.description,
+            String::new(),
+        );
+        self.add_setting_change(
+            view.project,
+            &label,
+            "description",
+            feature.description.clone(),
+            description.clone(),
+        );
+        feature.description = description;
+        let was_requested = feature.deprecated && !feature.is_omitted;
+        let deprecated =
+            self.resolve_setting(definition.deprecated.as_ref(), &was_requested, false);
+        feature.is_omitted &= deprecated;
+        self.deprecate(view, &mut feature, deprecated, label);
+        view.features[index] = feature;
+    }
+
+    fn alter_default(
+        &mut self,
+        project: ProjectId,
+        feature: &mut Feature,
+        definition: &FeatureDefinition,
+        label: &str,
+    ) {
+        let present = feature.default.clone().unwrap_or(Literal::Null);
+        let default = self.resolve_setting(definition.default.as_ref(), &present, Literal::Null);
+        if encode_default(&present, feature.ty()) != encode_default(&default, feature.ty())
+            || (present == Literal::Null) != (default == Literal::Null)
+        {
+            self.add_setting_change(
+                project,
+                label,
+                "default",
+                present.to_string(),
+                default.to_string(),
+            );
+            feature.default = (default != Literal::Null).then_some(default);
+        }
+        let present = feature.default_for_null;
+        feature.default_for_null =
+            self.resolve_setting(definition.default_for_null.as_ref(), &present, false);
+        let (from, to) = (present.to_string(), feature.default_for_null.to_string());
+        self.add_setting_change(project, label, "default_for_null", from, to);
+    }
+
+    /// The services that read a feature before the plan.
+    fn readers_of(&self, view: &View, feature: &Feature) -> Vec<String> {
+        let found = view.feature(&feature.name);
+        found
+            .map_or_else(Vec::new, |(id, _)| self.original_registry.readers_of_feature(view.id, id))
+    }
+
+    fn deprecate(&mut self, view: &View, feature: &mut Feature, deprecated: bool, label: String) {
+        match (feature.deprecated, deprecated) {
+            (false, true) => {
+                let read_by = self.readers_of(view, feature);
+                self.add_change(view.project, DefinitionAction::Deprecate, label).read_by = read_by;
+            }
+            (true, false) => self.add_setting_change(
+                view.project,
+                &label,
+                "deprecated",
+                "true".into(),
+                "false".into(),
+            ),
+            (true, true) | (false, false) => {}
+        }
+        feature.deprecated = deprecated;
+    }
+
+    /// Features are never removed, because rows and services contain them by position.
+    fn deprecate_omitted_features(
+        &mut self,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        for index in 0..view.features.len() {
+            let mut feature = view.features[index].clone();
+            if is_listed(definition, &feature) {
+                continue;
+            }
+            let label = feature_label(object, &feature.name);
+            if self.omitted_objects != OmittedObjects::Keep {
+                feature.is_omitted |= !feature.deprecated;
+                self.deprecate(view, &mut feature, true, label);
+                view.features[index] = feature;
+            } else if !feature.deprecated {
+                self.omitted_features.insert((view.id, feature_id(index)));
+                let readers = self.readers_of(view, &feature).join(", ");
+                self.plan.unlisted.push(match readers.is_empty() {
+                    true => label,
+                    false => format!("{label} (read by {readers})"),
+                });
+            }
+        }
+    }
+}
+
+/// Creates a feature from its definition.
+pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion) -> Feature {
+    let mut names = definition.renamed_from.clone();
+    if !names.is_empty() {
+        names.push(definition.name.clone());
+    }
+    Feature {
+        name: definition.name.clone(),
+        names,
+        types: vec![(schema, definition.ty)],
+        combine: definition.combine.unwrap_or_default(),
+        default: definition.default.clone().filter(|default| *default != Literal::Null),
+        default_for_null: definition.default_for_null.unwrap_or_default(),
+        deprecated: definition.deprecated.unwrap_or_default(),
+        is_omitted: false,
+        description: definition.description.clone().unwrap_or_default(),
+    }
+}
+
+/// Whether a definition has one of a feature's names.
+fn defines(definition: &FeatureDefinition, feature: &Feature) -> bool {
+    feature.has_name(&definition.name)
+        || definition.renamed_from.iter().any(|name| feature.has_name(name))
+}
+
+fn is_listed(view: &ViewDefinition, feature: &Feature) -> bool {
+    view.features.iter().any(|definition| defines(definition, feature))
+}
+
+fn feature_label(view_object: &str, name: &Name) -> String {
+    format!("feature {}:{name}", view_object.trim_start_matches("view "))
+}
+
+fn column_types(features: &[Feature]) -> Vec<FeatureType> {
+    features.iter().map(Feature::ty).collect()
+}
+
+/// Encodes a default as it would be served, so that `0` and `0.0` are the same float.
+fn encode_default(default: &Literal, ty: FeatureType) -> Option<Vec<u8>> {
+    default.value(ty).ok()?.encode(ty).ok()
+}

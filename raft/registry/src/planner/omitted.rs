@@ -1,0 +1,146 @@
+//! Objects in the registry that no definition file names: they stay, are removed, or are
+//! deprecated.
+//!
+//! A rollback removes no rows. Entities and views that were created after the target revision stay,
+//! with their features deprecated. Services and sources hold no rows, so those created after it are
+//! removed.
+
+use super::{
+    super::{
+        plan::{DefinitionAction, OmittedObjects},
+        state::View,
+    },
+    draft::PlanDraft,
+};
+use proto::id::ProjectId;
+use std::sync::Arc;
+
+impl PlanDraft {
+    /// Removes or keeps the objects that the files' projects have and the files do not name.
+    /// Services come before the views that they read, and views before their entities.
+    ///
+    /// Objects that the files need always stay. So a plan without prune lists exactly what prune
+    /// removes.
+    pub(super) fn handle_omitted(&mut self) {
+        for project in self.projects.clone() {
+            self.handle_omitted_services(project);
+            let needed_views = self.handle_omitted_views(project);
+            self.handle_omitted_sources(project);
+            self.handle_omitted_entities(project, &needed_views);
+        }
+    }
+
+    fn handle_omitted_services(&mut self, project: ProjectId) {
+        let services = self.registry.services.values();
+        let services = services.filter(|service| service.project == project);
+        let services: Vec<_> = services.cloned().collect();
+        for service in services {
+            let object = format!("service {}", service.name);
+            if self.must_remove(project, &object) {
+                self.registry.services.remove(&service.id);
+                self.add_change(project, DefinitionAction::Remove, object).breaks_readers = true;
+            }
+        }
+    }
+
+    /// Returns the views that stay because the files define or read them.
+    fn handle_omitted_views(&mut self, project: ProjectId) -> Vec<Arc<View>> {
+        let views = self.registry.views.values();
+        let views = views.filter(|view| view.project == project);
+        let views: Vec<_> = views.cloned().collect();
+        let mut needed_views = Vec::new();
+        for view in views {
+            let object = format!("view {}", view.label());
+            let mut readers = self.registry.readers(view.id);
+            readers.retain(|reader| self.is_defined(project, &format!("service {reader}")));
+            if self.is_defined(project, &object) {
+                needed_views.push(view);
+            } else if self.omitted_objects == OmittedObjects::Deprecate {
+                self.deprecate_view(view, object);
+            } else if !readers.is_empty() {
+                self.note_needed(&object, &format!("read by {}", readers.join(", ")));
+                needed_views.push(view);
+            } else if self.must_remove(project, &object) {
+                self.registry.views.remove(&view.id);
+                let read_by = self.original_registry.readers(view.id);
+                let change = self.add_change(project, DefinitionAction::Remove, object);
+                change.breaks_readers = true;
+                change.read_by = read_by;
+            }
+        }
+        needed_views
+    }
+
+    /// Deprecates all features of a view that was created after the target revision. Its rows stay.
+    fn deprecate_view(&mut self, view: Arc<View>, object: String) {
+        let mut deprecated_view = View::clone(&view);
+        let mut count = 0;
+        for feature in deprecated_view.features.iter_mut().filter(|it| !it.deprecated) {
+            (feature.deprecated, feature.is_omitted) = (true, true);
+            count += 1;
+        }
+        if count > 0 {
+            let change = self.add_change(view.project, DefinitionAction::Deprecate, object);
+            change.to = Some(format!("all {count} features; its rows stay"));
+            self.registry.views.insert(view.id, Arc::new(deprecated_view));
+        }
+    }
+
+    /// A source holds no rows, so it is also removed by a rollback, unless a view still needs it.
+    fn handle_omitted_sources(&mut self, project: ProjectId) {
+        let sources = self.registry.sources.values();
+        let sources = sources.filter(|source| source.project == project);
+        let sources: Vec<_> = sources.cloned().collect();
+        for source in sources {
+            let object = format!("source {}", source.name);
+            let view = self.registry.views_of_source(source.id).next();
+            let view = view.map(|view| view.label());
+            if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
+                self.note_needed(&object, &format!("feeds view {view}"));
+            } else if self.must_remove(project, &object) {
+                self.registry.sources.remove(&source.id);
+                self.add_change(project, DefinitionAction::Remove, object);
+            }
+        }
+    }
+
+    fn handle_omitted_entities(&mut self, project: ProjectId, needed_views: &[Arc<View>]) {
+        if self.omitted_objects == OmittedObjects::Deprecate {
+            return;
+        }
+        let entities = self.registry.entities.values();
+        let entities = entities.filter(|entity| entity.project == project);
+        let entities: Vec<_> = entities.cloned().collect();
+        for entity in entities {
+            let object = format!("entity {}", entity.name);
+            let mut views = needed_views.iter();
+            let view = views.find(|view| view.entity == entity.id);
+            if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
+                self.note_needed(&object, &format!("the entity of view {}", view.label()));
+            } else if self.must_remove(project, &object) {
+                self.registry.entities.remove(&entity.id);
+                self.add_change(project, DefinitionAction::Remove, object);
+            }
+        }
+    }
+
+    /// Records an object that prune does not remove, and why.
+    fn note_needed(&mut self, object: &str, reason: &str) {
+        if self.omitted_objects == OmittedObjects::Remove {
+            self.plan.unlisted.push(format!("{object} ({reason})"));
+        }
+    }
+
+    /// Whether an object has to be removed, because no file defines it. Without prune it stays, and
+    /// is recorded.
+    fn must_remove(&mut self, project: ProjectId, object: &str) -> bool {
+        if self.is_defined(project, object) {
+            return false;
+        }
+        if self.omitted_objects == OmittedObjects::Keep {
+            self.plan.unlisted.push(object.to_owned());
+            return false;
+        }
+        true
+    }
+}

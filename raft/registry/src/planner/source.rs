@@ -1,0 +1,279 @@
+//! Sources, and the views that they feed. All settings of a source can change, because it holds no
+//! rows.
+
+use super::{
+    super::{
+        definition::{DefinitionFile, ViewDefinition},
+        plan::DefinitionAction,
+        source::{Source, SourceDefinition, SourceOptions, ViewSource, is_schema_path},
+        state::View,
+    },
+    draft::PlanDraft,
+};
+use proto::{
+    id::{ProjectId, RegionId, SourceId},
+    reason::ErrorReason,
+    suggestion,
+};
+use std::sync::Arc;
+
+impl PlanDraft {
+    pub(super) fn plan_sources(&mut self, file: &DefinitionFile) {
+        let project = self.find_or_create_project(&file.project);
+        for definition in &file.sources {
+            let object = format!("source {}", definition.name);
+            if !self.register_object(project, &object) {
+                continue;
+            }
+            if definition.schemas().any(is_schema_path) {
+                let message = format!(
+                    "{object} names a schema file that was not sent with the definitions; `atoll apply` sends it, or write the schema itself"
+                );
+                self.refuse(ErrorReason::InvalidDefinition, &object, message);
+                continue;
+            }
+            let present = self.registry.source(project, definition.name.as_str());
+            let present = present.cloned();
+            let present_region = present.as_ref().map(|present| present.region);
+            let Some(region) = self.find_source_region(definition, present_region, &object) else {
+                continue;
+            };
+            match present {
+                None => self.create_source(project, definition, region, object),
+                Some(present) => self.alter_source(&present, definition, region, &object),
+            }
+        }
+    }
+
+    /// The region that reads the source: the one in the file, else the present one, else the only
+    /// one. Refuses the source if there is none.
+    fn find_source_region(
+        &mut self,
+        definition: &SourceDefinition,
+        present: Option<RegionId>,
+        object: &str,
+    ) -> Option<RegionId> {
+        let regions = self.registry.regions.values();
+        let mut regions = regions.filter(|region| region.state.holds_data());
+        let names = || {
+            let names = self.registry.regions.values();
+            names.map(|region| region.settings.name.as_str())
+        };
+        let message = match &definition.region {
+            Some(name) => match regions.find(|region| region.settings.name == *name) {
+                Some(region) => return Some(region.id),
+                None => {
+                    let hint = suggestion::suggest_names(name.as_str(), names(), "regions");
+                    format!("{object}: there is no region {name}; {hint}")
+                }
+            },
+            None => {
+                let only_region = regions.next().map(|region| region.id);
+                let only_region = only_region.filter(|_| regions.next().is_none());
+                if let Some(region) = present.or(only_region) {
+                    return Some(region);
+                }
+                let names: Vec<&str> = names().collect();
+                format!(
+                    "{object} does not say which region reads the topic; add region: {}",
+                    names.join(" or ")
+                )
+            }
+        };
+        self.refuse(ErrorReason::InvalidDefinition, object, message);
+        None
+    }
+
+    fn create_source(
+        &mut self,
+        project: ProjectId,
+        definition: &SourceDefinition,
+        region: RegionId,
+        object: String,
+    ) {
+        let id = self.registry.next_ids.source;
+        self.registry.next_ids.source = SourceId(id.0 + 1);
+        let settings = self.resolve_source_options(definition, &SourceOptions::default());
+        let summary = format!(
+            "topic {}, read in {}, from {}",
+            settings.topic,
+            self.region_name(region),
+            settings.start
+        );
+        self.add_change(project, DefinitionAction::Create, object).to = Some(summary);
+        let source = Source {
+            id,
+            project,
+            name: definition.name.clone(),
+            region,
+            value_region: region,
+            settings,
+            topic_since_millis: None,
+            revisions: Default::default(),
+        };
+        self.registry.sources.insert(id, Arc::new(source));
+    }
+
+    fn alter_source(
+        &mut self,
+        present: &Arc<Source>,
+        definition: &SourceDefinition,
+        region: RegionId,
+        object: &str,
+    ) {
+        let settings = self.resolve_source_options(definition, &present.settings);
+        let (from, to) = (describe_options(&present.settings), describe_options(&settings));
+        let regions = ("region", self.region_name(present.region), self.region_name(region));
+        let fields = from.into_iter().zip(to);
+        let fields = fields.map(|((field, from), (_, to))| (field, from, to));
+        for (field, from, to) in std::iter::once(regions).chain(fields) {
+            self.add_setting_change(present.project, object, field, from, to);
+        }
+        let has_same_topic = settings.topic == present.settings.topic;
+        let source = Source {
+            region,
+            topic_since_millis: present.topic_since_millis.filter(|_| has_same_topic),
+            settings,
+            ..Source::clone(present)
+        };
+        if source != **present {
+            self.registry.sources.insert(source.id, Arc::new(source));
+        }
+    }
+
+    fn resolve_source_options(
+        &self,
+        definition: &SourceDefinition,
+        present: &SourceOptions,
+    ) -> SourceOptions {
+        let defaults = SourceOptions::default();
+        let resolve_text = |requested: &Option<String>, present: &Option<String>| {
+            self.resolve_setting(requested.is_some().then_some(requested), present, None)
+        };
+        SourceOptions {
+            topic: definition.topic.clone(),
+            brokers: resolve_text(&definition.brokers, &present.brokers),
+            format: self.resolve_setting(
+                definition.format.as_ref(),
+                &present.format,
+                defaults.format,
+            ),
+            registry: resolve_text(&definition.registry, &present.registry),
+            schema: resolve_text(&definition.schema, &present.schema),
+            key_format: self.resolve_setting(
+                definition.key_format.as_ref(),
+                &present.key_format,
+                defaults.key_format,
+            ),
+            key_schema: resolve_text(&definition.key_schema, &present.key_schema),
+            time_zone: resolve_text(&definition.time_zone, &present.time_zone),
+            start: self.resolve_setting(definition.start.as_ref(), &present.start, defaults.start),
+        }
+    }
+
+    fn region_name(&self, region: RegionId) -> String {
+        self.registry.regions[&region].settings.name.to_string()
+    }
+
+    /// The source of a view after the plan. Refuses a view that names an unknown one.
+    pub(super) fn resolve_view_source(
+        &mut self,
+        project: ProjectId,
+        definition: &ViewDefinition,
+        present: Option<&ViewSource>,
+        object: &str,
+    ) -> Option<ViewSource> {
+        let Some(requested) = &definition.source else {
+            return self.resolve_setting(None, &present.cloned(), None);
+        };
+        if let Some(source) = self.registry.source(project, requested.source.as_str()) {
+            return Some(ViewSource { id: source.id, definition: requested.clone() });
+        }
+        let sources = self.registry.sources.values();
+        let names = sources.filter(|source| source.project == project);
+        let names = names.map(|source| source.name.as_str());
+        let hint = suggestion::suggest_names(requested.source.as_str(), names, "sources");
+        let message = format!(
+            "{object} names source {}, which does not exist; define it ({hint})",
+            requested.source
+        );
+        self.refuse(ErrorReason::InvalidDefinition, object, message);
+        None
+    }
+
+    /// Checks the views that are new or changed, or whose source is: the region that reads the source
+    /// must hold the view, and the view must have the join keys and features that its `from` names.
+    pub(super) fn check_view_sources(&mut self) {
+        let registry = self.registry.clone();
+        for view in registry.views.values() {
+            let Some(view_source) = &view.settings.source else {
+                continue;
+            };
+            let (Some(source), original) =
+                (registry.sources.get(&view_source.id), &self.original_registry)
+            else {
+                continue;
+            };
+            let old_source = original.sources.get(&source.id);
+            let is_unchanged =
+                original.views.get(&view.id).is_some_and(|old| Arc::ptr_eq(old, view))
+                    && old_source.is_some_and(|old| Arc::ptr_eq(old, source));
+            if !is_unchanged {
+                self.check_view_source(view, view_source, source);
+            }
+        }
+    }
+
+    fn check_view_source(&mut self, view: &View, view_source: &ViewSource, source: &Source) {
+        let object = format!("view {}", view.label());
+        let regions = self.registry.residencies.get(&view.residency);
+        if regions.is_some_and(|regions| !regions.contains(&source.region)) {
+            let message = format!(
+                "region {} reads source {} and does not hold {object}; let a region that holds it read the source",
+                self.region_name(source.region),
+                source.name
+            );
+            self.refuse(ErrorReason::InvalidDefinition, &object, message);
+        }
+        let entity = Arc::clone(&self.registry.entities[&view.entity]);
+        let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
+        let features = view.features.iter().map(|feature| feature.name.as_str());
+        let features: Vec<&str> = features.collect();
+        let definition = &view_source.definition;
+        let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));
+        let named_features = definition.features.keys();
+        let named_features = named_features.map(|name| (name, &features, "features"));
+        for (name, known, kind) in named_keys.chain(named_features) {
+            if !known.contains(&name.as_str()) {
+                let hint = suggestion::suggest_names(name.as_str(), known.iter().copied(), kind);
+                let message =
+                    format!("from names {name}, which is none of the {kind} of {object}; {hint}");
+                self.refuse(ErrorReason::InvalidDefinition, &object, message);
+            }
+        }
+    }
+}
+
+/// The settings of a source as text, in a fixed order.
+fn describe_options(options: &SourceOptions) -> [(&'static str, String); 9] {
+    let key_format = serde_json::json!(options.key_format);
+    let text = |text: &Option<String>| text.clone().unwrap_or_default();
+    [
+        ("topic", options.topic.clone()),
+        ("brokers", text(&options.brokers)),
+        ("format", format!("{:?}", options.format).to_lowercase()),
+        ("registry", text(&options.registry)),
+        ("schema", text(&options.schema)),
+        ("key_format", key_format.as_str().unwrap_or_default().to_owned()),
+        ("key_schema", text(&options.key_schema)),
+        ("time_zone", text(&options.time_zone)),
+        ("start", options.start.to_string()),
+    ]
+}
+
+/// The source of a view as text. Different sources have different texts.
+pub(super) fn describe_view_source(source: Option<&ViewSource>) -> String {
+    source.map_or_else(String::new, |source| {
+        serde_json::to_string(&source.definition).expect("a definition is plain data")
+    })
+}

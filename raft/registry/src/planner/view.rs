@@ -1,0 +1,375 @@
+//! Feature views: which changes a version accepts, and which need a new version.
+//!
+//! A version accepts new and renamed features, wider types, defaults, deprecations, another TTL, and
+//! information for people. All other changes (entity, order_by, residency, removal of features, other
+//! types) would alter the meaning of stored rows or the columns of running readers.
+
+use super::{
+    super::{
+        definition::{DefinitionFile, ViewDefinition, ViewResidency},
+        duration::DurationLimit,
+        plan::{DefinitionAction, OmittedObjects},
+        state::{ALL_REGIONS, Entity, Registry, View, ViewOptions},
+    },
+    draft::PlanDraft,
+    feature::new_feature,
+    source::describe_view_source,
+};
+use proto::{
+    id::{ProjectId, RegionId, ResidencyId, SchemaVersion, ViewId},
+    name::Name,
+    reason::{ErrorReason, RequestError},
+    suggestion,
+    time::EventTime,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+impl PlanDraft {
+    pub(super) fn plan_views(&mut self, file: &DefinitionFile) {
+        let project = self.find_or_create_project(&file.project);
+        for definition in &file.views {
+            let object = format!("view {}@{}", definition.name, definition.version);
+            if !self.register_object(project, &object) {
+                continue;
+            }
+            let Some(entity) = self.registry.entity(project, definition.entity.as_str()).cloned()
+            else {
+                self.refuse_entity(project, &definition.entity, &object);
+                continue;
+            };
+            let features = definition.features.iter();
+            let mut names =
+                features.flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]));
+            if let Some(name) = names.find(|name| entity.keys.iter().any(|key| key.name == **name))
+            {
+                let message = format!(
+                    "feature {name} has the name of a join key of {}; rename it",
+                    entity.name
+                );
+                self.refuse(ErrorReason::InvalidDefinition, &object, message);
+                continue;
+            }
+            let residency = match self.resolve_residency(definition, &object) {
+                Ok(residency) => residency,
+                Err(error) => {
+                    self.plan.refusals.push(error);
+                    continue;
+                }
+            };
+            match self
+                .registry
+                .view(project, definition.name.as_str(), Some(definition.version))
+                .cloned()
+            {
+                None => {
+                    self.create_view(definition, &entity, residency.unwrap_or(ALL_REGIONS), object);
+                }
+                Some(present) => self.alter_view(&present, definition, &entity, residency, &object),
+            }
+        }
+    }
+
+    /// Adds a change for each view whose name without a version means another version after the plan.
+    pub(super) fn report_default_versions(&mut self) {
+        let after = default_versions(&self.registry);
+        for (name, old) in default_versions(&self.original_registry) {
+            if let Some(new) = after.get(&name).filter(|new| new.version != old.version) {
+                let read_by = self.registry.readers(old.id);
+                let effect = if read_by.is_empty() {
+                    ""
+                } else {
+                    ", so writes must name their version while the old one is read"
+                };
+                let change = self.add_change(
+                    old.project,
+                    DefinitionAction::Alter,
+                    format!("view {}", old.name),
+                );
+                (change.field, change.read_by) =
+                    ("without a version, the name means".to_owned(), read_by);
+                (change.from, change.to) = (Some(old.label()), Some(new.label() + effect));
+            }
+        }
+    }
+
+    fn refuse_entity(&mut self, project: ProjectId, entity: &Name, object: &str) {
+        let entities = self.registry.entities.values();
+        let names = entities.filter(|other| other.project == project);
+        let names = names.map(|other| other.name.as_str());
+        let hint = suggestion::suggest_names(entity.as_str(), names, "entities");
+        let message =
+            format!("{object} names entity {entity}, which does not exist; define it ({hint})");
+        self.refuse(ErrorReason::UnknownEntity, object, message);
+    }
+
+    fn create_view(
+        &mut self,
+        definition: &ViewDefinition,
+        entity: &Entity,
+        residency: ResidencyId,
+        object: String,
+    ) {
+        let id = self.registry.next_ids.view;
+        self.registry.next_ids.view = ViewId(id.0 + 1);
+        let schema = SchemaVersion(1);
+        let max_late = definition.max_late.unwrap_or(DurationLimit::Unlimited);
+        let mut settings = self.resolve_settings(definition, &ViewOptions::default());
+        settings.source = self.resolve_view_source(entity.project, definition, None, &object);
+        let view = View {
+            id,
+            project: entity.project,
+            name: definition.name.clone(),
+            version: definition.version,
+            entity: entity.id,
+            schema,
+            features: definition
+                .features
+                .iter()
+                .map(|feature| new_feature(feature, schema))
+                .collect(),
+            order_by: definition.order_by.unwrap_or_default(),
+            residency,
+            max_late,
+            longest_max_late: max_late,
+            expiry_watermark: EventTime::default(),
+            retention_cut: std::time::Duration::ZERO,
+            settings,
+            revisions: Default::default(),
+        };
+        // A view that is restored gets a new id: its rows were removed with the old one.
+        let rows_note = match self.omitted_objects {
+            OmittedObjects::Deprecate => "; without the rows that it had",
+            OmittedObjects::Keep | OmittedObjects::Remove => "",
+        };
+        let summary = format!(
+            "{} features of {}, ttl {}{rows_note}",
+            view.features.len(),
+            entity.name,
+            view.settings.ttl
+        );
+        self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
+        self.registry.views.insert(id, Arc::new(view));
+    }
+
+    fn alter_view(
+        &mut self,
+        present: &Arc<View>,
+        definition: &ViewDefinition,
+        entity: &Entity,
+        residency: Option<ResidencyId>,
+        object: &str,
+    ) {
+        let mut view = View::clone(present);
+        self.check_fixed_settings(present, definition, entity, residency, object);
+        let mut settings = self.resolve_settings(definition, &present.settings);
+        let present_source = present.settings.source.as_ref();
+        settings.source =
+            self.resolve_view_source(present.project, definition, present_source, object);
+        self.alter_settings(present.project, object, &present.settings, &settings);
+        view.settings = settings;
+        if let (Some(before), Some(after)) = (present.retention(), view.retention()) {
+            view.retention_cut = before.saturating_add(present.retention_cut).saturating_sub(after);
+        }
+        let max_late = self.resolve_fixed_setting(
+            definition.max_late.as_ref(),
+            &present.max_late,
+            DurationLimit::Unlimited,
+        );
+        self.add_setting_change(
+            present.project,
+            object,
+            "max_late",
+            present.max_late.to_string(),
+            max_late.to_string(),
+        );
+        view.max_late = max_late;
+        self.alter_features(&mut view, definition, object);
+        if view != **present {
+            self.registry.views.insert(view.id, Arc::new(view));
+        }
+    }
+
+    /// Refuses to change the settings that are fixed for a version of a view.
+    fn check_fixed_settings(
+        &mut self,
+        present: &View,
+        definition: &ViewDefinition,
+        entity: &Entity,
+        residency: Option<ResidencyId>,
+        object: &str,
+    ) {
+        if present.entity != entity.id {
+            let from = self.registry.entities[&present.entity].name.clone();
+            self.require_new_version(
+                present,
+                object,
+                format!("its entity is {from} and the file asks for {}", entity.name),
+            );
+        }
+        let order_by = self.resolve_fixed_setting(
+            definition.order_by.as_ref(),
+            &present.order_by,
+            Default::default(),
+        );
+        if order_by != present.order_by {
+            self.require_new_version(
+                present,
+                object,
+                "order_by cannot change, since stored rows were merged by it".into(),
+            );
+        }
+        if self.resolve_fixed_setting(residency.as_ref(), &present.residency, ALL_REGIONS)
+            != present.residency
+        {
+            self.require_new_version(
+                present,
+                object,
+                "the regions that hold it cannot change".into(),
+            );
+        }
+        let max_late = self.resolve_fixed_setting(
+            definition.max_late.as_ref(),
+            &present.max_late,
+            DurationLimit::Unlimited,
+        );
+        if max_late > present.max_late {
+            let reason = format!(
+                "max_late cannot grow from {} to {max_late}: tombstones were already collected by the shorter one, \
+                 so older events could restore deleted rows",
+                present.max_late
+            );
+            self.require_new_version(present, object, reason);
+        }
+    }
+
+    pub(super) fn require_new_version(&mut self, view: &View, object: &str, reason: String) {
+        let message = if self.omitted_objects == OmittedObjects::Deprecate {
+            format!(
+                "{object}: {reason}; a rollback cannot undo that; export the definitions of that revision \
+                 (atoll registry export --revision), keep the present value of this setting, and apply them"
+            )
+        } else {
+            let newest = self
+                .registry
+                .view(view.project, view.name.as_str(), None)
+                .map_or(view.version, |v| v.version);
+            let next = newest.saturating_add(1);
+            format!(
+                "{object}: {reason}; define version {next} of the view, write its rows, and switch services to it"
+            )
+        };
+        self.refuse(ErrorReason::IncompatibleChange, object, message);
+    }
+
+    /// Resolves all settings except the source.
+    fn resolve_settings(&self, definition: &ViewDefinition, present: &ViewOptions) -> ViewOptions {
+        let defaults = ViewOptions::default();
+        ViewOptions {
+            ttl: self.resolve_setting(definition.ttl.as_ref(), &present.ttl, defaults.ttl),
+            purge_after: self.resolve_setting(
+                definition.purge_after.as_ref(),
+                &present.purge_after,
+                defaults.purge_after,
+            ),
+            remote_reads: self.resolve_setting(
+                definition.remote_reads.as_ref(),
+                &present.remote_reads,
+                defaults.remote_reads,
+            ),
+            owner: self.resolve_setting(definition.owner.as_ref(), &present.owner, defaults.owner),
+            description: self.resolve_setting(
+                definition.description.as_ref(),
+                &present.description,
+                defaults.description,
+            ),
+            tags: self.resolve_setting(definition.tags.as_ref(), &present.tags, defaults.tags),
+            freshness: self.resolve_setting(
+                definition.freshness.as_ref(),
+                &present.freshness,
+                defaults.freshness,
+            ),
+            source: None,
+        }
+    }
+
+    fn alter_settings(
+        &mut self,
+        project: ProjectId,
+        object: &str,
+        from: &ViewOptions,
+        to: &ViewOptions,
+    ) {
+        let remote_reads =
+            |settings: &ViewOptions| format!("{:?}", settings.remote_reads).to_lowercase();
+        let fields = [
+            ("ttl", from.ttl.to_string(), to.ttl.to_string()),
+            ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
+            ("remote_reads", remote_reads(from), remote_reads(to)),
+            ("owner", from.owner.clone(), to.owner.clone()),
+            ("description", from.description.clone(), to.description.clone()),
+            ("tags", from.tags.join(", "), to.tags.join(", ")),
+            ("freshness", from.freshness.to_string(), to.freshness.to_string()),
+            (
+                "from",
+                describe_view_source(from.source.as_ref()),
+                describe_view_source(to.source.as_ref()),
+            ),
+        ];
+        for (field, from, to) in fields {
+            self.add_setting_change(project, object, field, from, to);
+        }
+    }
+
+    /// Returns the residency for the regions that a definition names. A new set of regions gets an
+    /// id.
+    fn resolve_residency(
+        &mut self,
+        definition: &ViewDefinition,
+        object: &str,
+    ) -> Result<Option<ResidencyId>, RequestError> {
+        let names = match &definition.regions {
+            None => return Ok(None),
+            Some(ViewResidency::All) => return Ok(Some(ALL_REGIONS)),
+            Some(ViewResidency::Only(names)) => names,
+        };
+        let find_region = |name: &Name| {
+            let known_region_id = self.registry.region(name.as_str()).map(|region| region.id);
+            known_region_id.ok_or_else(|| {
+                let known = self.registry.regions.values();
+                let known = known.map(|region| region.settings.name.as_str());
+                let hint = suggestion::suggest_names(name.as_str(), known, "regions");
+                let message = format!("{object}: there is no region {name}; {hint}");
+                RequestError::for_field(ErrorReason::InvalidDefinition, object, message)
+            })
+        };
+        let set = names.iter().map(find_region).collect::<Result<BTreeSet<RegionId>, _>>()?;
+        if let Some((id, _)) =
+            self.registry.residencies.iter().find(|(_, present)| **present == set)
+        {
+            return Ok(Some(*id));
+        }
+        let id = self.registry.next_ids.residency;
+        let next = id.0.checked_add(1).map(ResidencyId).ok_or_else(|| {
+            RequestError::for_field(
+                ErrorReason::InvalidDefinition,
+                object,
+                "there are too many sets of regions; use one of them",
+            )
+        })?;
+        self.registry.next_ids.residency = next;
+        self.registry.residencies.insert(id, set);
+        Ok(Some(id))
+    }
+}
+
+/// The version that each name of a view means.
+fn default_versions(registry: &Registry) -> BTreeMap<(ProjectId, Name), Arc<View>> {
+    let mut views: Vec<_> = registry.views.values().cloned().collect();
+    views.sort_by_key(|view| view.precedence());
+    let mut versions = BTreeMap::new();
+    versions.extend(views.into_iter().map(|view| ((view.project, view.name.clone()), view)));
+    versions
+}

@@ -1,0 +1,525 @@
+//! The state that the global Raft group agrees on: projects, entities, feature views, services,
+//! regions.
+//!
+//! This file has data and read-only queries. `apply` changes the state, and gateways read it as a
+//! `catalog`. Objects are shared (`Arc`), so a copy of the registry is cheap, and a comparison of
+//! pointers finds the differences between two copies.
+
+use super::{
+    access::AccessControl,
+    definition::RemoteReads,
+    duration::{DurationLimit, HumanDuration},
+    literal::Literal,
+    object::{ObjectInfo, ObjectRevisions},
+    plan::RegistryPlan,
+    quota::Quota,
+    reference::FeatureReference,
+    region::{ClusterSettings, Region, RegionState},
+    restore::RestoreProgress,
+    source::{Source, ViewSource, is_default},
+};
+use proto::{
+    id::{
+        EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ServiceId,
+        SourceId, ViewId,
+    },
+    name::Name,
+    schema::{Column, Combine, RowSchema},
+    shard::EntityDistribution,
+    state_machine::IdempotencyKey,
+    time::EventTime,
+    types::{FeatureType, ScalarType},
+    version::OrderBy,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+/// The residency of views with `regions: all`.
+pub const ALL_REGIONS: ResidencyId = ResidencyId(0);
+
+/// An expiry watermark is raised only when it is behind by this fraction (1/16) of the retention
+/// time, since each change of the registry costs work on every node.
+const STEPS_PER_RETENTION: u32 = 16;
+/// The smallest step by which a watermark rises.
+const MIN_STEP: Duration = Duration::from_secs(1);
+/// A watermark rises at once by at most this fraction (1/8) of the retention time. If a majority of
+/// clocks is wrong for a moment, most rows remain.
+const MAX_STEPS_PER_RETENTION: u32 = 8;
+/// The largest step is at least this long. The leader raises watermarks every 10 s, so those of
+/// views with a short retention time would otherwise fall behind.
+const MIN_LARGEST_STEP: Duration = Duration::from_secs(60);
+
+/// The state of the global group.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Registry {
+    /// Rises by one with each change.
+    pub revision: Revision,
+    /// The revision of the last change of definitions. What depends on definitions alone, such as a
+    /// plan that a person reads, compares this one: tokens, quotas, regions and expiry watermarks
+    /// also raise `revision`.
+    #[serde(default)]
+    pub definitions_revision: Revision,
+    /// The settings that were fixed when the cluster was created; `None` before that.
+    pub cluster_settings: Option<Arc<ClusterSettings>>,
+    /// The next free ids. Ids are never reused.
+    pub next_ids: NextIds,
+    pub regions: BTreeMap<RegionId, Arc<Region>>,
+    /// Sets of regions that hold views, besides [`ALL_REGIONS`].
+    pub residencies: BTreeMap<ResidencyId, BTreeSet<RegionId>>,
+    pub projects: BTreeMap<ProjectId, Name>,
+    pub entities: BTreeMap<EntityId, Arc<Entity>>,
+    /// The Kafka topics that feed views.
+    pub sources: BTreeMap<SourceId, Arc<Source>>,
+    /// Every version of every view.
+    pub views: BTreeMap<ViewId, Arc<View>>,
+    pub services: BTreeMap<ServiceId, Arc<Service>>,
+    pub access: AccessControl,
+    /// Request limits; a project without an entry has none.
+    #[serde(default)]
+    pub quotas: BTreeMap<ProjectId, Arc<Quota>>,
+    /// The restore from a backup that is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_progress: Option<Arc<RestoreProgress>>,
+    /// The most recent changes, in the order in which they were applied.
+    pub history: VecDeque<Arc<HistoryEntry>>,
+}
+
+/// The next free id of each kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextIds {
+    pub project: ProjectId,
+    pub entity: EntityId,
+    pub view: ViewId,
+    pub service: ServiceId,
+    pub source: SourceId,
+    pub residency: ResidencyId,
+    pub region: RegionId,
+}
+
+impl Default for NextIds {
+    fn default() -> Self {
+        Self {
+            project: ProjectId(1),
+            entity: EntityId(1),
+            view: ViewId(1),
+            service: ServiceId(1),
+            source: SourceId(1),
+            residency: ResidencyId(1),
+            region: RegionId(1),
+        }
+    }
+}
+
+/// The kind of object that features describe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entity {
+    pub id: EntityId,
+    pub project: ProjectId,
+    /// Unique within the project.
+    pub name: Name,
+    /// The join keys, in the order in which the entity key encodes them.
+    pub keys: Vec<JoinKey>,
+    /// The join keys that choose the shard, as indexes into `keys`, in the order of the definition.
+    pub shard_by: Vec<u8>,
+    /// Whether the rows are sharded or stored on every node.
+    pub distribution: EntityDistribution,
+    #[serde(default)]
+    pub info: ObjectInfo,
+    #[serde(default)]
+    pub revisions: ObjectRevisions,
+}
+
+/// One join key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinKey {
+    pub name: Name,
+    pub ty: ScalarType,
+}
+
+/// One version of a feature view.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct View {
+    /// Identifies this version of the view.
+    pub id: ViewId,
+    pub project: ProjectId,
+    pub name: Name,
+    pub version: u16,
+    pub entity: EntityId,
+    /// The newest schema version.
+    pub schema: SchemaVersion,
+    /// The features; the id of a feature is its index here.
+    pub features: Vec<Feature>,
+    /// Decides which of two writes wins.
+    pub order_by: OrderBy,
+    /// The regions that hold the view.
+    pub residency: ResidencyId,
+    /// The allowed lateness: how long after its event time a row may still be written.
+    pub max_late: DurationLimit,
+    /// The longest `max_late` that the view ever had. Tombstones are kept for that long, because a
+    /// primary with an older registry revision may still accept writes by the longer limit.
+    pub longest_max_late: DurationLimit,
+    /// The event time below which the view's data no longer exists. It only rises.
+    pub expiry_watermark: EventTime,
+    /// By how much definitions have shortened the retention since the watermark last rose. Its next
+    /// step may be larger by that much, because no clock is the cause.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    pub retention_cut: Duration,
+    /// The settings that may change at any time.
+    pub settings: ViewOptions,
+    #[serde(default)]
+    pub revisions: ObjectRevisions,
+}
+
+/// The settings of a view that can change at any time: they affect neither stored rows nor the
+/// columns of readers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewOptions {
+    /// Values older than this are not served.
+    pub ttl: DurationLimit,
+    /// How long expired rows stay stored, so that a longer TTL can make them visible again.
+    pub purge_after: HumanDuration,
+    /// How regions that do not hold the view answer lookups of it.
+    pub remote_reads: RemoteReads,
+    /// The person or team to contact.
+    pub owner: String,
+    pub description: String,
+    pub tags: Vec<String>,
+    /// The age that served values should not exceed. It is only recorded.
+    pub freshness: DurationLimit,
+    /// The source that feeds the view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<ViewSource>,
+}
+
+impl View {
+    /// The longest time after its event time at which a row may still arrive, by any limit that the
+    /// view ever had. Tombstones must exist for that long. `None` if there is no limit.
+    #[must_use]
+    pub fn longest_lateness(&self) -> Option<Duration> {
+        match self.order_by {
+            // The write time is the event time.
+            OrderBy::WriteTime => Some(Duration::ZERO),
+            OrderBy::EventTime => self.longest_max_late.span().map(HumanDuration::duration),
+        }
+    }
+}
+
+impl Default for ViewOptions {
+    fn default() -> Self {
+        Self {
+            ttl: DurationLimit::Unlimited,
+            purge_after: HumanDuration::days(7),
+            remote_reads: RemoteReads::Refuse,
+            owner: String::new(),
+            description: String::new(),
+            tags: Vec::new(),
+            freshness: DurationLimit::Unlimited,
+            source: None,
+        }
+    }
+}
+
+/// One feature of a view.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Feature {
+    pub name: Name,
+    /// All its names in the order of their first use, with the present one. Empty if it has only that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<Name>,
+    /// The types, each with the schema version from which it applies. The first entry is the
+    /// version that added the feature.
+    pub types: Vec<(SchemaVersion, FeatureType)>,
+    /// How the values of several regions are combined.
+    pub combine: Combine,
+    /// The value that is served if nothing is stored.
+    pub default: Option<Literal>,
+    /// Whether the default is served for a null too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub default_for_null: bool,
+    /// Asks readers to stop using the feature.
+    pub deprecated: bool,
+    /// Whether it is deprecated only because a prune or a rollback omitted it. A file that lists it ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_omitted: bool,
+    pub description: String,
+}
+
+/// A feature service: the ordered list of features that one model version reads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    pub id: ServiceId,
+    pub project: ProjectId,
+    /// Unique within the project.
+    pub name: Name,
+    /// The references as the definition file lists them.
+    pub references: Vec<FeatureReference>,
+    /// The columns that the references selected when the definition was applied, in order.
+    pub columns: Vec<ServiceColumn>,
+    /// The type of each column in responses. It stays the same if its feature is widened. Services
+    /// of earlier releases have none until the next change of definitions.
+    #[serde(default)]
+    pub types: Vec<FeatureType>,
+    #[serde(default)]
+    pub info: ObjectInfo,
+    #[serde(default)]
+    pub revisions: ObjectRevisions,
+}
+
+/// One column of a service's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceColumn {
+    /// The view version that the column is read from.
+    pub view: ViewId,
+    pub feature: FeatureId,
+    /// The index in [`Feature::names`] of the name that the column has, whatever the feature is called now.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub name: usize,
+}
+
+/// One recorded change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryEntry {
+    /// The revision that the change created.
+    pub revision: Revision,
+    /// The caller, as the gateway identified them.
+    pub author: String,
+    /// When the gateway accepted the request, by its clock.
+    pub at_millis: u64,
+    /// The changes as text.
+    pub changes: Vec<String>,
+    /// The plan, for changes of definitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<RegistryPlan>,
+    /// The request that made the change, if its client may repeat it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The changed objects as they were before, for a rollback.
+    pub previous_objects: Vec<PreviousObject>,
+    /// Whether the system raised expiry watermarks. Successive entries of this kind are combined.
+    #[serde(default)]
+    pub raises_watermarks: bool,
+    /// The stored size of this entry, measured when it was recorded; 0 in entries without this
+    /// field.
+    #[serde(default)]
+    pub bytes: u64,
+}
+
+/// An entity, source, view or service as it was before a change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum PreviousObject {
+    /// The entity did not exist.
+    NoEntity(EntityId),
+    /// The source did not exist.
+    NoSource(SourceId),
+    /// The view did not exist.
+    NoView(ViewId),
+    /// The service did not exist.
+    NoService(ServiceId),
+    Entity(Arc<Entity>),
+    Source(Arc<Source>),
+    View(Arc<View>),
+    Service(Arc<Service>),
+}
+
+impl Feature {
+    /// The names that it had, and that still lead to it.
+    pub fn former_names(&self) -> impl Iterator<Item = &Name> {
+        self.names.iter().filter(|name| **name != self.name)
+    }
+
+    /// Whether this is its present name or a former one.
+    #[must_use]
+    pub fn has_name(&self, name: &Name) -> bool {
+        self.name == *name || self.names.contains(name)
+    }
+
+    /// The newest type.
+    #[must_use]
+    pub fn ty(&self) -> FeatureType {
+        self.types.last().expect("a feature is created with a type, and types are only added").1
+    }
+
+    /// The type under a schema version; `None` if the feature did not exist yet.
+    #[must_use]
+    pub fn type_at(&self, version: SchemaVersion) -> Option<FeatureType> {
+        self.types.iter().rev().find(|(since, _)| *since <= version).map(|(_, ty)| *ty)
+    }
+}
+
+impl View {
+    /// `name@version`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        format!("{}@{}", self.name, self.version)
+    }
+
+    /// Of the versions of a view, a name alone means the one for which this is greatest: the newest
+    /// that is not deprecated as a whole, as a rollback leaves one.
+    #[must_use]
+    pub fn precedence(&self) -> (bool, u16) {
+        let is_in_use = self.features.iter().any(|feature| !feature.deprecated);
+        (is_in_use, self.version)
+    }
+
+    /// Finds a feature by its present name or a former one.
+    #[must_use]
+    pub fn feature(&self, name: &Name) -> Option<(FeatureId, &Feature)> {
+        let index = self.features.iter().position(|feature| feature.has_name(name))?;
+        Some((feature_id(index), &self.features[index]))
+    }
+
+    /// The columns of a schema version. New features are added at the end, so these are the first
+    /// ones.
+    #[must_use]
+    pub fn row_schema(&self, version: SchemaVersion) -> RowSchema {
+        let columns = self.features.iter().map_while(|feature| {
+            feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
+        });
+        RowSchema::new(self.id, version, columns.collect())
+    }
+
+    /// The schemas of all versions, starting with version 1.
+    pub fn row_schemas(&self) -> impl Iterator<Item = RowSchema> + '_ {
+        (1..=self.schema.0).map(|version| self.row_schema(SchemaVersion(version)))
+    }
+
+    /// How long the view keeps rows after their event time: its TTL plus `purge_after`. None if it
+    /// keeps them for ever.
+    pub(super) fn retention(&self) -> Option<Duration> {
+        let ttl = self.settings.ttl.span()?.duration();
+        Some(ttl.saturating_add(self.settings.purge_after.duration()))
+    }
+
+    /// The largest watermark to which the present one may rise now.
+    pub(super) fn largest_next_watermark(&self, retention: Duration, now: EventTime) -> EventTime {
+        let expired = now.minus(retention);
+        if self.expiry_watermark == EventTime::default() {
+            // The first watermark has nothing to rise from.
+            return expired;
+        }
+        let step = (retention / MAX_STEPS_PER_RETENTION).max(MIN_LARGEST_STEP);
+        expired.min(self.expiry_watermark.plus(step).plus(self.retention_cut))
+    }
+}
+
+/// The id of the feature at an index.
+#[must_use]
+pub fn feature_id(index: usize) -> FeatureId {
+    FeatureId(u16::try_from(index).expect("views are limited to 2,048 features"))
+}
+
+impl Registry {
+    /// Finds a project by name.
+    #[must_use]
+    pub fn project(&self, name: &str) -> Option<ProjectId> {
+        self.projects.iter().find(|(_, project)| project.as_str() == name).map(|(id, _)| *id)
+    }
+
+    /// Finds an entity by name.
+    #[must_use]
+    pub fn entity(&self, project: ProjectId, name: &str) -> Option<&Arc<Entity>> {
+        self.entities
+            .values()
+            .find(|entity| entity.project == project && entity.name.as_str() == name)
+    }
+
+    /// Finds a view by name and version; without a version, by [`View::precedence`].
+    #[must_use]
+    pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
+        let named = self
+            .views
+            .values()
+            .filter(|view| view.project == project && view.name.as_str() == name);
+        match version {
+            Some(version) => { named }.find(|view| view.version == version),
+            None => named.max_by_key(|view| view.precedence()),
+        }
+    }
+
+    /// Finds a service by name.
+    #[must_use]
+    pub fn service(&self, project: ProjectId, name: &str) -> Option<&Arc<Service>> {
+        self.services
+            .values()
+            .find(|service| service.project == project && service.name.as_str() == name)
+    }
+
+    /// Finds a source by name.
+    #[must_use]
+    pub fn source(&self, project: ProjectId, name: &str) -> Option<&Arc<Source>> {
+        self.sources
+            .values()
+            .find(|source| source.project == project && source.name.as_str() == name)
+    }
+
+    /// The views that a source feeds.
+    pub fn views_of_source(&self, id: SourceId) -> impl Iterator<Item = &Arc<View>> {
+        let is_fed = move |view: &&Arc<View>| {
+            let source = view.settings.source.as_ref();
+            source.is_some_and(|source| source.id == id)
+        };
+        self.views.values().filter(is_fed)
+    }
+
+    /// The request limits of a project.
+    #[must_use]
+    pub fn quota(&self, project: ProjectId) -> Quota {
+        self.quotas.get(&project).map_or_else(Quota::default, |quota| **quota)
+    }
+
+    /// Finds a region by name.
+    #[must_use]
+    pub fn region(&self, name: &str) -> Option<&Arc<Region>> {
+        self.regions.values().find(|region| region.settings.name.as_str() == name)
+    }
+
+    /// The regions that hold the views of a residency. Removed regions hold nothing.
+    #[must_use]
+    pub fn residency_regions(&self, residency: ResidencyId) -> BTreeSet<RegionId> {
+        let holding = self
+            .regions
+            .values()
+            .filter(|region| region.state.holds_data())
+            .map(|region| region.id);
+        match self.residencies.get(&residency) {
+            Some(set) => holding.filter(|id| set.contains(id)).collect(),
+            None => holding.collect(),
+        }
+    }
+
+    /// The regions of a residency that accept writes. If none does yet, the joining ones, which
+    /// will accept them soon.
+    #[must_use]
+    pub fn writable_regions(&self, residency: ResidencyId) -> BTreeSet<RegionId> {
+        let all_regions = self.residency_regions(residency);
+        let filter_by_state = |matches: &dyn Fn(RegionState) -> bool| {
+            let mut region_ids = all_regions.clone();
+            region_ids.retain(|region| matches(self.regions[region].state));
+            region_ids
+        };
+        let region_ids = filter_by_state(&RegionState::accepts_writes);
+        if region_ids.is_empty() {
+            return filter_by_state(&|state| state == RegionState::Joining);
+        }
+        region_ids
+    }
+
+    /// The views whose expiry watermarks must be raised, with the new watermarks.
+    #[must_use]
+    pub fn due_expiry_watermarks(&self, at_millis: u64) -> Vec<(ViewId, EventTime)> {
+        let now = EventTime::saturating(at_millis.saturating_mul(1_000));
+        let views = self.views.values();
+        views.filter_map(|view| Some((view.id, due_watermark(view, now)?))).collect()
+    }
+}
+
+fn due_watermark(view: &View, now: EventTime) -> Option<EventTime> {
+    let retention = view.retention()?;
+    let step = (retention / STEPS_PER_RETENTION).max(MIN_STEP);
+    let is_due = now.minus(retention) >= view.expiry_watermark.plus(step);
+    is_due.then(|| view.largest_next_watermark(retention, now))
+}

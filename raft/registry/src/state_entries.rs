@@ -1,0 +1,184 @@
+//! The registry as a [`StateMachine`], and the entries that store it.
+
+use super::{
+    access::AccessControl,
+    command::{RegistryCommand, RegistryOutcome},
+    region::ClusterSettings,
+    restore::RestoreProgress,
+    state::{HistoryEntry, NextIds, Registry},
+};
+use proto::{
+    id::{
+        EntityId, NodeId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, SourceId, TokenId,
+        ViewId,
+    },
+    state_machine::{
+        InvalidStateEntryError, StateEntryChanges, StateEntryMap, StateMachine, collect_changes,
+        decode_entry, decode_family, encode_entry, entry_key,
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
+
+const HEAD: &str = "head";
+
+/// The part of the registry that is stored in one entry. The objects have entries of their own.
+#[derive(Serialize, Deserialize, Default)]
+struct RegistryHeader {
+    revision: Revision,
+    #[serde(default)]
+    definitions_revision: Revision,
+    cluster_settings: Option<Arc<ClusterSettings>>,
+    next_ids: NextIds,
+    /// The certificate of the certificate authority; `None` in an open cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    authority: Option<Arc<str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restore_progress: Option<Arc<RestoreProgress>>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    removed_nodes: BTreeSet<NodeId>,
+}
+
+impl StateMachine for Registry {
+    type Command = RegistryCommand;
+    type Outcome = RegistryOutcome;
+
+    fn apply(&mut self, command: RegistryCommand) -> RegistryOutcome {
+        Registry::apply(self, command)
+    }
+
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn changes_to(&self, next: &Self) -> StateEntryChanges {
+        let mut changes = Vec::new();
+        // The header is written even if everything else is empty: a state without it is not a
+        // registry.
+        if self.revision != next.revision || next.revision == Revision(0) {
+            let head = RegistryHeader {
+                revision: next.revision,
+                definitions_revision: next.definitions_revision,
+                cluster_settings: next.cluster_settings.clone(),
+                next_ids: next.next_ids.clone(),
+                authority: next.access.authority.clone(),
+                restore_progress: next.restore_progress.clone(),
+                removed_nodes: next.access.removed_nodes.clone(),
+            };
+            changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
+        }
+        collect_changes(
+            "region",
+            |id: &RegionId| id.0.into(),
+            &self.regions,
+            &next.regions,
+            &mut changes,
+        );
+        collect_changes(
+            "residency",
+            |id: &ResidencyId| id.0.into(),
+            &self.residencies,
+            &next.residencies,
+            &mut changes,
+        );
+        collect_changes(
+            "project",
+            |id: &ProjectId| id.0.into(),
+            &self.projects,
+            &next.projects,
+            &mut changes,
+        );
+        collect_changes(
+            "entity",
+            |id: &EntityId| id.0.into(),
+            &self.entities,
+            &next.entities,
+            &mut changes,
+        );
+        collect_changes(
+            "source",
+            |id: &SourceId| id.0.into(),
+            &self.sources,
+            &next.sources,
+            &mut changes,
+        );
+        collect_changes("view", |id: &ViewId| id.0.into(), &self.views, &next.views, &mut changes);
+        collect_changes(
+            "service",
+            |id: &ServiceId| id.0.into(),
+            &self.services,
+            &next.services,
+            &mut changes,
+        );
+        self.collect_access_changes(next, &mut changes);
+        self.collect_history_changes(next, &mut changes);
+        changes
+    }
+
+    fn from_entries(entries: &StateEntryMap) -> Result<Self, InvalidStateEntryError> {
+        let head: RegistryHeader = match entries.get(HEAD) {
+            Some(bytes) => decode_entry(HEAD, bytes)?,
+            None => return Err(InvalidStateEntryError::new(HEAD, "it is missing")),
+        };
+        Ok(Self {
+            revision: head.revision,
+            definitions_revision: head.definitions_revision,
+            cluster_settings: head.cluster_settings,
+            next_ids: head.next_ids,
+            regions: decode_family(entries, "region", |id| convert_id(id).map(RegionId))?,
+            residencies: decode_family(entries, "residency", |id| convert_id(id).map(ResidencyId))?,
+            projects: decode_family(entries, "project", |id| convert_id(id).map(ProjectId))?,
+            entities: decode_family(entries, "entity", |id| convert_id(id).map(EntityId))?,
+            sources: decode_family(entries, "source", |id| convert_id(id).map(SourceId))?,
+            views: decode_family(entries, "view", |id| convert_id(id).map(ViewId))?,
+            services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
+            access: AccessControl {
+                authority: head.authority,
+                removed_nodes: head.removed_nodes,
+                tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
+            },
+            restore_progress: head.restore_progress,
+            quotas: decode_family(entries, "quota", |id| convert_id(id).map(ProjectId))?,
+            history: decode_family::<u64, Arc<HistoryEntry>>(entries, "history", Some)?
+                .into_values()
+                .collect(),
+        })
+    }
+}
+
+impl Registry {
+    /// Collects the changed tokens and quotas.
+    fn collect_access_changes(&self, next: &Self, changes: &mut StateEntryChanges) {
+        collect_changes(
+            "token",
+            |id: &TokenId| id.0,
+            &self.access.tokens,
+            &next.access.tokens,
+            changes,
+        );
+        collect_changes("quota", |id: &ProjectId| id.0.into(), &self.quotas, &next.quotas, changes);
+    }
+
+    fn collect_history_changes(&self, next: &Self, changes: &mut StateEntryChanges) {
+        let oldest = next.history.front().map_or(u64::MAX, |entry| entry.revision.0);
+        let newest = self.history.back().map_or(0, |entry| entry.revision.0);
+        for entry in self.history.iter().take_while(|entry| entry.revision.0 < oldest) {
+            changes.push((entry_key("history", entry.revision.0), None));
+        }
+        // The next entry may have replaced the last one.
+        let is_retained = |revision| {
+            let found = next.history.binary_search_by_key(&revision, |entry| entry.revision);
+            found.is_ok()
+        };
+        if newest >= oldest && !is_retained(Revision(newest)) {
+            changes.push((entry_key("history", newest), None));
+        }
+        for entry in next.history.iter().filter(|entry| entry.revision.0 > newest) {
+            changes.push((entry_key("history", entry.revision.0), Some(encode_entry(entry))));
+        }
+    }
+}
+
+fn convert_id<T: TryFrom<u64>>(id: u64) -> Option<T> {
+    T::try_from(id).ok()
+}

@@ -1,0 +1,89 @@
+//! Tests of sources and of the views that they feed.
+
+use super::{
+    SHOP, apply, apply_with, check_refused, empty_registry, history::check_round_trip, rollback,
+};
+use crate::{Registry, RegistryOutcome};
+use proto::{id::RegionId, reason::ErrorReason};
+
+const SOURCE: &str = "sources:
+  - { name: activity, topic: shop.activity.v1, region: eu, registry: main, start: latest }
+views:";
+const FROM: &str = "regions: [eu]
+    from:
+      source: activity
+      event_time: { field: meta.ts, unit: ms }
+      keys: { customer_id: user.id }
+      features: { orders: orders_30d }";
+
+/// The shop with a topic that feeds the view `activity`.
+fn fed_shop() -> String {
+    SHOP.replace("views:", SOURCE).replace("regions: [eu]", FROM)
+}
+
+fn read_registry() -> Registry {
+    let mut registry = empty_registry();
+    apply(&mut registry, &fed_shop()).unwrap();
+    registry
+}
+
+#[test]
+fn source_and_the_view_that_it_feeds_are_created_and_exported() {
+    let mut registry = empty_registry();
+    let changes = apply(&mut registry, &fed_shop()).unwrap();
+    let summary = "create source activity (topic shop.activity.v1, read in eu, from latest)";
+    assert!(changes.contains(&summary.to_owned()), "{changes:?}");
+    assert_eq!(apply(&mut registry, &fed_shop()).unwrap(), Vec::<String>::new());
+    check_round_trip(&registry);
+}
+
+#[test]
+fn another_region_may_read_a_source_but_its_values_count_for_the_first_one() {
+    let mut registry = read_registry();
+    let moved =
+        fed_shop().replace("region: eu", "region: us").replace("regions: [eu]", "regions: all");
+    check_refused(
+        &mut registry,
+        &fed_shop().replace("region: eu", "region: us"),
+        ErrorReason::InvalidDefinition,
+        &["region us", "does not hold view activity@1"],
+    );
+    let mut registry = empty_registry();
+    let everywhere = fed_shop().replace("regions: [eu]", "regions: all");
+    apply(&mut registry, &everywhere).unwrap();
+    let changes = apply(&mut registry, &moved).unwrap();
+    assert_eq!(changes, ["alter source activity: region eu → us"]);
+    let source = registry.sources.values().next().unwrap();
+    assert_eq!((source.region, source.value_region), (RegionId(2), RegionId(1)));
+}
+
+#[test]
+fn contradictions_between_a_source_and_its_views_are_refused() {
+    let mut registry = empty_registry();
+    for (text, replacement, words) in [
+        (", region: eu", "", "add region: eu or us"),
+        ("region: eu", "region: ue", "there is no region ue"),
+        ("source: activity", "source: activty", "did you mean activity"),
+        ("orders: orders_30d", "order: orders_30d", "did you mean orders"),
+        ("customer_id: user.id", "customer: user.id", "none of the join keys"),
+        ("start: latest", "schema: a.avsc", "schema file that was not sent"),
+    ] {
+        let yaml = fed_shop().replace(text, replacement);
+        assert_ne!(yaml, fed_shop(), "{text} does not occur");
+        check_refused(&mut registry, &yaml, ErrorReason::InvalidDefinition, &[words]);
+    }
+}
+
+#[test]
+fn source_that_feeds_a_view_stays_until_the_view_no_longer_names_it() {
+    let mut registry = read_registry();
+    let without_source = fed_shop().replace(SOURCE, "views:");
+    assert_eq!(apply_with(&mut registry, &without_source, true).unwrap(), Vec::<String>::new());
+    assert_eq!(registry.sources.len(), 1);
+    let changes = apply_with(&mut registry, SHOP, true).unwrap();
+    assert_eq!(changes.last().unwrap(), "remove source activity");
+    assert!(registry.sources.is_empty());
+    let outcome = rollback(&mut registry, 2);
+    assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
+    assert_eq!(registry.sources.len(), 1, "a rollback restores it");
+}
